@@ -37,6 +37,7 @@ from chaos_tests.trackers.api_client import Api
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from chaos_tests.workload import users
 from chaos_tests.workload.users import Workload
+from testkit import earlier_build
 from testkit.peers.processes import PASSWORD
 
 MODELS: dict[str, tuple[linearizability.State, linearizability.Step]] = {
@@ -70,6 +71,8 @@ async def run(
         raft_settings=profile.raft_settings,
         requests_kept=REQUESTS_KEPT if profile.raft_settings else 0,
     )
+    if tracker_faults.UPGRADE in profile.kinds:
+        cluster.earlier_build = earlier_build.unpack(cluster.folder / "earlier")
     swarm: Swarm | None = None
     workload: Workload | None = None
     tasks: list[asyncio.Task[object]] = []
@@ -208,6 +211,9 @@ async def _under_faults(
         rounds_until = until if profile.raft_settings else 0
         downloads.append(asyncio.create_task(swarm.rounds(profile.file_bytes, rounds_until)))
     usable = [name for name in profile.kinds if tracker_faults.KINDS[name].needs(cluster) is None]
+    if tracker_faults.UPGRADE in usable:
+        usable.remove(tracker_faults.UPGRADE)
+        await _inject(cluster, tracker_faults.UPGRADE, chance)
     schedule = Schedule(usable, seed, profile.fault_pause_seconds)
     while recorder.now_ns() <= until:
         pause, name = schedule.next()
@@ -216,13 +222,18 @@ async def _under_faults(
             hurting.result()  # without it the run is worth nothing: better now than at its end
         for ended in await cluster.restart_ended():
             print(f"{recorder.now_ns() / 1e9:7.1f} s  {ended.wrong}", flush=True)
-        print(f"{recorder.now_ns() / 1e9:7.1f} s  {name}", flush=True)
-        done = await fault.run(cluster, tracker_faults.KINDS[name], chance)
-        schedule.done(name, done.bit)
-        print(f"           {done.target} {done.detail}{'' if done.bit else '  (did not bite)'}", flush=True)
+        schedule.done(name, await _inject(cluster, name, chance))
     if hurting:
         await asyncio.wait_for(hurting, 600)  # the last one ends as it must
     return downloads
+
+
+async def _inject(cluster: TrackerCluster, name: str, chance: random.Random) -> bool:
+    """Run one fault of the trackers. Return whether it had an effect."""
+    print(f"{cluster.recorder.now_ns() / 1e9:7.1f} s  {name}", flush=True)
+    done = await fault.run(cluster, tracker_faults.KINDS[name], chance)
+    print(f"           {done.target} {done.detail}{'' if done.bit else '  (did not bite)'}", flush=True)
+    return done.bit
 
 
 async def _settle(cluster: TrackerCluster, recorder: Recorder, downloads: list[asyncio.Task[object]]) -> None:
@@ -295,16 +306,20 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=None)
     parser.add_argument("--seconds", type=float)
     parser.add_argument("--nodes", type=int)
+    parser.add_argument(
+        "--fault", action="append", choices=tracker_faults.KINDS, metavar="NAME", help="only these"
+    )
     parser.add_argument("--out", type=Path, default=Path("chaos-report"))
     options = parser.parse_args()
     shutdown.prepare()
     seed = options.seed if options.seed is not None else int(time.time())
     profile = {"smoke": SMOKE, "canary": CANARY, "namespaces": NAMESPACES}.get(options.profile, NIGHTLY)
     canary = options.profile == "canary"
-    changes = {"seconds": options.seconds, "nodes": options.nodes}
+    changes = {"seconds": options.seconds, "nodes": options.nodes, "kinds": tuple(options.fault or ())}
     profile = replace(profile, **{name: value for name, value in changes.items() if value})
     out = options.out / f"{options.profile}-{seed}"
     replay = f"python -m chaos_tests.run {options.profile} --seed {seed} --seconds {profile.seconds:.0f} --nodes {profile.nodes}"
+    replay += "".join(f" --fault {name!r}" for name in options.fault or ())
     if options.profile == "namespaces":
         try:
             with packet_loss.Network([f"n{i + 1}" for i in range(profile.nodes)]) as network:

@@ -154,6 +154,10 @@ class Progress(Struct, frozen=True, kw_only=True):
 OnProgress = Callable[[Progress], None]
 
 
+def ignore_progress(progress: Progress) -> None:
+    """An `OnProgress` for callers that show none."""
+
+
 class WhoReport(Struct, frozen=True, kw_only=True):
     """The result of `whoami`, `login` and `register`."""
 
@@ -249,6 +253,7 @@ class GuestLinkReport(Struct, frozen=True, kw_only=True):
     encrypted: bool  # on the way to the guest
     fetched_bytes: int = 0
     reason: str = ""  # why it cannot be used now
+    info_hash: str | None = None  # of its torrent, in hex
 
 
 class GuestAddress(Struct, frozen=True, kw_only=True):
@@ -276,6 +281,7 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     down_bytes_per_second: int = 0
     memory_bytes: int = 128 << 20
     algorithm: Literal["sha256", "blake3"] = "sha256"
+    map_port: bool = False  # ask the router to forward a port to this peer
     guests: GuestAddress | None = None  # None: as at the last start
 
 
@@ -359,6 +365,9 @@ class PeerSession(Protocol):
     async def cancel(self, group: str, name: str) -> None: ...
     async def verify(self, group: str, name: str, on_progress: OnProgress) -> PsRow: ...
     async def ps(self) -> list[PsRow]: ...
+    async def reachability(self) -> str:
+        """Return in words whether other peers can reach this one; "" while that is not known."""
+
     async def limits(self, change: LimitsChange | None) -> Limits: ...
 
     # Groups whose files arrive by themselves, while `serve_forever` runs.
@@ -375,8 +384,22 @@ class PeerSession(Protocol):
     async def followed(self) -> list[FollowReport]: ...
 
     # Guest links. The peer answers them while it runs.
-    async def make_guest_link(self, group: str, name: str, valid_seconds: int) -> GuestLinkReport:
-        """Make a URL under which people outside the group can fetch a file that this peer shares."""
+    async def make_guest_link(
+        self,
+        group: str,
+        name: str,
+        valid_seconds: int,
+        *,
+        torrent: Path | None = None,
+        metalink: Path | None = None,
+        seed: bool = False,
+        on_progress: OnProgress = ignore_progress,
+    ) -> GuestLinkReport:
+        """Make a URL under which people outside the group can fetch a file that this peer shares.
+
+        `torrent` and `metalink` are new files, in which the link is described for download programs. With `seed`, the peer
+        also serves the torrent by BitTorrent's own protocol.
+        """
 
     async def guest_links(self) -> list[GuestLinkReport]: ...
     async def end_guest_link(self, link: str) -> GuestLinkReport:

@@ -230,8 +230,11 @@ class Layout:
 
     def pieces_of_file(self, file_index: int) -> range:
         """Return the pieces that contain any byte of a file."""
-        size_bytes = self.files[file_index].size_bytes
-        start = self._ends[file_index] - size_bytes
+        return self.pieces_of_span((file_index, 0, self.files[file_index].size_bytes))
+
+    def pieces_of_span(self, span: Span) -> range:
+        file_index, offset, size_bytes = span
+        start = self._ends[file_index] - self.files[file_index].size_bytes + offset
         if not size_bytes:
             return range(0)
         return range(start // self.piece_bytes, -(-(start + size_bytes) // self.piece_bytes))

@@ -15,6 +15,8 @@ from typing import Literal
 
 import msgspec
 
+from .limits import Quota
+
 
 class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
     """Base of all commands."""
@@ -76,6 +78,13 @@ class DeleteUser(Command, frozen=True, tag="user.delete"):
 
 class SetPolicy(Command, frozen=True, tag="policy.set"):
     registration: Literal["open", "invitation"]
+
+
+class SetQuota(Command, frozen=True, tag="quota.set"):
+    """Limit what can be added from now on. Nothing is removed."""
+
+    quota: Quota
+    value: int
 
 
 class CreateInvitation(Command, frozen=True, tag="invitation.create"):
@@ -170,6 +179,27 @@ class TransferGroup(Command, frozen=True, tag="group.transfer"):
 
     group: str
     user: str
+    actor: str
+    at_ms: int
+
+
+class AssignGroup(Command, frozen=True, tag="group.assign"):
+    """As `TransferGroup`, but by an operator."""
+
+    group: str
+    user: str
+    at_ms: int
+
+
+class SetFallback(Command, frozen=True, tag="group.fallback"):
+    """Allow the members to exchange the group's files without trackers; with an empty `seed`, forbid it.
+
+    The members get a secret that is derived from the random `seed`. They never get the seed, so a removed member cannot
+    compute the next secret.
+    """
+
+    group: str
+    seed: bytes
     actor: str
     at_ms: int
 
@@ -416,6 +446,7 @@ AnyCommand = (
     | EnableUser
     | DeleteUser
     | SetPolicy
+    | SetQuota
     | CreateInvitation
     | CreateGroup
     | DeleteGroup
@@ -429,6 +460,8 @@ AnyCommand = (
     | PromoteMember
     | DemoteMember
     | TransferGroup
+    | AssignGroup
+    | SetFallback
     | CreateGroupLink
     | RevokeGroupLinks
     | AllowGuestLinks

@@ -11,6 +11,7 @@ follows from its path (`cluster/service/watch_hub.py`).
 | request.added / request.removed | /groups/{g}/join-requests/{u} | {"user","requested_at"} / {"reason"} |
 | link.added / link.used / link.removed | /groups/{g}/links/{id} | {"link_id"} / {"link_id","uses_left"} / {"link_id"} |
 | guest_links.changed | /groups/{g}/guest-links | {"allowed"} |
+| fallback.changed | /groups/{g}/fallback | {"allowed"} |
 | file.published / file.replaced | /groups/{g}/files/{n} | the file / the file plus "replaced_manifest_id" |
 | file.removed | /groups/{g}/files/{n} | {"manifest_id","epoch","revoked_manifest_ids"} |
 | swarm.changed | /groups/{g}/files/{n}/swarm/{peer_id} | {"peer_id","user","addresses","manifest_id","pieces","complete","quarantined"} |

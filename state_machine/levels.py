@@ -36,7 +36,14 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.RemovePeer: 2,
     c.RejectAllRequests: 2,
     c.AllowGuestLinks: 2,
+    c.AssignGroup: 2,
+    c.SetFallback: 2,
+    c.SetQuota: 2,
 }
+
+
+# From this level on, operators and their acts are listed.
+OPERATORS_LEVEL: Final = 2
 
 
 # From this level on, a quarantine names its witnesses, and its rules are stricter (`rules/peer_reports.py`).

@@ -7,7 +7,7 @@ A command that would pass a limit is refused with `Code.OVER_LIMIT`. The referen
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal
 
 USER_NAME_CHARS_MAX: Final = 64
 GROUP_NAME_CHARS_MAX: Final = 64
@@ -69,3 +69,13 @@ OPERATOR_ACTS_MAX: Final = 10_000  # kept; the oldest are dropped first
 OPERATOR_TEXT_CHARS_MAX: Final = 256  # of a name, an address, or the subject of an act
 REVOKED_SESSIONS_MAX: Final = 1_000_000
 INVITATIONS_MAX: Final = 10_000
+
+Quota = Literal["users", "groups_per_user", "files_per_group"]  # the limits that operators can lower
+
+
+def quota_max(quota: Quota) -> int:
+    return {
+        "users": USERS_MAX,
+        "groups_per_user": GROUPS_PER_USER_MAX,
+        "files_per_group": FILES_PER_GROUP_MAX,
+    }[quota]

@@ -7,6 +7,7 @@ the answer must be up to date.
 from __future__ import annotations
 
 import heapq
+import hmac
 from collections.abc import Iterable, Iterator
 from typing import Literal
 
@@ -213,6 +214,12 @@ def show_group(state: State, group: str, caller: str) -> GroupInfo | None:
 def allows_guest_links(state: State, group: str) -> bool:
     row = state.groups.get(group)
     return row is not None and row.guest_links
+
+
+def fallback_secret(state: State, group: str) -> str:
+    """Return, in hex, the secret with which members meet when no tracker is left; "" if the owner does not allow it."""
+    row = state.groups.get(group)
+    return hmac.digest(row.fallback_seed, b"members", "sha256").hex() if row and row.fallback_seed else ""
 
 
 def group_id(state: State, group: str) -> int:

@@ -19,6 +19,7 @@ settings.load_profile("no-deadline")
 ONE_WORKER = (  # real processes, set up once for the file
     "tests/chaos/test_live_rights.py",
     "tests/deploy/test_monitoring.py",
+    "tests/trimaran/first_steps/test_join.py",
 )
 
 

@@ -8,7 +8,7 @@ certificate are in the data folder of a node. `tracker init` and `tracker local`
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -133,10 +133,11 @@ def operator_folder(common: CommonOptions, folder: str) -> Path:
 
 
 def note_folder(common: CommonOptions, data_dir: Path) -> None:
-    """Note in the home where a node's data folder was created."""
+    """Note in the home where a node's data folder was created. Does nothing if the home cannot be written."""
     home = common.home_folder
-    home.mkdir(mode=0o700, parents=True, exist_ok=True)
-    (home / _NOTE).write_text(f"{data_dir.absolute()}\n", encoding="utf-8")
+    with suppress(OSError):
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (home / _NOTE).write_text(f"{data_dir.absolute()}\n", encoding="utf-8")
 
 
 def with_noted_cluster(common: CommonOptions) -> CommonOptions:

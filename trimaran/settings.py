@@ -36,6 +36,8 @@ FILE_KEYS = frozenset(
         "checksum",
         "count",
         "data_dir",
+        "dht",
+        "dht_nodes",
         "down",
         "exclude",
         "file",
@@ -49,6 +51,7 @@ FILE_KEYS = frozenset(
         "home",
         "http",
         "http_listen",
+        "if_needed",
         "insecure",
         "interval_seconds",
         "invitation",
@@ -57,12 +60,15 @@ FILE_KEYS = frozenset(
         "keep",
         "key_fingerprint",
         "kill",
+        "lan",
         "lift",
         "limit",
         "list",
         "listen",
         "log_level",
+        "map_port",
         "max_size",
+        "metalink",
         "name",
         "node_id",
         "new_link",
@@ -82,6 +88,7 @@ FILE_KEYS = frozenset(
         "revoke",
         "room",
         "seed",
+        "torrent",
         "tracker",
         "trackers",
         "up",
@@ -90,6 +97,7 @@ FILE_KEYS = frozenset(
         "valid_seconds",
         "watch",
         "with_keys",
+        "without_trackers",
     ]
 )
 _TRUE = frozenset({"1", "true", "yes", "on", "y", "t"})
@@ -130,6 +138,19 @@ def default_options() -> CommonOptions:
         insecure=is_true(value_of("insecure")),
         config=config,
     )
+
+
+def options_of_home(home: Path, like: CommonOptions) -> CommonOptions:
+    """The options for another home, with the trackers of its settings file. Output is as with `like`."""
+    trackers = _as_text(read_file("", str(home)).get("trackers", ""))
+    return CommonOptions(home=str(home), trackers=trackers, json=like.json, quiet=like.quiet)
+
+
+def uses_cluster_of_home(common: CommonOptions) -> bool:
+    """Whether the home's own settings chose the cluster, and not an option or the environment."""
+    if common.config or from_environment("--trackers") or from_environment("--ca") or not common.trackers:
+        return False
+    return common.trackers == options_of_home(common.home_folder, common).trackers
 
 
 def from_environment(option: str) -> str:
@@ -198,6 +219,12 @@ def replace_trackers(common: CommonOptions) -> None:
 def save_listen(common: CommonOptions, listen: str) -> None:
     """Write the peer's address to the home's settings file, so that it has the same port at every start."""
     _add_lines(common, [f"listen = {_quoted(listen)}"])
+
+
+def save_map_port(common: CommonOptions) -> None:
+    """Write to the home's settings file that the peer asks the router for a port, unless the file says something on it."""
+    if "map_port" not in read_file("", common.home):
+        _add_lines(common, ["map_port = true"])
 
 
 def _add_lines(common: CommonOptions, lines: list[str]) -> Path:

@@ -12,6 +12,7 @@ EQUAL_WITHIN_SECONDS = 15.0
 
 
 LED = ("leader", "led")  # by its own word, and by an entry that it sent as the leader of that term
+NEW_CLUSTER = "began a new cluster"  # in place of a role; a new cluster counts its own terms
 
 
 def check_leaders(samples: list[Sample]) -> Verdict:
@@ -19,6 +20,8 @@ def check_leaders(samples: list[Sample]) -> Verdict:
     leaders: dict[int, Sample] = {}
     checked = 0
     for sample in samples:
+        if sample.role == NEW_CLUSTER:
+            leaders.clear()
         if sample.role not in LED:
             continue
         checked += 1

@@ -15,7 +15,6 @@ from types import ModuleType
 from typing import Any
 
 from cluster.consensus import ConsensusStartError
-from cluster.raft import recovery
 from cluster.raft.algorithm.elections import Elections
 from cluster.raft.algorithm.follower import Follower
 from cluster.raft.algorithm.raft import Raft
@@ -27,6 +26,7 @@ from cluster.raft.membership.changes import MembershipChanges
 from cluster.raft.membership.membership import Membership
 from cluster.raft.proposals.proposals import Proposals
 from cluster.raft.reads import ReadBarriers
+from cluster.raft.recovery import startup
 from cluster.raft.snapshots.creation import SnapshotCreation
 from cluster.raft.snapshots.installation import SnapshotInstallation
 from cluster.raft.storage.journal import Journal
@@ -161,9 +161,9 @@ WITHOUT: dict[str, Corrections] = {
     ),
     "2-keep_suffix_after_snapshot": Corrections(
         wrong=(
-            (recovery, "_fit_to_snapshot", "journal.last_index < meta.index", "journal[0][1] != meta.index"),
+            (startup, "_fit_to_snapshot", "journal.last_index < meta.index", "journal[0][1] != meta.index"),
             (
-                recovery,
+                startup,
                 "_fit_to_snapshot",
                 "journal.reset_to(meta.index, meta.term)",
                 "journal.clear(); journal.add(b'', meta.index, meta.term)",

@@ -25,11 +25,28 @@ async def replace(cluster: TrackerCluster, node_id: str) -> None:
 
     Returns when the new tracker votes: before that, another fault could leave no majority.
     """
-    node = cluster.nodes[node_id]
     await cluster.kill(node_id)
-    for entry in node.folder.iterdir():
-        shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+    empty_folder(cluster, node_id)
     await remove(cluster, node_id)
+    await invite(cluster, node_id)
+    await cluster.until_all_vote()
+
+
+def empty_folder(cluster: TrackerCluster, node_id: str) -> None:
+    for entry in cluster.nodes[node_id].folder.iterdir():
+        shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+
+
+def client(cluster: TrackerCluster, *without: str) -> TrackerClient:
+    """The operator's client, which reaches the trackers past their proxies."""
+    first = cluster.nodes[cluster.node_ids[0]].config.folder
+    return TrackerClient(
+        cluster.direct_urls(*without), ca=cluster.ca, client_certificate=(first.operator, first.operator_key)
+    )
+
+
+async def invite(cluster: TrackerCluster, node_id: str) -> None:
+    """Let a tracker with an empty folder join, and start it."""
     for attempt in range(1, JOIN_ATTEMPTS + 1):
         try:
             await _join(cluster, node_id)
@@ -39,18 +56,14 @@ async def replace(cluster: TrackerCluster, node_id: str) -> None:
                 raise
             await asyncio.sleep(1)
     await cluster.start(node_id)
-    await cluster.until_all_vote()
 
 
 async def _join(cluster: TrackerCluster, node_id: str) -> None:
     config = cluster.nodes[node_id].config
-    first = cluster.nodes[cluster.node_ids[0]].config.folder
-    async with TrackerClient(
-        cluster.direct_urls(node_id), ca=cluster.ca, client_certificate=(first.operator, first.operator_key)
-    ) as client:
-        invite = (await client.invite_node(node_id, str(config.raft))).invite
+    async with client(cluster, node_id) as trackers:
+        text = (await trackers.invite_node(node_id, str(config.raft))).invite
     flags = {"http": config.http, "http_listen": str(config.http_listen)}
-    await init_join(invite, config.data_dir, flags, {})
+    await init_join(text, config.data_dir, flags, {})
 
 
 async def remove(cluster: TrackerCluster, node_id: str) -> None:

@@ -35,13 +35,26 @@ def utc_now() -> datetime:
 
 
 class CertificateAuthority:
-    """A certificate that may issue others, with its key."""
+    """A certificate that may issue others, with its key.
 
-    def __init__(self, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
+    After a rotation of the cluster's CA, `chain` leads back to the first CA. Every issued certificate comes with it.
+    """
+
+    def __init__(
+        self,
+        certificate: x509.Certificate,
+        key: ec.EllipticCurvePrivateKey,
+        chain: Sequence[x509.Certificate] = (),
+    ) -> None:
         if certificates.spki(certificate.public_key()) != certificates.spki(key.public_key()):
             raise CertificateError("the authority's certificate and key do not belong together")
         self.certificate = certificate
         self.key = key
+        self.chain = chain
+
+    @property
+    def chain_pem(self) -> str:
+        return "".join(map(pem_of, self.chain))
 
     @property
     def pem(self) -> str:
@@ -49,7 +62,10 @@ class CertificateAuthority:
 
     @classmethod
     def load(cls, certificate: Path, key: Path) -> Self:
-        return cls(certificates.load_certificate(certificate), certificates.load_key(key))
+        own = certificates.load_certificate(certificate)
+        return cls(
+            own, certificates.load_key(key), certificates.certificates_in(certificate.read_bytes())[1:]
+        )
 
     def issue(
         self,
@@ -109,7 +125,7 @@ class PeerAuthority(CertificateAuthority):
             days=PEER_DAYS,
             now=now or utc_now(),
         )
-        return PeerCertificate(pem_of(issued) + self.pem, issued.not_valid_after_utc)
+        return PeerCertificate(pem_of(issued) + self.pem + self.chain_pem, issued.not_valid_after_utc)
 
 
 def root_certificate(

@@ -150,6 +150,14 @@ def load_certificate(path: Path) -> x509.Certificate:
     return parse_certificate(data, str(path))
 
 
+def certificates_in(pem: bytes) -> list[x509.Certificate]:
+    """Return all certificates in a PEM text; none if it has none, or is damaged."""
+    try:
+        return x509.load_pem_x509_certificates(pem)
+    except ValueError:
+        return []
+
+
 def _uris_of(certificate: x509.Certificate) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -243,14 +251,22 @@ def mutual_context(protocol: int, ca: Path, certificate: Path, key: Path) -> ssl
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    trust(context, ca)
     load_chain(context, certificate, key)
+    trust(context, ca, certificate)
     return context
 
 
-def trust(context: ssl.SSLContext, ca: Path) -> None:
+def trust(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
+    """Accept the certificates of nodes, operators and peers from the cluster's CA, and from those before a rotation.
+
+    A former CA's key gives no rights here, because the cluster knows all three by their keys. After a rotation every
+    chain ends with the cluster's first CA.
+    """
     try:
         context.load_verify_locations(cafile=str(ca))
+        for last in certificates_in(own_certificate.read_bytes())[-1:]:
+            if last.subject == last.issuer:
+                context.load_verify_locations(cadata=last.public_bytes(serialization.Encoding.DER))
     except (OSError, ssl.SSLError) as error:
         raise CertificateError(f"cannot use {ca} as the cluster's CA: {_reason(error)}") from error
 

@@ -260,9 +260,8 @@ class Revocations:
     """
 
     def __init__(self) -> None:
-        self._epochs: dict[
-            tuple[str, str, str], int
-        ] = {}  # by group, user and manifest id, of which the last two may be ""
+        # By group, user and manifest id, of which the last two may be "".
+        self._epochs: dict[tuple[str, str, str], int] = {}
 
     def __len__(self) -> int:
         return len(self._epochs)

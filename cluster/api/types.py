@@ -71,6 +71,18 @@ class StatusAnswer(Answer, frozen=True, kw_only=True):
     state_digest: int = 0  # equal on all nodes that name the same `state_digest_at_ms`; 0 before the first
     state_digest_at_ms: int = 0
     clock_ahead_ms: int = 0  # of this node, by the clocks of the others; negative if it is behind
+    ca_pem: str = ""  # the cluster's CA; after a rotation, clients replace their copy with it
+
+
+class CaKeyAnswer(Answer, frozen=True, kw_only=True):
+    key_pem: str  # the key of a CA, then its certificates
+
+
+class CaKeyBody(Body, frozen=True, kw_only=True):
+    """The node gets its certificates from this CA. With `publish`, it also tells clients to trust no other."""
+
+    key_pem: Annotated[str, Meta(max_length=65_536)]
+    publish: bool
 
 
 class AddNodeBody(Body, frozen=True, kw_only=True):
@@ -162,6 +174,15 @@ class OperatorsLogAnswer(Answer, frozen=True, kw_only=True):
 
 class PolicyBody(Body, frozen=True, kw_only=True):
     registration: Literal["open", "invitation"]
+
+
+class QuotaBody(Body, frozen=True, kw_only=True):
+    name: limits.Quota
+    value: Annotated[int, Meta(ge=0, le=limits.USERS_MAX)]
+
+
+class QuotasAnswer(Answer, frozen=True, kw_only=True):
+    quotas: dict[str, int]
 
 
 class InvitationBody(Body, frozen=True, kw_only=True):
@@ -274,6 +295,16 @@ class GuestLinksBody(Body, frozen=True, kw_only=True):
     """`allowed`: members may give files of the group to people outside it. If not, all their guest links end."""
 
     allowed: bool
+
+
+class FallbackBody(Body, frozen=True, kw_only=True):
+    """`allowed`: members may exchange the group's files without trackers, when the cluster is lost."""
+
+    allowed: bool
+
+
+class OwnerBody(Body, frozen=True, kw_only=True):
+    to: UserName
 
 
 class JoinRequestView(Struct, frozen=True, kw_only=True):
@@ -422,6 +453,16 @@ class OwnPeersAnswer(Answer, frozen=True, kw_only=True):
     peers: list[OwnPeerView]
 
 
+class UserExportAnswer(Answer, frozen=True, kw_only=True):
+    """A user with peers. From the groups that the user is in: the user's files, and the log entries that name the user."""
+
+    user: UserView
+    peers: list[OwnPeerView]
+    asked_to_join: list[str]
+    files: list[FileView]
+    logs: dict[str, list[LogView]]  # by group
+
+
 class PeerAnswer(Answer, frozen=True, kw_only=True):
     peer_id: str
     certificate_pem: str  # the peer's certificate, then that of its issuer; "" in an insecure cluster
@@ -566,6 +607,7 @@ class RevocationsAnswer(Answer, frozen=True, kw_only=True):
 
     revocations: list[RevocationView]
     guest_links: bool = False
+    fallback_secret: str = ""  # hex; with it, members meet without trackers. "" unless the owner allows that
 
 
 # --- watch --------------------------------------------------------------------------------------

@@ -125,10 +125,19 @@ class TrackerClient:
         """Return the status as any tracker sees it, or as the tracker with the URL `at` sees it."""
         if at is None:
             return await self._pool.status(self._read_deadline_seconds)
-        request = self._request("status", {}, [], None, None)
-        answer = await self._pool.call_one(at, request, self._read_deadline_seconds)
-        assert isinstance(answer, t.StatusAnswer)
-        return answer
+        return await self._ask_one(at, "status", t.StatusAnswer)
+
+    async def next_ca(self, at: str) -> t.CaKeyAnswer:
+        return await self._ask_one(at, "next_ca", t.CaKeyAnswer)
+
+    async def use_ca(self, at: str, key_pem: str, *, publish: bool) -> t.Done:
+        return await self._ask_one(at, "use_ca", t.Done, t.CaKeyBody(key_pem=key_pem, publish=publish))
+
+    async def show_quotas(self) -> t.QuotasAnswer:
+        return await self._ask("show_quotas", t.QuotasAnswer)
+
+    async def set_quota(self, body: t.QuotaBody, *, key: str | None = None) -> t.Done:
+        return await self._ask("set_quota", t.Done, body=body, key=key)
 
     async def show_ca(self) -> str:
         return (await self._ask("show_ca", bytes)).decode(errors="replace")
@@ -207,6 +216,9 @@ class TrackerClient:
     async def show_user(self, user: str) -> t.UserAnswer:
         return await self._ask("show_user", t.UserAnswer, {"user": user})
 
+    async def export_user(self, user: str) -> t.UserExportAnswer:
+        return await self._ask("export_user", t.UserExportAnswer, {"user": user})
+
     async def disable_user(self, user: str, *, key: str | None = None) -> t.Done:
         return await self._ask("disable_user", t.Done, {"user": user}, key=key)
 
@@ -219,11 +231,18 @@ class TrackerClient:
     # --- groups ---------------------------------------------------------------------------------
 
     async def list_groups(self) -> t.GroupsAnswer:
-        """List all groups, page by page."""
-        answer = await self._ask("list_groups", t.GroupsAnswer)
+        """List all groups, as a user."""
+        return await self._all_pages_of_groups("list_groups")
+
+    async def list_all_groups(self) -> t.GroupsAnswer:
+        """List all groups, as an operator."""
+        return await self._all_pages_of_groups("list_all_groups")
+
+    async def _all_pages_of_groups(self, route: str) -> t.GroupsAnswer:
+        answer = await self._ask(route, t.GroupsAnswer)
         groups, after = answer.groups, answer.after
         while after:
-            page = await self._ask("list_groups", t.GroupsAnswer, query=[("after", after)])
+            page = await self._ask(route, t.GroupsAnswer, query=[("after", after)])
             groups, after = groups + page.groups, page.after
         return msgspec.structs.replace(answer, groups=groups, after="")
 
@@ -255,6 +274,13 @@ class TrackerClient:
     async def allow_guest_links(self, group: str, allowed: bool, *, key: str | None = None) -> t.Done:
         body = t.GuestLinksBody(allowed=allowed)
         return await self._ask("allow_guest_links", t.Done, {"g": group}, body=body, key=key)
+
+    async def allow_fallback(self, group: str, allowed: bool, *, key: str | None = None) -> t.Done:
+        body = t.FallbackBody(allowed=allowed)
+        return await self._ask("allow_fallback", t.Done, {"g": group}, body=body, key=key)
+
+    async def assign_group(self, group: str, user: str, *, key: str | None = None) -> t.Done:
+        return await self._ask("assign_group", t.Done, {"g": group}, body=t.OwnerBody(to=user), key=key)
 
     async def list_join_requests(self, group: str) -> t.JoinRequestsAnswer:
         return await self._ask("list_join_requests", t.JoinRequestsAnswer, {"g": group})
@@ -421,6 +447,15 @@ class TrackerClient:
             # This machine's clock is ahead. With this answer, new keys follow the trackers' clock.
             request = self._request(name, path or {}, list(query), body, None)
             answer = await self._pool.call(request, deadline_seconds)
+        assert isinstance(answer, answer_type), f"{name} answers {answer_type.__name__}"
+        return answer
+
+    async def _ask_one(
+        self, tracker: str, name: str, answer_type: type[A], body: msgspec.Struct | None = None
+    ) -> A:
+        """Ask the tracker with this URL, and no other."""
+        request = self._request(name, {}, [], body, None)
+        answer = await self._pool.call_one(tracker, request, self._read_deadline_seconds)
         assert isinstance(answer, answer_type), f"{name} answers {answer_type.__name__}"
         return answer
 

@@ -16,9 +16,8 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 _DIFFERENCE_MS_MAX = 60_000
-_ahead_ms = (
-    0  # this machine's clock against the trackers'; one for the process, because the machine has one clock
-)
+# This machine's clock against the trackers'; one for the process, because the machine has one clock.
+_ahead_ms = 0
 
 
 def compare_clock(date: str | None) -> None:

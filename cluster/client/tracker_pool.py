@@ -18,7 +18,6 @@ from urllib.parse import urlsplit
 import aiohttp
 from yarl import URL
 
-from cluster.api.certificates import tracker_context
 from cluster.api.routes import BY_NAME
 from cluster.api.types import StatusAnswer, WatchMessage
 from cluster.client.candidates import Candidates
@@ -33,6 +32,7 @@ from cluster.client.http_exchange import (
     parse_problem,
     rests_on_one_node,
 )
+from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Follower, Heartbeat
 
 LEARN_SECONDS = 300.0
@@ -89,9 +89,10 @@ class TrackerPool:
         self._candidates = Candidates(urls, jitter)
         self._learn(learnt)
         is_encrypted = any(url.startswith("https:") for url in urls)
+        self._trusted_ca = TrustedCa(ca, client_certificate) if is_encrypted else None
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(
-                ssl=tracker_context(ca, client_certificate) if is_encrypted else True,
+                ssl=self._trusted_ca or True,
                 limit=0,
                 keepalive_timeout=30.0,
             ),
@@ -185,7 +186,7 @@ class TrackerPool:
         raise Unavailable(f"no tracker could answer: {'; '.join(failures)}")
 
     async def status(self, deadline_seconds: float) -> StatusAnswer:
-        """Return the cluster's status, and learn its nodes from it. Raises a `TrackerError`."""
+        """Return the cluster's status, and learn its nodes and its CA from it. Raises a `TrackerError`."""
         route = BY_NAME["status"]
         answer = await self._failover.call(Request(route, route.path), deadline_seconds)
         assert isinstance(answer, StatusAnswer)
@@ -195,6 +196,8 @@ class TrackerPool:
         self._learn(node.address for node in answer.nodes)
         if self._on_learnt is not None and self.urls != before:
             await self._on_learnt(self.urls)
+        if self._trusted_ca is not None and not self._insecure:
+            await asyncio.to_thread(self._trusted_ca.follow, answer.ca_pem)
         return answer
 
     def follow(

@@ -24,7 +24,7 @@ from cluster.api import problems as kinds
 from cluster.api.routes import BY_NAME, ROUTES, Access, Route
 from cluster.api.types import Answer
 from cluster.http import files, group_links, groups, health, nodes, swarms, tokens, users, watch
-from cluster.http.operating import operators, people
+from cluster.http.operating import ca_rotation, operators, people
 from cluster.service.budget import Budget, RateLimit
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request, check_request_id
@@ -36,7 +36,20 @@ Handler = Callable[[Service, Request], Awaitable[Answer | web.StreamResponse]]
 
 HANDLERS: dict[str, Handler] = {
     handler.__name__: handler
-    for module in (files, group_links, groups, health, nodes, operators, people, swarms, tokens, users, watch)
+    for module in (
+        ca_rotation,
+        files,
+        group_links,
+        groups,
+        health,
+        nodes,
+        operators,
+        people,
+        swarms,
+        tokens,
+        users,
+        watch,
+    )
     for handler in module.HANDLERS
 }
 

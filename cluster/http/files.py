@@ -23,7 +23,7 @@ def file_not_found(request: Request) -> ProblemError:
     )
 
 
-def _view(info: FileInfo) -> t.FileView:
+def file_view(info: FileInfo) -> t.FileView:
     return t.FileView(
         group=info.group,
         name=info.name,
@@ -43,7 +43,7 @@ def _view(info: FileInfo) -> t.FileView:
 async def list_files(service: Service, request: Request) -> t.FilesAnswer:
     await require_member(service, request)
     return t.FilesAnswer(
-        files=[_view(info) for info in queries.list_files(service.machine.state, request.group)]
+        files=[file_view(info) for info in queries.list_files(service.machine.state, request.group)]
     )
 
 
@@ -52,7 +52,7 @@ async def show_file(service: Service, request: Request) -> t.FileAnswer:
     info = queries.show_file(service.machine.state, request.group, request.params["name"])
     if info is None:
         raise file_not_found(request)
-    return t.FileAnswer(file=_view(info))
+    return t.FileAnswer(file=file_view(info))
 
 
 async def publish_file(service: Service, request: Request) -> t.FileAnswer:
@@ -90,7 +90,7 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
             request.user,
             now_ms,
         )
-    return t.FileAnswer(file=_view(info), revision=outcome.revision)
+    return t.FileAnswer(file=file_view(info), revision=outcome.revision)
 
 
 async def remove_file(service: Service, request: Request) -> t.Done:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import secrets
+
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.service.problems import ProblemError
@@ -21,10 +23,12 @@ from state_machine.commands import (
     RejectAllRequests,
     RejectRequest,
     RequestJoin,
+    SetFallback,
     TransferGroup,
     WithdrawRequest,
 )
 from state_machine.queries import Membership
+from state_machine.state.rows import LogEntry
 from state_machine.timestamps import rfc3339
 
 
@@ -65,8 +69,13 @@ async def carry_out(service: Service, request: Request, command: AnyCommand) -> 
 
 async def list_groups(service: Service, request: Request) -> t.GroupsAnswer:
     """List the groups after the name `after`, or with `own=true` those in which the caller is a member or asks to join."""
+    return await groups_page(service, request, request.user)
+
+
+async def groups_page(service: Service, request: Request, user: str) -> t.GroupsAnswer:
+    """Return the groups that the query asks for, with the roles of `user`."""
     await service.wait_until_fresh(request)
-    state, user, count_max = service.machine.state, request.user, limits.GROUPS_PER_PAGE_MAX
+    state, count_max = service.machine.state, limits.GROUPS_PER_PAGE_MAX
     is_own = request.query("own") == "true"
     found = (
         queries.own_groups(state, user)
@@ -164,6 +173,13 @@ async def allow_guest_links(service: Service, request: Request) -> t.Done:
     return await carry_out(service, request, command)
 
 
+async def allow_fallback(service: Service, request: Request) -> t.Done:
+    seed = secrets.token_bytes(32) if request.body.allowed else b""
+    return await carry_out(
+        service, request, SetFallback(request.group, seed, request.user, service.wall_ms())
+    )
+
+
 async def list_join_requests(service: Service, request: Request) -> t.JoinRequestsAnswer:
     await require_admin(service, request, "list the requests to join")
     requests = [
@@ -192,17 +208,18 @@ async def reject_all_requests(service: Service, request: Request) -> t.Done:
 
 async def group_log(service: Service, request: Request) -> t.LogAnswer:
     await require_admin(service, request, "read its log")
-    entries = [
-        t.LogView(
-            revision=entry.revision,
-            at=rfc3339(entry.at_ms),
-            actor=entry.actor,
-            action=entry.action,
-            subject=entry.subject,
-        )
-        for entry in queries.group_log(service.machine.state, request.group)
-    ]
-    return t.LogAnswer(entries=entries)
+    entries = queries.group_log(service.machine.state, request.group)
+    return t.LogAnswer(entries=[log_view(entry) for entry in entries])
+
+
+def log_view(entry: LogEntry) -> t.LogView:
+    return t.LogView(
+        revision=entry.revision,
+        at=rfc3339(entry.at_ms),
+        actor=entry.actor,
+        action=entry.action,
+        subject=entry.subject,
+    )
 
 
 HANDLERS = (
@@ -214,6 +231,7 @@ HANDLERS = (
     put_member,
     remove_member,
     allow_guest_links,
+    allow_fallback,
     list_join_requests,
     request_join,
     delete_join_request,

@@ -51,6 +51,7 @@ async def list_revocations(service: Service, request: Request) -> t.RevocationsA
     ]
     return t.RevocationsAnswer(
         revocations=revocations,
+        fallback_secret=queries.fallback_secret(service.machine.state, request.group),
         guest_links=queries.allows_guest_links(service.machine.state, request.group),
     )
 

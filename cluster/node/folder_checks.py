@@ -11,6 +11,7 @@ import shutil
 import stat
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
@@ -21,6 +22,7 @@ from typing import Final
 from cluster.api import certificates
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import sync_data
+from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.data_folder import DataFolder
 
 _LOG_BYTES: Final = 64 << 20
@@ -84,6 +86,11 @@ def _certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
 def _keys(folder: DataFolder) -> Finding:
     pairs = [(folder.certificate, folder.key), (folder.peer_authority, folder.peer_authority_key)]
     if folder.ca_key.exists():
+        with suppress(OSError, CertificateError):  # the loop below reports them
+            if ClusterAuthority.load(folder.ca, folder.ca_key).pem != folder.ca.read_text():
+                return Finding(
+                    "keys", State.SOON, "a rotation of the CA is not finished", "trimaran cluster ca rotate"
+                )
         pairs.append((folder.ca, folder.ca_key))
     if folder.operator.exists():
         pairs.append((folder.operator, folder.operator_key))

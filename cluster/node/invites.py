@@ -213,6 +213,6 @@ def make_invite(
 
 def make_tracker_link(config: NodeConfig, valid_seconds: int) -> TrackerLink:
     """Create an invite for any machine, as a link. The node must run when the link is used. Raises `AuthorityError`."""
-    authority = load_cluster_authority(config.folder)
+    load_cluster_authority(config.folder)  # without the CA's key, this node could not certify the new one
     secret, _ = Invites(config.folder.invites, wall_ms).create("", "", valid_seconds)
-    return TrackerLink(config.http, secret, pin_of(authority.pem))
+    return TrackerLink(config.http, secret, pin_of(config.folder.ca.read_bytes()))

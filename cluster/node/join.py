@@ -57,28 +57,31 @@ class NodeAuthority:
         self._now_ms = now_ms
         self._invites = Invites(folder.invites, now_ms)
         self._peer_authority: PeerAuthority | None = None
-        self._ca: Certificate | None = None
+        self._ca_pem = folder.ca.read_text()
+        self._authorities = self._read_authorities()
         self.admission = NodeAdmission(folder, self._invites, consensus)
 
     def reload(self) -> None:
-        """Read the authority for peers again, after its certificate was renewed."""
+        """Read the certificates again, after they were renewed."""
+        self._ca_pem = self._folder.ca.read_text()
+        self._authorities = self._read_authorities()
         self._peer_authority = PeerAuthority.load(
             self._folder.peer_authority, self._folder.peer_authority_key
         )
 
     def ca_pem(self) -> str:
-        return self._folder.ca.read_text()
+        return self._ca_pem
 
     def operator_of(self, connection: SSLInfo) -> Operator | None:
-        return tls.operator_of(connection, self._ca_certificate())
+        return tls.operator_of(connection, *self._authorities)
 
     def node_key_of(self, connection: SSLInfo) -> str | None:
-        return tls.node_key_of(connection, self._ca_certificate())
+        return tls.node_key_of(connection, *self._authorities)
 
-    def _ca_certificate(self) -> Certificate:
-        if self._ca is None:
-            self._ca = certificates.load_certificate(self._folder.ca)
-        return self._ca
+    def _read_authorities(self) -> list[Certificate]:
+        """Return the cluster's CA, and after a rotation the others in the chain of this node's certificate."""
+        chain = certificates.certificates_in(self._folder.certificate.read_bytes())[1:]
+        return [certificates.parse_certificate(self._ca_pem), *chain]
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
         return await asyncio.to_thread(self._certify_operator, csr_pem, name)
@@ -144,7 +147,7 @@ class NodeAuthority:
             return t.JoinAnswer(
                 cluster_id=self._cluster_id,
                 ca_pem=authority.pem,
-                ca_key_pem=certificates.key_pem(authority.key).decode(),
+                ca_key_pem=authority.key_pem.decode(),
                 certificate_pem=authority.issue_node(body.csr_pem, body.id, hosts),
                 peer_ca_certificate_pem=authority.issue_peer_authority(body.peer_ca_csr_pem, body.id),
                 members=[

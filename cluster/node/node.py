@@ -182,6 +182,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         )
         operators = OperatorsCheck(folder, config.node_id, service)
         if authority is not None:
+            service.ca_rotation = renewal
             renewal.start()
             operators.start()
             authority.admission.start()

@@ -17,6 +17,7 @@ from cluster.service.problems import ProblemError
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import PutOperator
+from state_machine.levels import OPERATORS_LEVEL
 
 _log = logging.getLogger("cluster.operators")
 
@@ -41,6 +42,8 @@ class OperatorsCheck:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
+        while self._service.machine.log_level < OPERATORS_LEVEL:  # noqa: ASYNC110 - until all nodes are upgraded
+            await asyncio.sleep(RETRY_SECONDS)
         await self._list_own()
         while True:
             self.warn()
@@ -65,7 +68,7 @@ class OperatorsCheck:
                     command = PutOperator(key, name, self._node_id, self._service.wall_ms(), expires_ms)
                     await self._service.write_idempotent(command)
                 return
-            except ProblemError:  # no quorum yet, or a node that must be upgraded first
+            except ProblemError:  # no quorum yet
                 await asyncio.sleep(RETRY_SECONDS)
 
     def warn(self) -> None:

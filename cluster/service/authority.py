@@ -1,4 +1,7 @@
-"""The interface of the certificate authority that the service uses. `cluster/node/join.py` implements it."""
+"""The interfaces of the certificate authority that the service uses.
+
+`cluster/node/join.py` implements `Authority`, and `cluster/node/certificates/renewal.py` implements `CaRotation`.
+"""
 
 from __future__ import annotations
 
@@ -71,3 +74,13 @@ class Authority(Protocol):
 
         Raises `AuthorityError`.
         """
+
+
+class CaRotation(Protocol):
+    """One node's part in a rotation of the cluster's CA. Both methods may be repeated, and raise `AuthorityError`."""
+
+    async def next_ca(self) -> str:
+        """Return key and certificates of the next CA. Make it, unless this node uses one that is not published yet."""
+
+    async def use_ca(self, key_pem: str, *, publish: bool) -> None:
+        """Issue this node's certificates with that CA. With `publish`, tell clients to trust only that CA."""

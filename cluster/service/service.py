@@ -17,19 +17,21 @@ import asyncio
 import logging
 import time
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, Final
 
 from cluster.api import problems as kinds
 from cluster.consensus import Applied, BarrierError, Consensus, Rejected, Role
 from cluster.service import problems
-from cluster.service.authority import Authority
+from cluster.service.authority import Authority, CaRotation
+from cluster.service.log_level import RAISE_SECONDS, common_level, require_level
 from cluster.service.metrics import Metrics
 from cluster.service.peers.announcements import Announcer
 from cluster.service.peers.dial_back import DialBack
 from cluster.service.peers.leases import ROUNDS_PER_LEASE, Expiry, LeaseTimer, Renewals
 from cluster.service.peers.relay import Relay
+from cluster.service.periodic_tasks import PeriodicTasks
 from cluster.service.problems import ProblemError
 from cluster.service.request import NO_SESSION, Request
 from cluster.service.sessions import Attempts, Passwords, Sessions, session_ended
@@ -48,7 +50,6 @@ _KEY_SECONDS: Final = 5.0  # between two checks of the signing keys
 _FIRST_KEY_SECONDS: Final = 0.25  # the same until the cluster knows this node's first key
 _COMPARISON_SECONDS: Final = 2.0
 _SESSION_ROUND_SECONDS: Final = 30.0
-_LOG_LEVEL_SECONDS: Final = 0.5
 _CLOCK_SECONDS: Final = 5.0
 _BEHIND_ENTRIES_MAX: Final = 10_000
 
@@ -70,6 +71,7 @@ class Service:
         self.machine = machine
         self.settings = settings
         self.authority = authority
+        self.ca_rotation: CaRotation | None = None  # set by a node that has certificates
         self.wall_ms = wall_ms
         self.monotonic = monotonic
         self.metrics = Metrics()
@@ -86,7 +88,7 @@ class Service:
             machine, self._propose_announcements, self.renewals.add, self.barrier, wall_ms
         )
         self._expiry = Expiry(LeaseTimer(settings.lease_seconds), self._try_write)
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = PeriodicTasks()
         self._is_stopping = False
         self._has_clock_error = False  # as last logged
         self._clock_offset_ms = wall_ms() - monotonic() * 1000  # at the last round of pruning
@@ -105,19 +107,18 @@ class Service:
         self.keys.load()
         settings = self.settings
         lease_round = settings.lease_seconds / ROUNDS_PER_LEASE
-        self._start_task("heartbeat", self._heartbeat_round, settings.heartbeat_seconds)
-        self._start_task("sweep", self._sweep_round, settings.heartbeat_seconds)
-        self._start_task("renewal", self.renewals.renew, settings.renew_seconds)
-        self._start_task("expiry", self._expiry_round, lease_round)
-        self._start_task("log level", self._log_level_round, _LOG_LEVEL_SECONDS)
-        self._start_task("clock", self._clock_round, _CLOCK_SECONDS)
-        self._start_task("prune", self._prune_round, settings.prune_seconds)
-        self._start_task("comparison", self._comparison_round, _COMPARISON_SECONDS)
-        self._start_task("sessions", self._session_round, _SESSION_ROUND_SECONDS)
-        self._tasks.append(asyncio.create_task(self._update_keys(), name="trimaran keys"))
-
-    def _start_task(self, name: str, work: Callable[[], Awaitable[None]], seconds: float) -> None:
-        self._tasks.append(asyncio.create_task(self._repeat(name, work, seconds), name=f"trimaran {name}"))
+        self._tasks.add("heartbeat", self._heartbeat_round, settings.heartbeat_seconds)
+        self._tasks.add("sweep", self._sweep_round, settings.heartbeat_seconds)
+        self._tasks.add("renewal", self.renewals.renew, settings.renew_seconds)
+        self._tasks.add("expiry", self._expiry_round, lease_round)
+        self._tasks.add("log level", self._log_level_round, RAISE_SECONDS)
+        self._tasks.add("clock", self._clock_round, _CLOCK_SECONDS)
+        self._tasks.add("prune", self._prune_round, settings.prune_seconds)
+        self._tasks.add("comparison", self._comparison_round, _COMPARISON_SECONDS)
+        self._tasks.add("sessions", self._session_round, _SESSION_ROUND_SECONDS)
+        self._tasks.add(
+            "keys", self.keys.update, 0, lambda: _KEY_SECONDS if self.keys.ready else _FIRST_KEY_SECONDS
+        )
 
     async def stop(self) -> None:
         """End the event streams and the periodic tasks. Can be called twice."""
@@ -126,30 +127,8 @@ class Service:
         self._is_stopping = True
         self.hub.stop()
         self.relay.stop()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()
         self.passwords.close()
-
-    async def _repeat(self, name: str, work: Callable[[], Awaitable[None]], seconds: float) -> None:
-        loop = asyncio.get_running_loop()
-        due = loop.time() + seconds
-        while True:
-            await asyncio.sleep(max(0.0, due - loop.time()))
-            due = max(due + seconds, loop.time())
-            await self._run_safely(name, work())
-
-    async def _run_safely(self, name: str, work: Awaitable[None]) -> None:
-        """Log an exception instead of raising it, so that the periodic task goes on."""
-        try:
-            await work
-        except Exception:
-            log.exception("a periodic task failed unexpectedly: %s", name)
-
-    async def _update_keys(self) -> None:
-        while True:
-            await self._run_safely("keys", self.keys.update())
-            await asyncio.sleep(_KEY_SECONDS if self.keys.ready else _FIRST_KEY_SECONDS)
 
     async def _heartbeat_round(self) -> None:
         if self.consensus.quorum_age_seconds() < self.settings.heartbeat_quorum_seconds:
@@ -171,7 +150,7 @@ class Service:
     async def _prune_round(self) -> None:
         # What is pruned cannot come back, so a clock that was set since the last round is not believed yet.
         before_ms, self._clock_offset_ms = self._clock_offset_ms, self.wall_ms() - self.monotonic() * 1000
-        was_set = abs(self._clock_offset_ms - before_ms) > self.settings.skew_seconds * 1000
+        was_set = abs(self._clock_offset_ms - before_ms) > max(1.0, self.settings.skew_seconds) * 1000
         if self.consensus.is_leader() and not was_set and not self.clock_error():
             await self._try_write(Prune(self.wall_ms() - round(self.settings.skew_seconds * 1000)))
             signers = {key.node_id for key in queries.signing_keys(self.machine.state)}
@@ -187,7 +166,7 @@ class Service:
     async def _log_level_round(self) -> None:
         """Raise the cluster's log level once every node understands a higher one."""
         if self.consensus.is_leader():
-            common = min(node.log_level for node in self.consensus.status().nodes)
+            common = common_level(self.consensus)
             if common > self.machine.log_level:
                 await self._try_write(RaiseLevel(min(common, self.machine.log_level_max)))
 
@@ -347,7 +326,7 @@ class Service:
             if not self.consensus.is_leader():
                 await self.barrier()
             self.check_session(request)
-        self._check_log_level(command)
+        await require_level(self.consensus, self.machine, level_of(command))
         data = codec.encode(
             command,
             caller=caller or request.user,
@@ -355,25 +334,6 @@ class Service:
             request_hash=request_hash or request.request_hash(),
         )
         return await self._propose(data)
-
-    def _check_log_level(self, command: AnyCommand) -> None:
-        """Raise `ProblemError` for a command that some nodes do not understand yet. Their states would differ for good."""
-        needed = level_of(command)
-        if needed <= self.machine.log_level:
-            return
-        nodes = self.consensus.status().nodes
-        old = ", ".join(sorted(node.info.node_id for node in nodes if node.log_level < needed))
-        if not old:  # the leader raises the level within moments
-            raise ProblemError(
-                kinds.UNAVAILABLE,
-                "The cluster is new, or was just upgraded, and does not take this request yet. Nothing was done.",
-                retry_after_seconds=_LOG_LEVEL_SECONDS,
-            )
-        raise ProblemError(
-            kinds.UNSUPPORTED,
-            "Some nodes run a version of Trimaran that does not know this request yet. Nothing was done.",
-            hint=f"Upgrade the nodes, or wait until they are connected: {old}.",
-        )
 
     async def write_without_session_check(
         self, request: Request, command: AnyCommand, request_hash: bytes
@@ -387,7 +347,7 @@ class Service:
     async def write_idempotent(self, command: AnyCommand) -> outcomes.Applied:
         """Carry out a command that has no request id, because repeating it does no harm. Raises `ProblemError`."""
         if not isinstance(command, RaiseLevel):
-            self._check_log_level(command)
+            await require_level(self.consensus, self.machine, level_of(command))
         return await self._propose(codec.encode(command))
 
     async def _propose(self, data: bytes) -> outcomes.Applied:

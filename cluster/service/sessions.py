@@ -29,9 +29,8 @@ from state_machine.machine import StateMachine
 
 _R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
-_FEW_FAILURES: Final = (
-    3  # of one account, with which it may sign in from an address that has failed too often
-)
+# Of one account, with which it may sign in from an address that has failed too often.
+_FEW_FAILURES: Final = 3
 
 
 def new_invitation() -> tuple[str, str]:

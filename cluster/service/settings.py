@@ -41,9 +41,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     relay_connections_max: int = 1_000  # connections that are passed on to peers at the same time; 0: none
     relay_user_connections_max: int = 200  # the same for the peers of one user
     relay_user_bytes_per_second: int = 50_000_000  # passed on for the peers of one user
-    relay_user_bytes_per_day: int = (
-        500_000_000_000  # the same within a day; then the node refuses until the next
-    )
+    relay_user_bytes_per_day: int = 500_000_000_000  # the same within a day
 
     # Rights.
     session_seconds: float = 30 * 86_400  # how long a sign-in lasts; a running peer renews it

@@ -91,7 +91,7 @@ def default(key: str, value: float) -> str:
     if "_seconds" in key:
         units = (("days", 86_400), ("min", 60))
     for unit, size in units:
-        if value >= size and value % size == 0:
+        if size <= value < 1_000_000 * size and value % size == 0:
             return f"`{value}` ({value / size:g} {unit})"
     return f"`{value}`"
 

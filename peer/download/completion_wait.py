@@ -18,9 +18,8 @@ from peer.tracker.agent import TrackerAgent
 PROGRESS_SECONDS: Final = 0.2  # between reports, while a download is young
 PROGRESS_SECONDS_MAX: Final = 0.5
 PROGRESS_SHARE: Final = 0.1  # the time between reports grows to this share of the time since the start
-ALONE_SECONDS: Final = (
-    60.0  # a `get` in the foreground gives up after so long without progress and without peers
-)
+# A `get` in the foreground gives up after so long without progress and without peers.
+ALONE_SECONDS: Final = 60.0
 REPLACED_SECONDS: Final = 5.0  # every `get` gives up after so long, if the file has a new version
 
 

@@ -19,9 +19,8 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
 
 FIND_SECONDS_MIN: Final = 1.0  # between two requests for the peers of the same swarm
-OUTDATED_SECONDS: Final = (
-    3.0  # after this time, a report that a peer cannot be reached may be wrong, and is given up
-)
+# After this time, a report that a peer cannot be reached may be wrong, and is given up.
+OUTDATED_SECONDS: Final = 3.0
 REPORT_SECONDS_MAX: Final = 2.0  # how long a stopping peer waits for unfinished reports
 
 

@@ -2,9 +2,10 @@
 
 The engine (`session/engine.py`) makes `GuestLinks`, and asks it to check all links whenever a right may have changed.
 
-    links.py      which links there are, how long each counts, and what ends it
-    server.py     answers the requests of guests: the page of a link, and files with ranges
-    pages.py      the pages that a browser shows
-    torrent.py    writes the .torrent of a link
-    metalink.py   writes the .meta4 of a link
+    server.py         answers the requests of guests: the page of a link, and files with ranges
+    pages.py          the pages that a browser shows
+    descriptions.py   writes the .torrent and the .meta4 of a link
+    announces.py      tells BitTorrent clients about each other
+    seeding.py        runs libtorrent for the links that are seeded
+    links.py          which links there are, how long each counts, and what ends it
 """

@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from cluster.client.errors import TrackerError
-from peer.api import Exit, GuestAddress, GuestLinkReport, PeerSettings, State, TrimaranError
+from peer.api import Exit, GuestAddress, GuestLinkReport, Limits, PeerSettings, State, TrimaranError
 from peer.errors import translate_tracker_error
 from peer.home.state_db import ShareKey, StateDatabase
 from peer.sharing.catalog import ShareCatalog, SharingContext
@@ -48,6 +48,8 @@ class GuestLink(Struct, kw_only=True):
     made_ms: int
     expires_ms: int
     fetched_bytes: int = 0
+    info_hash: str = ""  # of its torrent, in hex
+    is_seeded: bool = False  # by BitTorrent's own protocol
 
     @property
     def link_id(self) -> str:
@@ -81,7 +83,9 @@ class GuestContext(SharingContext, Protocol):
     settings: PeerSettings
     catalog: ShareCatalog
 
+    def limits(self) -> Limits: ...
     def source_changed(self, swarm: Swarm, change: SourceChangedError) -> None: ...
+    async def find_damage(self, swarm: Swarm, index: int) -> bool: ...
 
 
 class GuestLinks:
@@ -91,7 +95,7 @@ class GuestLinks:
         self._context = context
         saved = _load(context.database)
         self.address = address or saved.address
-        self._url = saved.url
+        self.url = saved.url
         self._links = {link.secret: link for link in saved.links}
         self._is_allowed: dict[str, bool] = {}  # by group; unknown until a tracker told it
         self._is_saved = True
@@ -207,6 +211,13 @@ class GuestLinks:
             raise _disk_full("No link was made.")
         return link
 
+    async def set_torrent(self, link: GuestLink, info_hash: str, *, is_seeded: bool) -> None:
+        """Raises TrimaranError."""
+        link.info_hash, link.is_seeded = info_hash, is_seeded
+        if not await self._save():
+            raise _disk_full("No link was made.")
+        self.on_change()
+
     async def end(self, named: str) -> GuestLink:
         """End the link with this id, secret or URL, and the transfers that use it. Raises TrimaranError."""
         link = next((each for each in self if each.link_id == named or each.secret in named.split("/")), None)
@@ -230,7 +241,7 @@ class GuestLinks:
         """Save all links. Return whether that succeeded; `check` tries again later."""
         async with self._saving:
             self._is_saved = True
-            body = msgspec.msgpack.encode(_Saved(list(self), self.address, self._url))
+            body = msgspec.msgpack.encode(_Saved(list(self), self.address, self.url))
             try:
                 await asyncio.to_thread(self._context.database.put_setting, _SETTING, body)
             except OSError as error:
@@ -240,8 +251,8 @@ class GuestLinks:
 
     async def save_address(self, address: GuestAddress, url: str) -> None:
         """Keep where the links are served, so that their URLs stay the same after the next start."""
-        if (address, url) != (self.address, self._url):
-            self.address, self._url = address, url
+        if (address, url) != (self.address, self.url):
+            self.address, self.url = address, url
             await self._save()
 
     async def stop(self) -> None:
@@ -250,7 +261,7 @@ class GuestLinks:
             await self._save()
 
     def report(self, link: GuestLink) -> GuestLinkReport:
-        return _report(link, self._url, "" if self.served(link) else "it cannot be served now")
+        return _report(link, self.url, "" if self.served(link) else "it cannot be served now")
 
 
 def saved_guest_links(database: StateDatabase) -> list[GuestLinkReport]:
@@ -283,6 +294,7 @@ def _report(link: GuestLink, url: str, reason: str) -> GuestLinkReport:
         encrypted=url.startswith("https:"),
         fetched_bytes=link.fetched_bytes,
         reason=reason,
+        info_hash=link.info_hash or None,
     )
 
 

@@ -6,6 +6,7 @@ and asks `links.py` about every request and, while it sends, about every right t
     /s/SECRET/NAME             the file; for a browser a page with a button
     /s/SECRET/FOLDER/          a page with the files in a folder
     /s/SECRET/FOLDER/PATH      a file in a folder
+    /announce/SECRET           the other BitTorrent clients of a seeded link; also by UDP, at the same port
 
 The addresses of files are those of a web seed (BEP 19).
 """
@@ -16,7 +17,9 @@ import asyncio
 import errno
 import logging
 import re
+import socket
 import ssl
+import time
 from bisect import bisect_left
 from contextlib import suppress
 from typing import Final
@@ -28,8 +31,11 @@ from msgspec.structs import replace
 from cluster.api.network.acceptor import network_of
 from peer.api import Exit, GuestAddress, TrimaranError
 from peer.guests import pages
+from peer.guests.announces import Announces
+from peer.guests.descriptions import Descriptions
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
-from peer.manifest import Layout
+from peer.guests.seeding import Seeding
+from peer.manifest import Layout, Span
 from peer.sharing.connections import LimitedServer
 from peer.sharing.uploads import Uploads, reset
 from peer.storage.content import SourceChangedError
@@ -44,6 +50,8 @@ WRITE_SECONDS_MAX: Final = 60.0  # a guest who does not read for so long loses t
 IDLE_SECONDS_MAX: Final = 30.0
 RETRY_SECONDS: Final = 5.0  # while another program has the port
 CERTIFICATE_SECONDS: Final = 3600.0  # between readings of a certificate, which is renewed from time to time
+# A piece that was hashed within this time is not hashed again for the next block.
+VERIFIED_SECONDS: Final = 10.0
 # Somewhere outside: guests are not where the trackers are.
 _OUTSIDE: Final = "https://192.0.2.1"
 _RANGE: Final = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
@@ -59,7 +67,13 @@ class GuestServer:
         self._http: LimitedServer | None = None
         self._opening = asyncio.Lock()
         self._port = 0
-        links.on_change = self._end_transfers
+        self._seeding = Seeding(context, links)
+        self._announces = Announces(self._seeding)
+        self._udp: asyncio.DatagramTransport | None = None
+        self.descriptions = Descriptions(context, links, self._seeding)
+        self._verified: set[tuple[str, int]] = set()  # manifest id and piece
+        self._verified_until = 0.0
+        links.on_change = self._links_changed
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -96,7 +110,7 @@ class GuestServer:
         runner = web.ServerRunner(http, shutdown_timeout=0.5)
         await runner.setup()
         try:
-            _, self._port = await http.listen(host.strip("[]"), int(port or 0))
+            bound_host, self._port = await http.listen(host.strip("[]"), int(port or 0))
         except OSError as error:
             await runner.cleanup()
             in_use = error.errno == errno.EADDRINUSE
@@ -108,6 +122,12 @@ class GuestServer:
                 hint="Choose another address with --guests HOST:PORT. Links that were sent already then no longer work.",
             ) from error
         self._http, self._runner = http, runner
+        try:
+            self._udp, _ = await asyncio.get_running_loop().create_datagram_endpoint(
+                lambda: self._announces, local_addr=(bound_host, self._port)
+            )
+        except OSError as error:
+            log.warning("BitTorrent clients can announce themselves only by HTTP: %s", error)
         if tls is not None:
             self._context.run_in_background(_keep_reading_certificate(tls, address))
 
@@ -122,18 +142,27 @@ class GuestServer:
             local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_OUTSIDE])
             url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
         await self._links.save_address(replace(address, listen=f"{host}:{self._port}"), url)
+        with suppress(OSError):
+            resolved = await asyncio.to_thread(socket.gethostbyname_ex, urlsplit(url).hostname or "")
+            self._announces.own_hosts = resolved[2]
 
     async def stop(self) -> None:
         if self._http is not None:
             await self._http.stop_listening()
+        self._links.on_change = lambda: None
+        await self._seeding.stop()
+        if self._udp is not None:
+            self._udp.close()
         for transport in list(self._transfers):
             reset(transport)
         if self._runner is not None:
             await self._runner.cleanup()
         await self._links.stop()
 
-    def _end_transfers(self) -> None:
-        """End the transfers whose link has ended, or may not be served now."""
+    def _links_changed(self) -> None:
+        """End the transfers whose link has ended, or may not be served now. Seed the other links."""
+        if self._http is not None:
+            self._seeding.update()
         for transport, link in list(self._transfers.items()):
             if self._links.served(link) is None:
                 reset(transport)
@@ -145,6 +174,8 @@ class GuestServer:
         if request.method not in ("GET", "HEAD"):
             return _plain(405, "Only GET and HEAD are possible.")
         path, _, query = request.raw_path.partition("?")
+        if path.startswith("/announce/") and (link := self._links.find(path.removeprefix("/announce/"))):
+            return web.Response(body=self._announces.answer_http(link.info_hash, query, request.remote or ""))
         try:
             _, kind, secret, name, *parts = [unquote(part, errors="strict") for part in path.split("/")]
         except ValueError:  # too few parts, or no UTF-8
@@ -238,6 +269,7 @@ class GuestServer:
         while start < end:
             count = await self._uploads.wait_for_limit(min(end - start, BLOCK_BYTES))
             span = (file_index, start, count)
+            await self._verify(swarm, span)
             block = await loop.run_in_executor(self._context.piece_threads, swarm.content.read, [span])
             if not response.prepared:
                 await response.prepare(request)
@@ -250,6 +282,16 @@ class GuestServer:
             await response.prepare(request)
         async with asyncio.timeout(WRITE_SECONDS_MAX):
             await response.write_eof()
+
+    async def _verify(self, swarm: Swarm, span: Span) -> None:
+        """Hash the pieces of a span before it is sent, because a browser cannot. Raises SourceChangedError."""
+        if time.monotonic() > self._verified_until:
+            self._verified, self._verified_until = set(), time.monotonic() + VERIFIED_SECONDS
+        for index in swarm.manifest.layout.pieces_of_span(span):
+            if (swarm.manifest_id, index) not in self._verified:
+                if await self._context.find_damage(swarm, index):
+                    raise SourceChangedError(f"{swarm.content.file(span[0])} is damaged", file_index=span[0])
+                self._verified.add((swarm.manifest_id, index))
 
 
 def _find_file(layout: Layout, path: str) -> int | None:

@@ -44,7 +44,7 @@ async def make_link(
     # Other machines cannot use a loopback address. If there is no other, the link works on this machine.
     urls = account.trackers.trackers
     tracker = next((url for url in urls if not any(part in url for part in _LOOPBACK)), urls[0])
-    link = GroupLink(tracker, group, new_secret(), pin_of(account.ca.read_bytes()))
+    link = GroupLink(tracker, group, new_secret(), pin_of(await account.trackers.show_ca()))
     body = GroupLinkBody(secret_hash=hash_of(link.secret), uses=uses, valid_seconds=valid_seconds, ask=ask)
     answer = await account.trackers.create_link(group, body)
     return NewLink(link, answer.link_id, answer.expires_at)
@@ -66,12 +66,12 @@ async def enter_by_link(account: Account, text: str) -> tuple[str, bool]:
             code="bad-link",
             hint="Type in a terminal: trimaran join",
         )
-    if account.ca is None or pin_of(account.ca.read_bytes()) != link.pin:
+    if account.ca is None or pin_of(await account.trackers.show_ca()) != link.pin:
         raise TrimaranError(
             "This link belongs to another cluster. Nothing was sent.",
             exit_code=Exit.CONFLICT,
             code="other-cluster",
-            hint="Use a home of its own for that group, in a terminal: trimaran join --home DIR",
+            hint="Type in a terminal: trimaran join",
         )
     answer = await account.write(
         ("enter", link.group), lambda key: account.trackers.enter_group(link.group, link.secret, key=key)

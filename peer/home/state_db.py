@@ -70,9 +70,8 @@ class ShareRecord(Struct, frozen=True, kw_only=True):
     checksum: bool = False
     damaged: bool = False  # `verify` found wrong bytes, although size and time are unchanged
     replace: bool = False  # the complete download may replace a previous version at `path`
-    versions_folder: str = (
-        ""  # keeps the replaced version; then a version that the user changed is not replaced
-    )
+    # Keeps the replaced version; then a version that the user changed is not replaced.
+    versions_folder: str = ""
     received_bytes: int = 0
     umask: int | None = None  # of the command that began the download; None: that of the peer's process
     exclude: tuple[str, ...] = ()  # patterns of the files that `share` left out

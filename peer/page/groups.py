@@ -38,9 +38,8 @@ RETRY_SECONDS_MAX: Final = 5.0
 # while many peers download the same file.
 COLLECT_SECONDS: Final = 0.1
 READ_SECONDS: Final = 1.0
-FILES_READ_MAX: Final = (
-    16  # so many changed files of a group are read one by one; of more, the whole group is read
-)
+# So many changed files of a group are read one by one; of more, the whole group is read.
+FILES_READ_MAX: Final = 16
 
 
 class GroupDocuments:

@@ -22,10 +22,11 @@ from peer.home.identity import SignIn
 from peer.session.local import LocalSession, open_session
 from peer.swarm.link import Link
 from peer.tracker.trackers import Trackers
+from peer.trackerless.fallback import copy_shares
 from peer.trackerless.file_link import FileLink
 from peer.trackerless.keys import LinkKeys
 from peer.trackerless.link_homes import LinkHome, delete_unused_homes
-from peer.trackerless.link_trackers import LinkTrackers, user_of
+from peer.trackerless.link_trackers import KnownSwarms, LinkTrackers, user_of
 from peer.trackerless.meeting import MeetingPlace
 
 
@@ -39,7 +40,7 @@ class Receiver(Struct, frozen=True, kw_only=True):
 
 
 class LinkSession(LocalSession):
-    """`link` is None for the peer that sends a new file."""
+    """`home` is the home of the link's peer, `users_home` the one with the user's groups."""
 
     def __init__(
         self,
@@ -47,7 +48,8 @@ class LinkSession(LocalSession):
         home: Home,
         *,
         secret: bytes,
-        link: FileLink | None,
+        known: KnownSwarms,
+        users_home: Home,
         places: Sequence[MeetingPlace],
     ) -> None:
         keys = LinkKeys(secret)
@@ -55,6 +57,8 @@ class LinkSession(LocalSession):
         write_durably(ca, keys.authority.pem.encode())
         super().__init__(replace(settings, ca=ca), home)
         self.identity.sign_in = SignIn(user_of(self.identity.peer_id), session="")
+        if known.shares:
+            copy_shares(known.shares, users_home, home, self.identity.sign_in.user)
 
         def context() -> ssl.SSLContext:
             return certificates.mutual_context(
@@ -62,10 +66,9 @@ class LinkSession(LocalSession):
             )
 
         self._secret = secret
-        self._links: dict[
-            str, tuple[Link, int]
-        ] = {}  # by peer id: the latest link, and the pieces of its file
-        self._link_trackers = LinkTrackers(keys, self.identity.peer_id, context, link, places)
+        # By peer id: the latest link, and the pieces of its file.
+        self._links: dict[str, tuple[Link, int]] = {}
+        self._link_trackers = LinkTrackers(keys, self.identity.peer_id, context, known, places)
 
     def _trackers_for_engine(self) -> Trackers:
         return self._link_trackers
@@ -79,9 +82,9 @@ class LinkSession(LocalSession):
         """The port on which this peer accepts connections."""
         return int(self.listen_address.rpartition(":")[2])
 
-    def link(self) -> FileLink:
+    def link(self, name: str, *, lan: bool = False, dht: bool = False) -> FileLink:
         """Return the link to the shared or downloaded file, with the addresses of this peer."""
-        file, engine = self._link_trackers.file, self.engine
+        file, engine = self._link_trackers.files.get(name), self.engine
         assert file is not None and engine is not None, "share or get the file first"
         return FileLink(
             name=file.name,
@@ -89,6 +92,8 @@ class LinkSession(LocalSession):
             size_bytes=file.size_bytes,
             manifest_id=file.manifest_id,
             secret=self._secret,
+            lan=lan,
+            dht=dht,
             # Without a network, the link is for other users of this machine.
             addresses=tuple(engine.agent.announcer.addresses) or (f"https://127.0.0.1:{self.port}",),
         )
@@ -111,10 +116,12 @@ class LinkSession(LocalSession):
 
 
 async def open_link_session(
-    settings: PeerSettings, home: LinkHome, link: FileLink | None, places: Sequence[MeetingPlace] = ()
+    settings: PeerSettings, home: LinkHome, known: KnownSwarms, places: Sequence[MeetingPlace] = ()
 ) -> PeerSession:
     """Return a `LinkSession`, or a `RemoteSession` if another command has opened this home already. `settings.home` is the
     user's home. Raises TrimaranError."""
     await asyncio.to_thread(delete_unused_homes, settings.home)
-    make = partial(LinkSession, secret=home.secret, link=link, places=places)
+    make = partial(
+        LinkSession, secret=home.secret, known=known, users_home=Home(settings.home), places=places
+    )
     return await open_session(replace(settings, home=home.folder, trackers=()), make)

@@ -38,6 +38,7 @@ from peer.guests.server import GuestServer
 from peer.home.home import Home
 from peer.home.identity import Identity
 from peer.home.state_db import ShareKey, StateDatabase
+from peer.router.port_mapping import PortMapping
 from peer.sharing.catalog import ShareCatalog
 from peer.sharing.folder_watch import FolderWatch
 from peer.sharing.publisher import Publisher
@@ -130,6 +131,7 @@ class Engine:
         )
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
         self.listen_address = ""
+        self.port_mapping: PortMapping | None = None
         self._limits = Limits()
         self._tasks: set[asyncio.Task[Any]] = set()
 
@@ -145,13 +147,7 @@ class Engine:
         else:
             await self._certify()
         host, port = await self._listen()
-        scheme = "http" if self.identity.insecure else "https"
-        if self.settings.advertise:
-            self.agent.announcer.direct_addresses = list(self.settings.advertise)
-        else:
-            await self.agent.announcer.follow_addresses(
-                LocalAddresses(scheme, host, port, lambda: self.client.trackers)
-            )
+        await self._find_addresses(host, port)
         await self.links.start()
         await self.source_watch.restore()
         self.run_in_background(self.source_watch.run())
@@ -160,6 +156,20 @@ class Engine:
         await self.downloads.restore(resume=resume)
         if resume:
             self.follower.start()
+
+    async def _find_addresses(self, host: str, port: int) -> None:
+        """Tell the announcer under which addresses other peers reach this one."""
+        announcer, scheme = self.agent.announcer, "http" if self.identity.insecure else "https"
+        if self.settings.advertise:
+            announcer.own_addresses = list(self.settings.advertise)
+        else:
+            await announcer.follow_addresses(LocalAddresses(scheme, host, port, lambda: self.client.trackers))
+        if self.settings.map_port:
+            self.port_mapping = PortMapping(
+                port, lambda address: announcer.set_mapped_address(address and f"{scheme}://{address}")
+            )
+            await self.port_mapping.renew()
+            self.run_in_background(self.port_mapping.keep_renewing())
 
     async def _initial_limits(self) -> Limits:
         """Return the limits saved in the home, replaced by those that the settings name."""
@@ -215,6 +225,8 @@ class Engine:
         await self.links.stop()
         await self.peer_client.close()
         await self.server.stop()
+        if self.port_mapping is not None:
+            await self.port_mapping.close()
         self.piece_threads.shutdown(wait=False, cancel_futures=True)
         self.file_threads.shutdown(wait=False, cancel_futures=True)
 

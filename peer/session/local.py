@@ -8,7 +8,7 @@ Commands call `open_session` through `trimaran/connections.py`:
     finally:
         await session.close()
 
-`LocalSession` signs users in and out itself. For sharing and downloads it starts the engine (`engine.py`), whose parts
+`LocalSession` signs users in and out with `accounts.py`. For sharing and downloads it starts the engine (`engine.py`), whose parts
 do the work.
 """
 
@@ -17,20 +17,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import logging
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from msgspec.structs import replace
-
-from cluster.api.types import SessionAnswer
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 from peer.api import (
-    Exit,
     FolderFile,
     FollowOptions,
     FollowReport,
@@ -44,32 +37,25 @@ from peer.api import (
     PsRow,
     ShareReport,
     TrimaranError,
-    WhoReport,
+    ignore_progress,
 )
 from peer.download.status import saved_rows
-from peer.errors import is_unanswered, not_signed_in, translate_tracker_error
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
-from peer.home.home import Home, HomeCluster, HomeInUseError, home_cluster, learnt_trackers
-from peer.home.identity import Identity, SignIn
-from peer.home.pending_writes import PendingWrites
-from peer.home.state_db import StateDatabase
+from peer.home.home import Home, HomeInUseError
+from peer.home.identity import SignIn
 from peer.manifest import Algorithm
 from peer.page.server import PageServer
 from peer.session import control_socket, verbs
+from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.session.remote import remote_session
 from peer.sharing.connections import raise_descriptor_limit
 from peer.tracker.trackers import Trackers
-from state_machine.names import name_fault
-
-log = logging.getLogger("trimaran.peer")
 
 OPEN_SECONDS_MAX: Final = 5.0
 OPEN_RETRY_SECONDS: Final = 0.05
-STATUS_SECONDS_MAX: Final = 2.0  # how long a sign-in waits for the addresses of the other trackers
-WHOAMI_SECONDS_MAX: Final = 2.0  # how long `whoami` waits for the trackers before it answers from the home
 GC_THRESHOLD: Final = 20_000  # new objects between garbage collections; Python's default is 700
 
 # The one call through the control socket that is no method of `PeerSession`: whether `trimaran peer run` answers.
@@ -109,27 +95,18 @@ async def is_peer_run_alive(home: Path) -> bool:
     return False
 
 
-class LocalSession:
+class LocalSession(AccountSession):
     """Implements `PeerSession` in the process that runs the peer. The home must be locked."""
 
     is_remote = False
 
     def __init__(self, settings: PeerSettings, home: Home) -> None:
-        self._settings = settings
-        self._home = home
-        self.database = StateDatabase(home.state_file)
-        try:
-            self.identity = Identity(home, settings.ca, insecure=settings.insecure)
-        except BaseException:
-            self.database.close()
-            raise
-        self._client: TrackerClient | None = None  # made by `_tracker_client`
+        super().__init__(settings, home)
         self._user_client: TrackerClient | None = None  # of the running engine
         self.engine: Engine | None = None  # while it runs; see `start_engine`
         self._control_server = control_socket.ControlServer(home, self._answer_call)
         self._engine_lock = asyncio.Lock()
         self._limits_lock = asyncio.Lock()
-        self._pending_writes = PendingWrites(self.database)
         self._page = PageServer(self, self.database, self._answer_call)
         self.is_peer_run = False
         self._is_serving = False  # whether `serve_forever` was called
@@ -179,6 +156,14 @@ class LocalSession:
             if engine is not None:
                 await engine.stop()
 
+    async def _set_sign_in(self, sign_in: SignIn | None) -> None:
+        """Restart the engine if it runs, because an engine belongs to one signed-in user."""
+        was_running = self.engine is not None
+        await self._stop_engine()
+        await super()._set_sign_in(sign_in)
+        if was_running and sign_in is not None:
+            await self.start_engine(resume=True)
+
     # --- trackers -------------------------------------------------------------------------------
 
     def _trackers_for_engine(self) -> Trackers:
@@ -187,154 +172,11 @@ class LocalSession:
         self._user_client = self._tracker_client().as_session(session)
         return self._user_client
 
-    def _tracker_client(self) -> TrackerClient:
-        if self._client is None:
-            try:
-                self._client = TrackerClient(
-                    self._settings.trackers,
-                    ca=self._settings.ca,
-                    insecure=self._settings.insecure,
-                    learnt=learnt_trackers(self._home.folder, self._settings.trackers),
-                    on_learnt=self._save_trackers,
-                )
-            except TrackerError as error:
-                raise translate_tracker_error(error) from error
-        return self._client
-
-    async def _save_trackers(self, trackers: list[str]) -> None:
-        """Save the addresses of the cluster's trackers for the next command. Called when they have changed."""
-        cluster = home_cluster(self._home.folder, trackers)
-        if cluster is None:
-            return  # no user of this home has signed in to this cluster yet
-        try:
-            await asyncio.to_thread(replace(cluster, trackers=tuple(trackers)).save, self._home.folder)
-        except OSError as error:
-            log.warning("the cluster's trackers cannot be saved: %s", error)
-
-    # --- accounts -------------------------------------------------------------------------------
-
     async def account(self) -> Account:
         """Return the signed-in user, with the client of the running engine. Raises TrimaranError."""
         engine = await self.start_engine()
         assert self._user_client is not None
         return Account(engine.user, self._user_client, self._settings.ca, self._pending_writes)
-
-    def _require_sign_in(self) -> SignIn:
-        if self.identity.sign_in is None:
-            raise not_signed_in()
-        return self.identity.sign_in
-
-    async def register(self, user: str, password: str, invitation: str = "") -> WhoReport:
-        self._check_home_is_of(user)
-        try:
-            await self._pending_writes.once(
-                f"register/{user}",
-                lambda key: self._tracker_client().register(user, password, invitation, key=key),
-            )
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
-        return WhoReport(user=user, peer_id=self.identity.peer_id)
-
-    async def register_by_link(self, user: str, password: str, group: str, secret: str) -> bool:
-        self._check_home_is_of(user)
-        try:
-            answer = await self._pending_writes.once(
-                f"register/{user}/{group}",
-                lambda key: self._tracker_client().register_by_link(group, secret, user, password, key=key),
-            )
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
-        return answer.asked
-
-    def _check_home_is_of(self, user: str) -> None:
-        """Raise TrimaranError if the home belongs to another user. A new account could not sign in from this home, and
-        its name would be taken for ever."""
-        if name_fault(user, "user") is not None:
-            return  # the trackers refuse the name, and say what is wrong with it
-        cluster = home_cluster(self._home.folder, self._settings.trackers)
-        if cluster is not None and cluster.user != user:
-            raise TrimaranError(
-                f"The home {self._home.folder} belongs to {cluster.user}. No account was made.",
-                exit_code=Exit.CONFLICT,
-                code="home-of-another-user",
-                hint=f"Name a home for {user} with --home DIR, or with TRIMARAN_HOME for all commands of this terminal.",
-            )
-
-    async def login(self, user: str, password: str) -> WhoReport:
-        try:
-            answer = await self._sign_in(user, password)
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
-        await self._save_cluster(answer.user)
-        await self._use_session(answer)
-        return WhoReport(user=answer.user, peer_id=self.identity.peer_id)
-
-    async def _sign_in(self, user: str, password: str) -> SessionAnswer:
-        """Get a new session, and bind this peer to it. Raises TrackerError."""
-        answer = await self._tracker_client().login(user, password)
-        trackers = self._tracker_client().as_session(answer.session)
-        peer = await trackers.put_peer(self.identity.peer_id, self.identity.certificate_request())
-        await asyncio.to_thread(self.identity.set_certificate, peer.certificate_pem)
-        return answer
-
-    async def _save_cluster(self, user: str) -> None:
-        """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
-        trackers = self._tracker_client()
-        with contextlib.suppress(TrackerError):  # if it fails, `_save_trackers` adds the other trackers later
-            await trackers.within(STATUS_SECONDS_MAX).status()
-        cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
-        await asyncio.to_thread(cluster.save, self._home.folder)
-
-    async def _use_session(self, answer: SessionAnswer) -> None:
-        """Save a new sign-in. Restart the engine if it runs, because an engine belongs to one signed-in user."""
-        was_running = self.engine is not None
-        await self._stop_engine()
-        sign_in = SignIn(answer.user, answer.session, answer.expires_at, time.time())
-        await asyncio.to_thread(self.identity.set_sign_in, sign_in)
-        if was_running:
-            await self.start_engine(resume=True)
-
-    async def logout(self) -> int:
-        sign_in = self._require_sign_in()
-        try:
-            trackers = self._tracker_client().as_session(sign_in.session)
-            done = await self._pending_writes.once(
-                f"{sign_in.user}/logout", lambda key: trackers.logout(key=key)
-            )
-            revision = done.revision
-        except TrackerError as error:
-            if error.code != "unauthenticated":  # this code means that the session has ended already
-                raise translate_tracker_error(error) from error
-            revision = 0
-        await self._stop_engine()
-        await asyncio.to_thread(self.identity.set_sign_in, None)
-        return revision
-
-    async def whoami(self) -> WhoReport:
-        sign_in = self._require_sign_in()
-        try:
-            trackers = self._tracker_client().within(WHOAMI_SECONDS_MAX)
-            user = (await trackers.as_session(sign_in.session).whoami()).user
-        except TrackerError as error:
-            if not is_unanswered(error):
-                raise translate_tracker_error(error) from error
-            user = sign_in.user
-        return WhoReport(user=user, peer_id=self.identity.peer_id)
-
-    async def change_password(self, password: str, new_password: str) -> int:
-        sign_in = self._require_sign_in()
-        try:
-            trackers = self._tracker_client().as_session(sign_in.session)
-            done = await self._pending_writes.once(
-                f"{sign_in.user}/passwd",
-                lambda key: trackers.change_password(password, new_password, key=key),
-            )
-            # A new password ends all sessions, including this one.
-            answer = await self._sign_in(sign_in.user, new_password)
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
-        await self._use_session(answer)
-        return done.revision
 
     # --- sharing --------------------------------------------------------------------------------
 
@@ -425,6 +267,12 @@ class LocalSession:
             return self.engine.downloads.rows()
         return await asyncio.to_thread(saved_rows, self._home, self.database)
 
+    async def reachability(self) -> str:
+        if self.engine is None:
+            return ""
+        mapping = self.engine.port_mapping
+        return f"{self.engine.agent.reachability.report} {mapping.report if mapping else ''}".strip()
+
     async def limits(self, change: LimitsChange | None) -> Limits:
         async with self._limits_lock:  # otherwise two changes at once could undo each other
             saved = await asyncio.to_thread(self.database.limits)
@@ -451,10 +299,28 @@ class LocalSession:
 
     # --- guest links ----------------------------------------------------------------------------
 
-    async def make_guest_link(self, group: str, name: str, valid_seconds: int) -> GuestLinkReport:
+    async def make_guest_link(
+        self,
+        group: str,
+        name: str,
+        valid_seconds: int,
+        *,
+        torrent: Path | None = None,
+        metalink: Path | None = None,
+        seed: bool = False,
+        on_progress: OnProgress = ignore_progress,
+    ) -> GuestLinkReport:
         engine = await self.start_engine()
         link = await engine.guest_links.make(group, name, valid_seconds)
-        await engine.guest_server.open()
+        try:
+            await engine.guest_server.open()
+            await engine.guest_server.descriptions.write(
+                link, torrent, metalink, seed=seed, on_progress=on_progress
+            )
+        except BaseException:
+            with contextlib.suppress(TrimaranError):
+                await engine.guest_links.end(link.link_id)
+            raise
         return engine.guest_links.report(link)
 
     async def guest_links(self) -> list[GuestLinkReport]:

@@ -54,9 +54,8 @@ class LimitedServer(web.Server):
         self._deadlines: dict[web.RequestHandler, asyncio.TimerHandle] = {}  # of strangers
         self._peer_ids: dict[web.RequestHandler, str] = {}
         self._relayed_handshakes = Acceptor(self._shake_relayed_hands, pending_max=slots // 8, log=log)
-        self._relayed: dict[
-            web.RequestHandler, str
-        ] = {}  # connections through a relay: the IP address of the caller
+        # Connections through a relay: the IP address of the caller.
+        self._relayed: dict[web.RequestHandler, str] = {}
         self._socket: socket.socket | None = None
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:

@@ -36,9 +36,8 @@ from peer.storage.content import RootFolder
 from peer.storage.piece_map import PieceMap
 
 RESERVE_BYTES_MIN: Final = 1 << 20  # the room of smaller files is not reserved
-_SYNC_EACH_MAX: Final = (
-    64  # with more files and empty folders, one sync of the complete file system is faster
-)
+# With more files and empty folders, one sync of the complete file system is faster.
+_SYNC_EACH_MAX: Final = 64
 # Errors if the user has replaced a file by a link or folder, or a folder by a file.
 _WRONG_TYPE: Final = (errno.ELOOP, errno.EISDIR, errno.ENOTDIR, errno.EPERM)
 # macOS has neither of the two. There, pieces are written through the page cache.

@@ -297,6 +297,8 @@ class Links:
                 link.have |= new
                 swarm.seed_picker.peer_has(link.peer_id, new)
                 self._events.link_have(swarm, link, new)
+                if link.have == swarm.all_pieces:
+                    self._peer_exchange.introduce_second_seeder(swarm, link)
         elif isinstance(frame, PexFrame):
             self._events.link_pex(swarm, link, frame.peers)
         elif isinstance(frame, TokenFrame):

@@ -40,6 +40,14 @@ class PeerExchange:
             if others:
                 newcomer.send(_pex_frame(swarm, others))
 
+    def introduce_second_seeder(self, swarm: Swarm, seeder: Link) -> None:
+        """Tell all leechers at once of the first complete copy besides this peer's, because this peer may now leave."""
+        others = [link for link in swarm.links.values() if link.group == seeder.group and link is not seeder]
+        if swarm.is_complete and all(link.have != swarm.all_pieces for link in others):
+            frame = _pex_frame(swarm, [seeder])
+            for link in others:
+                link.send(frame)
+
     def introduce_newcomers(self, swarm: Swarm) -> None:
         """Tell some of the other peers of those that linked since the last call. Newcomers look for peers themselves, so
         this need not happen at once."""

@@ -26,11 +26,24 @@ async def download(request: Download, on_progress: Callable[[Running], None]) ->
 
     Raises TrimaranError, also if libtorrent is not installed.
     """
+    process = await start_program("peer.torrent.downloader")
+    try:
+        return await _result(process, request, on_progress)
+    finally:
+        await _end(process)
+
+
+def require_libtorrent() -> None:
     if find_spec("libtorrent") is None:
         raise _not_installed()
-    process = await asyncio.create_subprocess_exec(
+
+
+async def start_program(module: str) -> Process:
+    """Start one of the programs that use libtorrent. Raises TrimaranError if that is not installed."""
+    require_libtorrent()
+    return await asyncio.create_subprocess_exec(
         # -P: a file in the current folder must not replace a module.
-        *(sys.executable, "-P", "-m", "peer.torrent.downloader"),
+        *(sys.executable, "-P", "-m", module),
         stdin=PIPE,
         stdout=PIPE,
         stderr=DEVNULL,
@@ -38,10 +51,6 @@ async def download(request: Download, on_progress: Callable[[Running], None]) ->
         limit=LINE_BYTES_MAX,
         start_new_session=True,  # so that Ctrl-C reaches only this process, which ends the other one in order
     )
-    try:
-        return await _result(process, request, on_progress)
-    finally:
-        await _end(process)
 
 
 async def _result(process: Process, request: Download, on_progress: Callable[[Running], None]) -> Complete:
@@ -81,7 +90,7 @@ def _not_installed() -> TrimaranError:
     else:
         hint = "Install it: "
     return TrimaranError(
-        "Magnet links and torrent files need libtorrent, which is not installed.",
+        "BitTorrent needs libtorrent, which is not installed.",
         exit_code=Exit.USAGE,
         code="no-libtorrent",
         hint=f"{hint}pip install 'trimaran[torrent]'",

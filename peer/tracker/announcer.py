@@ -59,7 +59,8 @@ class Announcer:
         self._credentials = credentials
         self._events = events
         self._on_answer = on_answer
-        self.direct_addresses: list[str] = []  # URLs under which this peer itself can be reached
+        self.own_addresses: list[str] = []  # URLs from the settings, or of this machine
+        self._mapped_address = ""  # URL of the port that the router forwards to this peer
         self.relayed_address = ""  # URL of a tracker that passes connections on to this peer
         self._local_addresses: LocalAddresses | None = None  # None if the settings name the addresses
         self.revision = 0  # of the last announcement
@@ -97,6 +98,20 @@ class Announcer:
             return self.direct_addresses
         return [*self.direct_addresses[: limits.ADDRESSES_PER_PEER_MAX - 1], self.relayed_address]
 
+    @property
+    def direct_addresses(self) -> list[str]:
+        """The URLs that need no relay."""
+        if not self._mapped_address:
+            return self.own_addresses
+        return list(dict.fromkeys([self._mapped_address, *self.own_addresses]))[
+            : limits.ADDRESSES_PER_PEER_MAX
+        ]
+
+    def set_mapped_address(self, address: str) -> None:
+        if address != self._mapped_address:
+            self._mapped_address = address
+            self._due.set()
+
     def set_relayed_address(self, address: str) -> None:
         """Announce the address of a relay at once, or with "" that there is none any more."""
         if address != self.relayed_address:
@@ -112,9 +127,9 @@ class Announcer:
         if self._local_addresses is None:
             return
         addresses = await asyncio.to_thread(self._local_addresses.urls)
-        if addresses != self.direct_addresses:
+        if addresses != self.own_addresses:
             log.info("other peers can reach this one at: %s", ", ".join(addresses) or "no address")
-            self.direct_addresses = addresses
+            self.own_addresses = addresses
 
     # --- what is offered ------------------------------------------------------------------------
 

@@ -23,9 +23,8 @@ FILES_MAX: Final = 4_096
 PEERS_PER_FILE_MAX: Final = 24
 OTHER_PEERS_MAX: Final = 24  # peers of other files of the same group, which may have this file now
 SAVED_SECONDS: Final = 5.0  # at least, between writes
-SAVED_BYTES_PER_SECOND: Final = (
-    50_000  # on average; a large cache is written less often, because each write has all of it
-)
+# On average; a large cache is written less often, because each write has all of it.
+SAVED_BYTES_PER_SECOND: Final = 50_000
 
 _SETTING: Final = "known"
 
@@ -78,6 +77,9 @@ class TrackerCache:
 
     def file(self, group: str, name: str) -> t.FileView | None:
         return self._files.get((group, name))
+
+    def files(self, group: str) -> list[t.FileView]:
+        return [file for file in self._files.values() if file.group == group]
 
     def set_files(self, group: str, files: Iterable[t.FileView]) -> None:
         """Replace all files of a group."""

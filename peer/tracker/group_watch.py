@@ -35,9 +35,8 @@ log = logging.getLogger("trimaran.peer.trackers")
 
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 10.0
-LISTED_SECONDS: Final = (
-    86_400.0  # between two lists of the groups' state; the event stream brings the changes
-)
+# Between two lists of the groups' state; the event stream brings the changes.
+LISTED_SECONDS: Final = 86_400.0
 # Between requests for signing keys. An attacker could cause many by showing tokens with invented keys.
 KEYS_SECONDS_MIN: Final = 1.0
 SWARMS_LISTED_MAX: Final = 32  # swarms of each group whose peers are listed for the cache
@@ -97,6 +96,7 @@ class GroupWatch:
         self._lost_groups: set[str] = set()  # also watched, because this user may become a member again
         self._groups_changed = asyncio.Event()
         self._cached_groups: set[str] = set()  # groups whose files and swarms were listed for the cache
+        self._fallback_changes: dict[str, int] = {}  # by group: the revision of the latest one
         self._keys_wanted = asyncio.Event()
         authorizer.on_unknown_key = self._keys_wanted.set
 
@@ -154,6 +154,7 @@ class GroupWatch:
                 self._events.group_regained(group)
             revision = min(revision, revocations.revision, quarantine.revision)
             self._rights.set_revocations(group, revocations.revocations)
+            self._rights.set_fallback_secret(group, revocations.fallback_secret)
             self._events.guest_links_allowed(group, revocations.guest_links)
             self._authorizer.quarantined[group] = frozenset(peer.peer_id for peer in quarantine.peers)
         self._events.rights_changed()
@@ -254,6 +255,21 @@ class GroupWatch:
     def _guest_links_changed(self, event: GroupEvent) -> None:
         self._events.guest_links_allowed(event.group, event.value.get("allowed") is True)
 
+    def _fallback_changed(self, event: GroupEvent) -> None:
+        """Forget the group's fallback secret, and fetch the new one. The event stream goes on meanwhile."""
+        self._rights.set_fallback_secret(event.group, "")
+        self._fallback_changes[event.group] = event.revision
+        self._run_in_background(self._fetch_fallback_secret(event.group, event.revision))
+
+    async def _fetch_fallback_secret(self, group: str, revision: int) -> None:
+        try:
+            secret = (await self._client.list_revocations(group)).fallback_secret
+        except TrackerError:
+            self._groups_changed.set()  # `keep_watching` asks until a tracker answers
+        else:
+            if self._fallback_changes[group] == revision:
+                self._rights.set_fallback_secret(group, secret)
+
     def _peer_quarantined(self, event: GroupEvent) -> None:
         self._set_quarantined(event.group, self._quarantined(event.group) | {event.path[-1]})
 
@@ -313,6 +329,7 @@ _HANDLERS: Final[Mapping[str, Callable[[GroupWatch, GroupEvent], None]]] = {
     "file.replaced": GroupWatch._file_published,
     "file.removed": GroupWatch._file_removed,
     "guest_links.changed": GroupWatch._guest_links_changed,
+    "fallback.changed": GroupWatch._fallback_changed,
     "peer.quarantined": GroupWatch._peer_quarantined,
     "peer.lifted": GroupWatch._quarantine_lifted,
 }

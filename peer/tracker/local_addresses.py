@@ -44,7 +44,7 @@ class LocalAddresses:
         """Return the URLs of this peer; none while the machine has no network. Blocks while it resolves host names."""
         versions = _VERSIONS.get(self._host)
         if versions is None:
-            return [_url(self._scheme, self._host, self._port)]
+            return [url_of(self._scheme, self._host, self._port)]
         hosts = dict.fromkeys(urlsplit(url).hostname or "" for url in self._trackers())
         if hosts and all(_is_loopback(host) for host in hosts):
             # The trackers serve this machine alone, so the other peers run on this machine, too.
@@ -56,7 +56,7 @@ class LocalAddresses:
             # The trackers have no address of the right IP version, or run on this machine, under a name of this machine.
             usable = [address for address in _local_addresses(_FAR_AWAY) if address.version in versions]
         return [
-            _url(self._scheme, str(address), self._port)
+            url_of(self._scheme, str(address), self._port)
             for address in usable[: limits.ADDRESSES_PER_PEER_MAX]
         ]
 
@@ -96,5 +96,5 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _url(scheme: str, host: str, port: int) -> str:
+def url_of(scheme: str, host: str, port: int) -> str:
     return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"

@@ -40,6 +40,7 @@ class _Content(Struct):
     tokens: dict[str, SavedToken] = {}  # by group
     keys: list[t.SigningKeyView] = []
     revocations: dict[str, list[t.RevocationView]] = {}  # by group
+    fallback_secrets: dict[str, str] = {}  # by group
 
 
 class SavedRights:
@@ -75,7 +76,17 @@ class SavedRights:
 
     def remove_token(self, group: str) -> None:
         self._content.tokens.pop(group, None)
+        self._content.fallback_secrets.pop(group, None)
         self.setting.mark_changed()
+
+    def fallback_secret(self, group: str) -> str:
+        """Return the secret for `peer/trackerless/fallback.py`, in hex; "" if there is none."""
+        return self._content.fallback_secrets.get(group, "")
+
+    def set_fallback_secret(self, group: str, secret: str) -> None:
+        if secret != self.fallback_secret(group):
+            self._content.fallback_secrets[group] = secret
+            self.setting.mark_changed()
 
     # --- for the tokens of other peers ----------------------------------------------------------
 

@@ -28,7 +28,7 @@ SCHEME: Final = "trimaran:"
 SECRET_BYTES: Final = 16
 _VERSION: Final = 1
 _CHECKSUM_BYTES: Final = 4
-_CODE: Final = re.compile(r"[A-Za-z0-9_-]{90,4000}")
+_CODE: Final = re.compile(r"[A-Za-z0-9_-]{70,4000}")
 _COPY_AGAIN: Final = "Copy all of it, up to its end. If it is still refused, ask for the link again."
 
 
@@ -39,6 +39,8 @@ class FileLink(Struct, frozen=True, kw_only=True):
     manifest_id: str
     secret: bytes
     addresses: tuple[str, ...]  # URLs of the peer that made the link
+    lan: bool = False  # its peers also meet in the local network
+    dht: bool = False  # and in the DHT
 
     def __str__(self) -> str:
         content = _Content(
@@ -47,6 +49,8 @@ class FileLink(Struct, frozen=True, kw_only=True):
             bytes.fromhex(self.manifest_id),
             self.secret,
             tuple(address.removeprefix("https://") for address in self.addresses),
+            self.lan,
+            self.dht,
         )
         body = bytes([_VERSION]) + msgspec.msgpack.encode(content)
         code = base64.urlsafe_b64encode(body + _checksum(self.name, body)).decode().rstrip("=")
@@ -59,6 +63,8 @@ class _Content(Struct, frozen=True, array_like=True):
     manifest_id: Annotated[bytes, Meta(min_length=32, max_length=32)]
     secret: Annotated[bytes, Meta(min_length=SECRET_BYTES, max_length=SECRET_BYTES)]
     addresses: Annotated[tuple[str, ...], Meta(max_length=2 * limits.ADDRESSES_PER_PEER_MAX)]
+    lan: bool = False
+    dht: bool = False
 
 
 def parse_file_link(text: str) -> FileLink:
@@ -95,6 +101,8 @@ def parse_file_link(text: str) -> FileLink:
         manifest_id=content.manifest_id.hex(),
         secret=content.secret,
         addresses=addresses,
+        lan=content.lan,
+        dht=content.dht,
     )
 
 

@@ -6,7 +6,7 @@ has no such certificate, and fails in the TLS handshake.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from cryptography.hazmat.primitives import hashes
@@ -32,10 +32,12 @@ class LinkKeys:
         self.authority = PeerAuthority(root_certificate("Trimaran file link", key, _BEGIN, _END), key)
         self.token_key = Ed25519PrivateKey.from_private_bytes(self._derive("tokens", 32))
 
-    def meeting_place(self, day: str) -> bytes:
-        """Return the place at which the peers of the link meet on a day. It tells a stranger nothing, and nobody can see that
-        the places of two days belong together."""
-        return self._derive(f"meeting place {day}", 20)
+    def meeting_places(self, now: datetime | None = None) -> list[bytes]:
+        """Return the place at which the peers of the link meet today: 20 bytes. Around midnight (UTC) there are two, because
+        clocks differ. Without the secret, the places of two days do not show that they belong together."""
+        now = now or datetime.now(UTC)
+        days = sorted({(now + timedelta(hours=hours)).date() for hours in (-1, 1)})
+        return [self._derive(f"meeting place {day}", 20) for day in days]
 
     def _derive(self, purpose: str, length: int) -> bytes:
         return HKDF(hashes.SHA256(), length, _SALT, purpose.encode()).derive(self._secret)

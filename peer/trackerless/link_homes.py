@@ -68,6 +68,11 @@ def home_for_receiving(home: Path, link: FileLink, target: Path) -> LinkHome:
     return LinkHome(folder=folder, secret=link.secret)
 
 
+def home_for_group(home: Path, secret: bytes) -> LinkHome:
+    """Return the home for the fallback of a group."""
+    return LinkHome(folder=_folder(home, "group", secret), secret=secret)
+
+
 def _path_bytes(path: Path) -> bytes:
     return os.fsencode(path.expanduser().resolve())
 

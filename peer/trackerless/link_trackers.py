@@ -1,7 +1,9 @@
 """`LinkTrackers`: answers what a running peer asks the trackers, where a file link takes the place of a cluster.
 
-`LinkSession` (`peer/session/by_link.py`) gives it to the engine. The peers of the link are all in one group, `GROUP`,
-which has one file. They are found at the addresses in the link, and at the meeting places (`meeting.py`). Each address is
+`LinkSession` (`peer/session/by_link.py`) gives it to the engine. The peers of a link are all in one group, `GROUP`,
+which has one file. A group that has lost its cluster keeps its name and its files (`fallback.py`).
+
+The peers are found at the addresses in the link, and at the meeting places (`meeting.py`). Each address is
 connected to first: TLS proves that the peer there has the link, too, and tells its id.
 """
 
@@ -12,6 +14,7 @@ import base64
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final, Self
 
 import msgspec
@@ -25,6 +28,7 @@ from cluster.api.network.addresses import host_and_port
 from cluster.api.tokens import Claims, sign_token
 from cluster.client.errors import ApiProblem
 from cluster.client.watch_stream import Heartbeat
+from peer.home.state_db import ShareRecord
 from peer.manifest import piece_bytes_for
 from peer.trackerless.file_link import FileLink
 from peer.trackerless.keys import LinkKeys
@@ -36,8 +40,23 @@ TOKEN_MS: Final = 30 * 60_000
 # The peers of a link have no common clock, so their tokens are valid from a day before until a day after.
 CLOCK_DIFFERENCE_MS_MAX: Final = 86_400_000
 CONNECT_SECONDS_MAX: Final = 4.0
+SEARCH_SECONDS_MAX: Final = 20.0  # for the first peer at the meeting places
 HEARTBEAT_SECONDS: Final = 0.5
-ADDRESSES_MAX: Final = 256  # of other peers, because a stranger can leave any address at a meeting place
+# That have proved nothing, because a stranger can leave any address at a meeting place.
+ADDRESSES_MAX: Final = 64
+
+
+class KnownSwarms(msgspec.Struct, frozen=True, kw_only=True):
+    """What a peer knows when it starts without trackers."""
+
+    group: str = GROUP
+    files: Sequence[t.FileView] = ()
+    addresses: Sequence[str] = ()  # URLs of other peers
+    shares: Sequence[ShareRecord] = ()  # complete files in the user's own home
+
+    @classmethod
+    def of_link(cls, link: FileLink) -> KnownSwarms:
+        return cls(files=[_file_view(link)], addresses=link.addresses)
 
 
 class LinkTrackers:
@@ -48,14 +67,16 @@ class LinkTrackers:
         keys: LinkKeys,
         peer_id: str,
         context: Callable[[], ssl.SSLContext],
-        link: FileLink | None,
+        known: KnownSwarms,
         places: Sequence[MeetingPlace] = (),
     ) -> None:
         self._keys = keys
         self._peer_id = peer_id
         self._context = context
-        self._link_addresses = list(link.addresses) if link is not None else []
-        self.file = _file_view(link) if link is not None else None  # None until `publish_file`
+        self._link_addresses = list(known.addresses[:ADDRESSES_MAX])
+        self.files = {file.name: file for file in known.files}
+        self._wanted: set[str] = set()  # names of the files whose peers were asked for
+        self._has_met = asyncio.Event()
         self._places = places
         self._own_addresses: list[str] = []
         self._peer_ids: dict[str, str] = dict.fromkeys(self._link_addresses, "")  # by address; "" if unknown
@@ -75,10 +96,17 @@ class LinkTrackers:
     def add_addresses(self, addresses: Iterable[str]) -> None:
         """Connect to the peers at these addresses, if they are not known yet."""
         for address in addresses:
-            if address not in self._own_addresses and len(self._peer_ids) < ADDRESSES_MAX:
+            if address not in self._own_addresses:
                 self._peer_ids.setdefault(address, "")
+        unproved = [
+            each
+            for each, peer_id in self._peer_ids.items()
+            if not peer_id and each not in self._link_addresses
+        ]
+        for oldest in unproved[:-ADDRESSES_MAX]:
+            del self._peer_ids[oldest]
         for address, peer_id in self._peer_ids.items():
-            if not peer_id and address not in self._meetings:
+            if not peer_id and address not in self._meetings and len(self._meetings) < 2 * ADDRESSES_MAX:
                 self._meetings[address] = asyncio.create_task(self._meet(address))
 
     async def _meet(self, address: str) -> None:
@@ -102,9 +130,16 @@ class LinkTrackers:
             peer_id=peer_id, user=user_of(peer_id), addresses=addresses, pieces=0, complete=False
         )
         self._found.set()
+        self._has_met.set()
 
     async def show_swarm(self, group: str, name: str, *, manifest_id: str | None = None) -> t.SwarmAnswer:
         self.add_addresses(())
+        if name in self.files:
+            self._wanted.add(name)
+        if self._places:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SEARCH_SECONDS_MAX):
+                    await self._has_met.wait()
         while not self._peers and self._meetings:
             await asyncio.wait(self._meetings.values(), return_when=asyncio.FIRST_COMPLETED)
         return t.SwarmAnswer(
@@ -117,12 +152,11 @@ class LinkTrackers:
         while True:
             self._found.clear()
             for peer_id, peer in list(self._peers.items()):
-                if self.file is not None and told.get(peer_id) != peer:
+                if told.get(peer_id) != peer:
                     told[peer_id] = peer
-                    path = f"/groups/{GROUP}/files/{self.file.name}/swarm/{peer_id}"
-                    value = msgspec.to_builtins(peer) | {"manifest_id": self.file.manifest_id}
-                    event = t.WatchEvent(type="swarm.changed", path=path, value=value)
-                    yield t.WatchMessage(revision=0, events=[event])
+                    yield t.WatchMessage(
+                        revision=0, events=[_joined(self.files[name], peer) for name in self._wanted]
+                    )
             yield Heartbeat("", time.monotonic())
             try:
                 async with asyncio.timeout(HEARTBEAT_SECONDS):
@@ -142,7 +176,7 @@ class LinkTrackers:
         self._own_addresses = body.addresses
         if not self._visits and not body.leaving:
             self._visits = [
-                asyncio.create_task(place.visit(lambda: self._own_addresses, self.add_addresses))
+                asyncio.create_task(place.visit(self._keys, lambda: self._own_addresses, self.add_addresses))
                 for place in self._places
             ]
         return t.AnnounceAnswer(lease_seconds=1800, announce_seconds=600, whole_wanted=False, dropped=[])
@@ -165,18 +199,18 @@ class LinkTrackers:
     ) -> t.FileAnswer:
         fields = structs.asdict(body)
         del fields["replace"]
-        self.file = t.FileView(
+        self.files[name] = t.FileView(
             group=group, name=name, seeders=1, leechers=0, shared_by="", shared_at="", **fields
         )
-        return t.FileAnswer(file=self.file)
+        return t.FileAnswer(file=self.files[name])
 
     async def show_file(self, group: str, name: str) -> t.FileAnswer:
-        if self.file is None or self.file.name != name:
-            raise _refusal(problems.NOT_FOUND, f"the link has no file {name}")
-        return t.FileAnswer(file=self.file)
+        if name not in self.files:
+            raise _refusal(problems.NOT_FOUND, f"this peer has not heard of a file {name}")
+        return t.FileAnswer(file=self.files[name])
 
     async def list_files(self, group: str) -> t.FilesAnswer:
-        return t.FilesAnswer(files=[self.file] if self.file is not None else [])
+        return t.FilesAnswer(files=list(self.files.values()))
 
     # --- rights: whoever has the link has them, until the last peer ends ------------------------
 
@@ -224,6 +258,14 @@ class LinkTrackers:
 def user_of(peer_id: str) -> str:
     """Return the user in the tokens of a peer. Each peer is a user of its own, so that all take turns."""
     return peer_id[:12]
+
+
+def _joined(file: t.FileView, peer: t.SwarmPeer) -> t.WatchEvent:
+    return t.WatchEvent(
+        type="swarm.changed",
+        path=f"/groups/{file.group}/files/{file.name}/swarm/{peer.peer_id}",
+        value=msgspec.to_builtins(peer) | {"manifest_id": file.manifest_id},
+    )
 
 
 def _file_view(link: FileLink) -> t.FileView:

@@ -18,7 +18,7 @@ from state_machine.state.rows import File, Member, OldVersion, file_key, revocat
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
 
-from .groups import log_action
+from .groups.members import log_action
 from .permissions import require_member, revoke_tokens
 from .swarms import remove_from_swarm
 
@@ -89,10 +89,10 @@ def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
         refused = _check_replace(draft, command, before, actor)
         if refused is not None:
             return refused
-    elif len(state.files.rows(group)) >= limits.FILES_PER_GROUP_MAX:
+    elif len(state.files.rows(group)) >= (files_max := state.quota("files_per_group")):
         return draft.refuse(
             Code.OVER_LIMIT,
-            f"{quoted(group)} shares {limits.FILES_PER_GROUP_MAX} files already",
+            f"{quoted(group)} shares {files_max} files already",
             "name",
             "Remove another file from the group first.",
         )

@@ -19,7 +19,8 @@ from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import GroupLink, group_link_id
 from state_machine.state.state import State
 
-from .groups import add_member, add_request, drop_request, log_action
+from .groups.join_requests import add_request, drop_request
+from .groups.members import add_member, log_action
 from .permissions import end_group_links, require_admin
 from .users import add_user, check_new_user
 

@@ -24,7 +24,7 @@ from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import Holding, Quarantine, Witnesses, swarm_key
 from state_machine.state.state import State
 
-from .groups import log_action
+from .groups.members import log_action
 from .permissions import require_admin, require_member
 from .swarms import emit_swarm_left
 

@@ -8,6 +8,7 @@ exists and for one that does not.
 
 from __future__ import annotations
 
+import hmac
 from typing import Final
 
 from msgspec.structs import replace
@@ -61,13 +62,18 @@ def revoke_tokens(
 ) -> None:
     """Void the tokens issued until now: a user's, those for one version of a file, or all of the group.
 
-    The revocation is kept until `expires_ms`, when the last of those tokens has expired.
+    The revocation is kept until `expires_ms`, when the last of those tokens has expired. When a user's tokens end, the
+    group's fallback secret changes too, because that user's peers know it.
     """
     key = revocation_key(user, manifest_id)
     before = state.revocations.get(group, key)
     if before is not None:
         expires_ms = max(expires_ms, before.expires_ms)
     state.revocations.put(group, key, Revocation(user, manifest_id, draft.revision, expires_ms))
+    row = state.groups.get(group)
+    if user and row is not None and row.fallback_seed:
+        state.put_group(group, replace(row, fallback_seed=hmac.digest(row.fallback_seed, b"next", "sha256")))
+        draft.emit("fallback.changed", f"/groups/{group}/fallback", {"allowed": True})
 
 
 def revoke_tokens_of_user(state: State, draft: Draft, user: str, expires_ms: int) -> None:

@@ -20,6 +20,7 @@ from state_machine.commands import (
     RegisterUser,
     RevokeSession,
     SetPolicy,
+    SetQuota,
 )
 from state_machine.draft import Draft
 from state_machine.names import is_sha256, name_fault, quoted
@@ -27,7 +28,8 @@ from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import Invitation, RevokedSession, User
 from state_machine.state.state import State
 
-from .groups import drop_request, take_leave
+from .groups.join_requests import drop_request
+from .groups.members import take_leave
 from .permissions import end_group_links, revoke_tokens_of_user
 from .swarms import end_lease
 
@@ -93,8 +95,8 @@ def check_new_user(state: State, draft: Draft, user: str, password_hash: str) ->
             "user",
             "Choose another name; or sign in if it is yours: trimaran login USER",
         )
-    if len(state.users) >= limits.USERS_MAX:
-        return draft.refuse(Code.OVER_LIMIT, f"the cluster has {limits.USERS_MAX} users already", "user")
+    if len(state.users) >= (users_max := state.quota("users")):
+        return draft.refuse(Code.OVER_LIMIT, f"the cluster has {users_max} users already", "user")
     return None
 
 
@@ -216,6 +218,16 @@ def set_policy(state: State, command: SetPolicy, draft: Draft) -> Any:
         draft.touch()
         for group in sorted(group for group, _ in state.group_links.items()):
             end_group_links(state, draft, group)  # they were made for the former policy
+    return None
+
+
+def set_quota(state: State, command: SetQuota, draft: Draft) -> Any:
+    value_max = limits.quota_max(command.quota)
+    if not 0 <= command.value <= value_max:
+        return draft.refuse(Code.INVALID, f"this quota is a number from 0 to {value_max}", "value")
+    if state.quotas.get(command.quota) != command.value:
+        state.quotas.put(command.quota, command.value)
+        draft.touch()
     return None
 
 

@@ -38,6 +38,7 @@ class Group(Row, frozen=True, gc=False):
     created_ms: int
     group_id: int  # revision of the group's creation: distinguishes groups that had the same name
     guest_links: bool = False  # whether members may give files to people outside the group
+    fallback_seed: bytes = b""  # see `SetFallback`; empty while the owner does not allow it
 
 
 class Member(Row, frozen=True, gc=False):
@@ -133,9 +134,8 @@ class Witnesses(Row, frozen=True, gc=False):
     """Members who received a wrong piece from a peer, each once."""
 
     users: tuple[str, ...]
-    ignored: tuple[
-        str, ...
-    ] = ()  # witnesses of a quarantine that was lifted; their reports are ignored for now
+    # Witnesses of a quarantine that was lifted; their reports are ignored for now.
+    ignored: tuple[str, ...] = ()
     ignored_until_ms: int = 0
 
 

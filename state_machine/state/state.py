@@ -84,6 +84,7 @@ class State:
         self.signing_keys: Table[SigningKey] = Table(16)
         self.operators: Table[Operator] = Table(16)  # by key
         self.operator_acts: Table[OperatorAct] = Table(16)  # by number, modulo their largest number of rows
+        self.quotas: Table[int] = Table(16)  # those that an operator has set
         self.requests = AnsweredRequests()
 
         # Derived from the tables; not in snapshots.
@@ -96,6 +97,10 @@ class State:
         self.swarm_counts: dict[str, SwarmCount] = {}  # by swarm key
         self.manifest_uses: dict[str, dict[str, int]] = {}  # group: manifest id: versions with that manifest
         self.next_act = 0  # the number of the next operator's act
+
+    def quota(self, name: limits.Quota) -> int:
+        value = self.quotas.get(name)
+        return limits.quota_max(name) if value is None else value
 
     # --- groups ---------------------------------------------------------------------------------
 
@@ -357,6 +362,7 @@ TABLES: Final[dict[str, type[object]]] = {
     "signing_keys": SigningKey,
     "operators": Operator,
     "operator_acts": OperatorAct,
+    "quotas": int,
 }
 
 

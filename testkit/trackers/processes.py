@@ -33,7 +33,7 @@ class Tracker:
         self.node_id, self.folder = config.node_id, config.data_dir
         self.log = self.folder.with_suffix(".log")
         self.process: Process | None = None
-        self._program, self._prefix = program, prefix
+        self.program, self._prefix = program, prefix
 
     @property
     def url(self) -> str:
@@ -51,7 +51,7 @@ class Tracker:
     def start(self, environment: Mapping[str, str] | None = None) -> None:
         """Start the process, without waiting until it serves."""
         if not self.is_alive:
-            command = [sys.executable, *self._program, str(self.folder)]
+            command = [sys.executable, *self.program, str(self.folder)]
             self.process = Process(command, self.log, environment=environment, prefix=self._prefix)
 
     def kill(self) -> bool:

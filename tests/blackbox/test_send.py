@@ -63,7 +63,7 @@ def test_eight_people_get_a_folder_whose_sender_leaves_after_the_first_copy(
                     "all",
                     [sender, *getters],
                 )
-        wait_until(lambda: bool(answer(getters[-1])), 60, "the first copy", [sender, *getters])
+        wait_until(lambda: "has all of it" in sender.output(), 60, "the first copy", [sender])
         assert sender.stop(20, signal.SIGINT) == 0
         wait_until(lambda: not any(each.is_alive for each in getters), 90, "all copies")
     finally:

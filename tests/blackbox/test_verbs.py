@@ -96,9 +96,11 @@ def test_groups(person: MakePerson) -> None:
     ben.refused(4, "group", "requests", "sailors")
     ben.ok("group", "withdraw", "sailors")
     assert ana.ok("group", "requests", "sailors") == []
-    ben.ok("group", "join", "sailors")
-    ana.ok("group", "reject", "sailors", ben.name)
-    ana.refused(3, "group", "accept", "sailors", ben.name)
+    dan = person("groups-dan")
+    dan.ok("group", "join", "sailors")
+    ana.ok("group", "reject", "sailors", dan.name)
+    ana.refused(3, "group", "accept", "sailors", dan.name)
+    assert "may ask again after" in dan.refused(4, "group", "join", "sailors")["message"]
     ben.ok("group", "join", "sailors")
     ana.ok("group", "accept", "sailors", ben.name)
     ben.refused(5, "group", "join", "sailors")

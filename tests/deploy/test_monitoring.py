@@ -34,9 +34,9 @@ async def metrics(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str
         client = trackers.client(operator=True)
 
         async def keeps_a_log_of_operators() -> bool:
-            return (await client.status()).log_level >= 2
+            return bool((await client.list_operators()).operators)
 
-        await until(keeps_a_log_of_operators, 10, "the cluster's log level")
+        await until(keeps_a_log_of_operators, 10, "the first operator is listed")
         await client.download_snapshot(BytesIO())
         yield await client.metrics()
     finally:

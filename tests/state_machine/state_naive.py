@@ -22,6 +22,7 @@ class NaiveModel:
         self.revision = 0
         self.policy = "open"
         self.level = 1
+        self.quotas: dict[str, int] = {}
         self.users: dict[str, Record] = {}
         self.invitations: dict[str, int] = {}
         self.ended_sessions: dict[tuple[str, str], int] = {}
@@ -211,6 +212,7 @@ class NaiveModel:
             log=[],
             files={},
             guest_links=False,
+            fallback=False,
         )
         self.log(x, x.actor, "create", x.group)
 
@@ -294,6 +296,28 @@ class NaiveModel:
         if self.groups[x.group].requests:
             self.log(x, x.actor, "reject", "all")
         self.groups[x.group].requests = []
+
+    def SetQuota(self, x: c.SetQuota) -> str | None:
+        if x.value < 0:
+            return "invalid"
+        self.quotas[x.quota] = x.value
+
+    def AssignGroup(self, x: c.AssignGroup) -> str | None:
+        heir = self.member(x.group, x.user)
+        if heir is None:
+            return "not_found"
+        owner = next(m for m in self.groups[x.group].members if m.role == "owner")
+        if heir is not owner:
+            owner.role, owner.role_epoch = "admin", self.next
+            heir.role, heir.role_epoch = "owner", self.next
+            self.log(x, "", "transfer", x.user)
+
+    def SetFallback(self, x: c.SetFallback) -> str | None:
+        if self.role(x.group, x.actor) != "owner":
+            return "denied"
+        if self.groups[x.group].fallback != bool(x.seed):
+            self.groups[x.group].fallback = bool(x.seed)
+            self.log(x, x.actor, "fallback", "on" if x.seed else "off")
 
     def AllowGuestLinks(self, x: c.AllowGuestLinks) -> str | None:
         if self.role(x.group, x.actor) != "owner":
@@ -468,7 +492,7 @@ class NaiveModel:
                 return "conflict"
             if x.actor != old.by and role == "member":
                 return "denied"
-        elif len(files) >= limits.FILES_PER_GROUP_MAX:
+        elif len(files) >= self.quotas.get("files_per_group", limits.FILES_PER_GROUP_MAX):
             return "over_limit"
         versions = []
         if old is not None:

@@ -236,6 +236,9 @@ COMMANDS: st.SearchStrategy[c.AnyCommand] = st.one_of(
     st.builds(c.PromoteMember, _groups, _users, _users, _times),
     st.builds(c.DemoteMember, _groups, _users, _users, _times),
     st.builds(c.TransferGroup, _groups, _users, _users, _times),
+    st.builds(c.SetQuota, st.just("files_per_group"), st.integers(-1, 2)),
+    st.builds(c.AssignGroup, _groups, _users, _times),
+    st.builds(c.SetFallback, _groups, st.sampled_from([b"", b"seed"]), _users, _times),
     st.builds(c.AllowGuestLinks, _groups, st.booleans(), _users, _times),
     st.builds(
         c.CreateGroupLink,

@@ -179,6 +179,9 @@ class Walker:
             (5, lambda: c.PromoteMember(group, member, owner, at)),
             (3, lambda: c.DemoteMember(group, member, owner, at)),
             (2, lambda: c.TransferGroup(group, member, owner, at)),
+            (1, lambda: c.SetQuota("files_per_group", rng.choice([-1, 1, 2, 2]))),
+            (1, lambda: c.AssignGroup(group, anyone, at)),
+            (1, lambda: c.SetFallback(group, rng.choice([b"", b"seed"]), owner, at)),
             (1, lambda: c.AllowGuestLinks(group, rng.random() < 0.5, owner, at)),
             (6, lambda: self.link(group, at)),
             (1, lambda: c.RevokeGroupLinks(group, rng.choice(["", self.secret(group)[:8]]), admin, at)),
@@ -221,7 +224,12 @@ def test_a_long_walk(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     walker = Walker(seed, model)
     held = None
     history = iter(HISTORY)
-    for step in range(STEPS):
+    names = {command.__name__ for command in c.AnyCommand.__args__}
+    for step in range(5 * STEPS):
+        if (
+            step >= STEPS and names == walker.applied
+        ):  # rare commands, like lifting a quarantine, may need longer
+            break
         command = next(history, None) or walker.command()
         where = (seed, step, command)
         before = model.revision
@@ -243,5 +251,4 @@ def test_a_long_walk(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
             assert derived(loaded.state) == derived(machine.state), where
             machine.state = loaded.state
     assert set(GROUPS) >= {group.name for group in queries.list_groups(machine.state, "ann", count_max=9)}
-    names = {command.__name__ for command in c.AnyCommand.__args__}
     assert names == walker.applied, "every command changed something on the way"

@@ -34,9 +34,8 @@ log = logging.getLogger("trimaran.background")
 FIRST_PORT = 7000
 RESTART_SECONDS = 1.0
 _NODE_ID = "n1"
-_FAR_AWAY = (
-    "192.0.2.1"  # an address for documentation (RFC 5737), to which the route to unknown networks leads
-)
+# An address for documentation (RFC 5737), to which the route to unknown networks leads.
+_FAR_AWAY = "192.0.2.1"
 
 
 def tracker_folder(home: Path) -> Path:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import inspect
 import os
 import sys
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
@@ -60,9 +60,13 @@ def dispatch(arguments: Sequence[str]) -> int:
 
 def _run(arguments: list[str]) -> int:
     from trimaran.errors import usage_error
+    from trimaran.other_clusters import other_homes
+    from trimaran.output import Output
+    from trimaran.settings import uses_cluster_of_home
 
-    from .arguments import command_first, home_of
+    from .arguments import command_first
     from .command_tree import build_app
+    from .home_choice import home_for, in_home, is_for_each_cluster
 
     if sys.stdout is None:
         raise usage_error(
@@ -79,6 +83,25 @@ def _run(arguments: list[str]) -> int:
         app.help_print([])
         return 2  # a missing command is a usage error, as it is for `uv`
     function, bound, *_ = app.parse_args(words, exit_on_error=False, print_error=False)
+    common = bound.arguments.get("common")
+    others = other_homes(common.home_folder) if common is not None and uses_cluster_of_home(common) else []
+    if common is None or not others:
+        return _call(function, bound, words)
+    home = home_for(common.home_folder, words, bound.arguments)
+    if home != common.home_folder:
+        return _run(in_home(words, home))
+    exit_code = _call(function, bound, words)
+    if not common.json and is_for_each_cluster(words, bound.arguments):  # scripts expect one document
+        for other in others:
+            Output.of(common).lines("", f"In another cluster (--home {other}):")
+            exit_code = dispatch(in_home(words, other)) or exit_code
+    return exit_code
+
+
+def _call(function: Callable[..., object], bound: inspect.BoundArguments, words: list[str]) -> int:
+    """Call the function of a command, and return its exit code."""
+    from .arguments import home_of
+
     result = function(*bound.args, **bound.kwargs)
     if inspect.isawaitable(result):
         from trimaran.signals import run_async
@@ -86,7 +109,7 @@ def _run(arguments: list[str]) -> int:
         from .log import log_to_home
 
         common = bound.arguments.get("common")
-        log_to_home(common.home_folder if common is not None else home_of(arguments))
+        log_to_home(common.home_folder if common is not None else home_of(words))
         if common is not None and words[0] not in _WITHOUT_PEER:
             result = _with_background_peer(common, result)
         result = run_async(result)

@@ -34,6 +34,10 @@ Listen = Annotated[str, Parameter(metavar="HOST:PORT", help="Accept connections 
 Advertise = Annotated[
     str, Parameter(metavar="URL,URL", help="The addresses under which other peers can reach this one.")
 ]
+MapPort = Annotated[
+    bool,
+    Parameter(help="Ask the router to pass connections from the internet to this peer (NAT-PMP or UPnP)."),
+]
 UploadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Send at most this much per second, like 20M; 0 is unlimited.")
 ]

@@ -17,6 +17,7 @@ from cluster.client.errors import TrackerError
 from peer.api import Exit
 from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import peer_session, serve_until_stopped, signed_in
+from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.output import Output
 from trimaran.progress import ProgressDisplay
@@ -32,6 +33,8 @@ from .arguments import (
     check_not_empty,
 )
 from .downloading import download
+from .links.fallback import fallback_session
+from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
 from .links.sources import GetOptions, Source, find_source
 
 _SPECIAL = re.compile(r"[\\*?\[\] ]")  # in patterns
@@ -274,6 +277,10 @@ async def get(
     listen: Listen = "",
     advertise: Advertise = "",
     up: UploadLimit = "",
+    without_trackers: Annotated[
+        bool, Parameter(help="The trackers are lost: download from members who run `trimaran group serve`.")
+    ] = False,
+    meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> int:
     """Download shared files, each from all its peers at once. Every piece is verified.
@@ -293,7 +300,7 @@ async def get(
     if source is not Source.IN_GROUP:
         options = GetOptions(
             output=output, group=group, only=only, down=down, seed=seed, replace=replace, checksum=checksum,
-            listen=listen, advertise=advertise, up=up, common=common,
+            listen=listen, advertise=advertise, up=up, meeting=meeting, common=common,
         )  # fmt: skip
         if source is Source.FILE_LINK:
             from .links.receive import get_by_link
@@ -305,8 +312,17 @@ async def get(
         return Exit.DONE
     out = Output.of(common)
     names = _selected(shared, only)
-    settings = peer_settings(common, listen=listen, advertise=advertise, up=up)
-    async with peer_session(common, settings) as session:
+    if without_trackers:
+        first, *others = {each for each, _ in names}
+        if others or seed:
+            raise usage_error(
+                "Without trackers, a command downloads from one group, and then ends.",
+                "To go on sharing: trimaran group serve GROUP",
+            )
+        opening = fallback_session(common, peer_settings(common, up=up), first, meeting)
+    else:
+        opening = peer_session(common, peer_settings(common, listen=listen, advertise=advertise, up=up))
+    async with opening as session:
         exit_code = await download(
             session, names, output=output, down=down, replace=replace, checksum=checksum, out=out
         )

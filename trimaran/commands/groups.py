@@ -19,6 +19,7 @@ from trimaran.formatting import format_count
 from trimaran.output import Output
 
 from .arguments import GroupName, UserName
+from .links.fallback import fallback, serve
 
 app = App(name="group", help="Create, join and manage groups.")
 
@@ -335,3 +336,7 @@ async def _show(common: CommonOptions, group: str, call: Callable[[Account], Awa
             "Only members can see the list of members.",
         ),
     )
+
+
+app.command(fallback)
+app.command(serve)

@@ -24,7 +24,7 @@ from trimaran.formatting import format_rate
 from trimaran.output import Output
 from trimaran.values import parse_rate
 
-from .arguments import Advertise, DownloadLimit, Listen, UploadLimit
+from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit
 from .links.options import NO_GUEST_OPTIONS, GuestOptions
 
 app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other peers.")
@@ -37,6 +37,7 @@ async def run(
     advertise: Advertise = "",
     up: UploadLimit = "",
     down: DownloadLimit = "",
+    map_port: MapPort = False,
     guests: GuestOptions = NO_GUEST_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -50,7 +51,9 @@ async def run(
         raise _home_in_use(common.home_folder)
     common = with_present_address(common)
     settings = replace(
-        peer_settings(common, listen=listen, advertise=advertise, up=up, down=down), guests=guests.address
+        peer_settings(common, listen=listen, advertise=advertise, up=up, down=down),
+        guests=guests.address,
+        map_port=map_port,
     )
     async with running_tracker(settings.home), peer_session(common, settings) as session:
         if session.is_remote:

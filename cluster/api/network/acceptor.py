@@ -19,9 +19,8 @@ from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 
-_ACCEPTED_PER_ITERATION: Final = (
-    32  # of the event loop, so that other tasks run while many connections arrive
-)
+# Of the event loop, so that other tasks run while many connections arrive.
+_ACCEPTED_PER_ITERATION: Final = 32
 _PAUSE_SECONDS: Final = 0.1  # when the system has no resources for a new connection
 
 

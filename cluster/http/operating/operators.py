@@ -19,20 +19,21 @@ from cluster.api import types as t
 from cluster.api.network.acceptor import plain_address
 from cluster.http.swarms import problem_of_authority
 from cluster.service.authority import AuthorityError, Operator
+from cluster.service.log_level import common_level
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import PutOperator, RecordAct, RevokeOperator
-from state_machine.levels import level_of
+from state_machine.levels import OPERATORS_LEVEL
 
 log = logging.getLogger("cluster.operators")
 
 LOCAL_PROGRAM = Operator("a program on this machine", "")
 # A member node may use these routes like an operator: it has all data anyway.
 _FOR_NODES = frozenset({"create_operator", "list_operators", "operators_log"})
-_LOGGED_READS = frozenset({"download_snapshot"})  # it has the hashes of all passwords
-_SUBJECT_FIELDS = ("id", "to", "registration", "name")  # of bodies: what the act was about
+_LOGGED_READS = frozenset({"download_snapshot", "export_user"})  # they have personal data
+_SUBJECT_FIELDS = ("id", "to", "registration", "name", "value")  # of bodies: what the act was about
 
 
 async def check_operator(service: Service, request: Request) -> Operator:
@@ -85,9 +86,7 @@ async def record_act(service: Service, request: Request) -> None:
     who, address = request.operator, plain_address(request.http_request.remote or "")
     log.info("operator %s at %s: %s %s", who.name, address, name, subject)
     command = RecordAct(who.key, who.name, address, name, subject, service.wall_ms())
-    if service.machine.log_level < level_of(command) and any(
-        node.log_level < level_of(command) for node in service.consensus.status().nodes
-    ):
+    if not _can_list_operators(service):
         return
     try:
         await service.write_idempotent(command)
@@ -99,6 +98,12 @@ async def record_act(service: Service, request: Request) -> None:
             "The cluster did not confirm in time that it has noted this request. Nothing else was done.",
             retry_after_seconds=0.5,
         ) from None
+
+
+def _can_list_operators(service: Service) -> bool:
+    """Whether all nodes know the list of operators. If not, every certificate of the CA counts, so that the operator can
+    remove a node that was lost before its upgrade."""
+    return max(service.machine.log_level, common_level(service.consensus)) >= OPERATORS_LEVEL
 
 
 async def create_operator(service: Service, request: Request) -> t.OperatorAnswer:
@@ -113,10 +118,11 @@ async def create_operator(service: Service, request: Request) -> t.OperatorAnswe
         pem, key, expires_ms = await service.authority.certify_operator(body.csr_pem, body.name)
     except AuthorityError as error:
         raise problem_of_authority(error) from None
-    outcome = await service.write_idempotent(
-        PutOperator(key, body.name, body.node_id, service.wall_ms(), expires_ms)
-    )
-    return t.OperatorAnswer(certificate_pem=pem, key=key, expires_at_ms=expires_ms, revision=outcome.revision)
+    if _can_list_operators(service):
+        await service.write_idempotent(
+            PutOperator(key, body.name, body.node_id, service.wall_ms(), expires_ms)
+        )
+    return t.OperatorAnswer(certificate_pem=pem, key=key, expires_at_ms=expires_ms)
 
 
 async def list_operators(service: Service, request: Request) -> t.OperatorsAnswer:

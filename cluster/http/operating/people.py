@@ -1,17 +1,20 @@
-"""Handlers with which operators manage users: a forgotten password, disabling, deleting. `dispatcher.py` calls them."""
+"""Handlers with which operators manage users, their groups and their quotas. `dispatcher.py` calls them."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, get_args
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
+from cluster.http.files import file_view
+from cluster.http.groups import groups_page, log_view
 from cluster.http.users import session_expiry_ms
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
-from state_machine.commands import ChangePassword, DeleteUser, DisableUser, EnableUser
+from state_machine.commands import AssignGroup, ChangePassword, DeleteUser, DisableUser, EnableUser, SetQuota
+from state_machine.limits import Quota
 from state_machine.timestamps import rfc3339
 
 _USERS_PER_PAGE: Final = 1000
@@ -44,6 +47,40 @@ async def list_users(service: Service, request: Request) -> t.UsersAnswer:
 async def show_user(service: Service, request: Request) -> t.UserAnswer:
     await service.barrier()
     return t.UserAnswer(user=_user_view(_user(service, request.params["user"])))
+
+
+async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
+    await service.barrier()
+    state, name = service.machine.state, request.params["user"]
+    user = _user(service, name)
+    return t.UserExportAnswer(
+        user=_user_view(user),
+        peers=[
+            t.OwnPeerView(
+                peer_id=peer.peer_id,
+                since=rfc3339(peer.bound_ms),
+                running=peer.counter is not None,
+                current=False,
+                addresses=list(peer.addresses),
+            )
+            for peer in queries.peers_of(state, name)
+        ],
+        asked_to_join=[group.name for group in queries.own_groups(state, name) if group.requested],
+        files=[
+            file_view(file)
+            for group in user.groups
+            for file in queries.list_files(state, group)
+            if file.shared_by == name
+        ],
+        logs={
+            group: [
+                log_view(entry)
+                for entry in queries.group_log(state, group)
+                if name in (entry.actor, entry.subject)
+            ]
+            for group in user.groups
+        },
+    )
 
 
 def _user(service: Service, name: str) -> queries.UserInfo:
@@ -87,4 +124,35 @@ async def delete_user(service: Service, request: Request) -> t.Done:
     return t.Done(revision=outcome.revision)
 
 
-HANDLERS = (reset_password, list_users, show_user, disable_user, enable_user, delete_user)
+async def list_all_groups(service: Service, request: Request) -> t.GroupsAnswer:
+    return await groups_page(service, request, user="")
+
+
+async def assign_group(service: Service, request: Request) -> t.Done:
+    outcome = await service.write(request, AssignGroup(request.group, request.body.to, service.wall_ms()))
+    return t.Done(revision=outcome.revision)
+
+
+async def show_quotas(service: Service, request: Request) -> t.QuotasAnswer:
+    await service.barrier()
+    return t.QuotasAnswer(quotas={name: service.machine.state.quota(name) for name in get_args(Quota)})
+
+
+async def set_quota(service: Service, request: Request) -> t.Done:
+    outcome = await service.write(request, SetQuota(request.body.name, request.body.value))
+    return t.Done(revision=outcome.revision)
+
+
+HANDLERS = (
+    reset_password,
+    list_users,
+    show_user,
+    export_user,
+    disable_user,
+    enable_user,
+    delete_user,
+    list_all_groups,
+    assign_group,
+    show_quotas,
+    set_quota,
+)

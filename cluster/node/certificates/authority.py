@@ -20,6 +20,7 @@ import ipaddress
 import ssl
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from itertools import pairwise
 from pathlib import Path
 
 from cryptography import x509
@@ -60,8 +61,51 @@ class ClusterAuthority(CertificateAuthority):
         )
         return cls(root, key)
 
+    def successor(self) -> ClusterAuthority:
+        """Make the next CA. It has the same name, and this CA certifies its key (RFC 4210, section 4.4: "new with old").
+        So a client that still trusts this CA accepts the certificates of the next one."""
+        key, now = certificates.new_key(), utc_now()
+        name = str(self.certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value)
+        begin = self.certificate.not_valid_before_utc + timedelta(seconds=1)  # orders the CAs without a clock
+        root = root_certificate(name, key, begin, now + timedelta(days=CA_DAYS))
+        new_with_old = self.issue(
+            key.public_key(),
+            name,
+            names=[],
+            usages=(SERVER, CLIENT),
+            days=CA_DAYS,
+            now=now,
+            constraints=x509.BasicConstraints(ca=True, path_length=1),
+        )
+        return ClusterAuthority(root, key, [new_with_old, *(self.chain or [self.certificate])])
+
+    @property
+    def key_pem(self) -> bytes:
+        """The content of `ca/ca.key`. After a rotation it has the certificates too, so one write replaces them all."""
+        return certificates.key_pem(self.key) + (self.pem + self.chain_pem if self.chain else "").encode()
+
+    @classmethod
+    def parse(cls, key_pem: bytes, published: x509.Certificate) -> ClusterAuthority:
+        """Read `key_pem`. Raises `CertificateError` unless it is the CA that clients trust, or a successor of it."""
+        root, *chain = certificates.certificates_in(key_pem) or [published]
+        authority = cls(root, certificates.parse_key(key_pem, "the CA's key"), chain)
+        is_linked = all(issued_by(lower, upper) for lower, upper in pairwise([root, *chain]))
+        if not is_linked or all(each.public_key() != published.public_key() for each in (root, *chain)):
+            raise CertificateError("this is neither the cluster's CA nor a successor of it")
+        return authority
+
+    @classmethod
+    def load(cls, certificate: Path, key: Path) -> ClusterAuthority:
+        try:
+            return cls.parse(key.read_bytes(), certificates.load_certificate(certificate))
+        except OSError as error:
+            raise CertificateError(f"cannot read the private key {key}: {error.strerror}") from error
+
+    def _with_chain(self, issued: x509.Certificate) -> str:
+        return pem_of(issued) + self.chain_pem
+
     def save(self, certificate: Path, key: Path) -> None:
-        write_durably(key, certificates.key_pem(self.key), mode=0o600)
+        write_durably(key, self.key_pem, mode=0o600)
         write_durably(certificate, self.pem.encode())
 
     def issue_node(
@@ -70,7 +114,7 @@ class ClusterAuthority(CertificateAuthority):
         """`hosts`: host names and IP addresses at which users and nodes dial this node."""
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(NODE_URI + node_id)]
         names.extend(_host_name(host) for host in dict.fromkeys(hosts))
-        return pem_of(
+        return self._with_chain(
             self.issue(
                 certificates.request_key(request_pem),
                 f"Trimaran node {node_id}",
@@ -82,7 +126,7 @@ class ClusterAuthority(CertificateAuthority):
         )
 
     def issue_operator(self, request_pem: str, name: str, *, now: datetime | None = None) -> str:
-        return pem_of(
+        return self._with_chain(
             self.issue(
                 certificates.request_key(request_pem),
                 f"Trimaran operator {name}",
@@ -94,7 +138,7 @@ class ClusterAuthority(CertificateAuthority):
         )
 
     def issue_peer_authority(self, request_pem: str, node_id: str, *, now: datetime | None = None) -> str:
-        return pem_of(
+        return self._with_chain(
             self.issue(
                 certificates.request_key(request_pem),
                 f"Trimaran peers at {node_id}",
@@ -140,25 +184,27 @@ def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> boo
     return True
 
 
-def operator_of(connection: SSLInfo | None, authority: x509.Certificate) -> Operator | None:
+def operator_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> Operator | None:
     """Return the operator at the other end of a connection; None when it is no operator."""
-    return _certified(connection, authority, OPERATOR_URI)
+    return _certified(connection, authorities, OPERATOR_URI)
 
 
-def node_key_of(connection: SSLInfo | None, authority: x509.Certificate) -> str | None:
+def node_key_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> str | None:
     """Return the hex SHA-256 of the key of the node at the other end of a connection; None when it is no node."""
-    node = _certified(connection, authority, NODE_URI)
+    node = _certified(connection, authorities, NODE_URI)
     return None if node is None else node.key
 
 
-def _certified(connection: SSLInfo | None, authority: x509.Certificate, prefix: str) -> Operator | None:
+def _certified(
+    connection: SSLInfo | None, authorities: Sequence[x509.Certificate], prefix: str
+) -> Operator | None:
     """Return name and key in a certificate of that kind.
 
-    The TLS handshake verified the chain, but a chain may lead through a node's peer authority. So the CA itself must
-    have signed the certificate.
+    The TLS handshake verified the chain, but a chain may lead through a node's peer authority. So one of
+    `authorities`, the cluster's present and former CAs, must itself have signed the certificate.
     """
     certificate = certificates.certificate_of(connection)
-    if certificate is None or not issued_by(certificate, authority):
+    if certificate is None or not any(issued_by(certificate, each) for each in authorities):
         return None
     name = certificates.identity_of(certificate, prefix)
     return None if name is None else Operator(name, certificates.key_fingerprint(certificate.public_key()))
@@ -173,8 +219,8 @@ def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_mode = ssl.CERT_OPTIONAL
     context.set_alpn_protocols(["http/1.1"])
-    certificates.trust(context, ca)
     certificates.load_chain(context, certificate, key)
+    certificates.trust(context, ca, certificate)
     return context
 
 

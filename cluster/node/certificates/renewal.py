@@ -42,10 +42,15 @@ def renew_if_due(config: NodeConfig, now: datetime) -> bool:
     if node_due:
         _renew_node_certificate(config, authority, now)
     if peers_due:
-        request = certificates.make_request(certificates.load_key(folder.peer_authority_key), config.node_id)
-        pem = authority.issue_peer_authority(request, config.node_id, now=now)
-        write_durably(folder.peer_authority, pem.encode())
+        _renew_peer_authority(config, authority, now)
     return True
+
+
+def _renew_peer_authority(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
+    folder = config.folder
+    request = certificates.make_request(certificates.load_key(folder.peer_authority_key), config.node_id)
+    pem = authority.issue_peer_authority(request, config.node_id, now=now)
+    write_durably(folder.peer_authority, pem.encode())
 
 
 def _renew_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
@@ -68,7 +73,7 @@ def change_host(config: NodeConfig, host: str) -> NodeConfig:
 
 
 class CertificateRenewal:
-    """The hourly check in a running node. Calls `on_renewed` after a renewal."""
+    """The hourly check in a running node, and the node's part in a rotation of the CA. Calls `on_renewed` after a renewal."""
 
     def __init__(
         self,
@@ -86,6 +91,7 @@ class CertificateRenewal:
         self._clock_error = clock_error
         self._now = now
         self._check_seconds = check_seconds
+        self._writing = asyncio.Lock()
         self._warned_at: datetime | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -106,13 +112,12 @@ class CertificateRenewal:
         """Renew what is due, unless this node's clock is wrong. Return whether certificates were renewed."""
         if self._clock_error():
             return False
-        folder, now = self._config.folder, self._now()
+        now = self._now()
         try:
-            if not await asyncio.to_thread(renew_if_due, self._config, now):
-                return False
-            for context in self._contexts:
-                certificates.load_chain(context, folder.certificate, folder.key)
-            self._on_renewed()
+            async with self._writing:
+                if not await asyncio.to_thread(renew_if_due, self._config, now):
+                    return False
+                self._load()
         except (AuthorityError, CertificateError, OSError) as error:
             if self._warned_at is None or (now - self._warned_at).total_seconds() >= WARN_SECONDS:
                 self._warned_at = now
@@ -120,3 +125,42 @@ class CertificateRenewal:
             return False
         _log.info("this node's certificates were renewed")
         return True
+
+    def _load(self) -> None:
+        for context in self._contexts:
+            certificates.load_chain(context, self._config.folder.certificate, self._config.folder.key)
+        self._on_renewed()
+
+    # --- rotation of the CA (`CaRotation`) ------------------------------------------------------
+
+    async def next_ca(self) -> str:
+        async with self._writing:
+            authority = tls.load_cluster_authority(self._config.folder)
+            if authority.certificate == certificates.load_certificate(self._config.folder.ca):
+                authority = authority.successor()
+                await self._use(authority, publish=False)
+            return authority.key_pem.decode()
+
+    async def use_ca(self, key_pem: str, *, publish: bool) -> None:
+        async with self._writing:
+            try:
+                published = certificates.load_certificate(self._config.folder.ca)
+                authority = tls.ClusterAuthority.parse(key_pem.encode(), published)
+            except CertificateError as error:
+                raise AuthorityError(str(error), field="key_pem") from error
+            await self._use(authority, publish=publish)
+
+    async def _use(self, authority: tls.ClusterAuthority, *, publish: bool) -> None:
+        config, now = self._config, self._now()
+        if error := self._clock_error():
+            raise AuthorityError(error, hint="set this node's clock, then run the command again")
+
+        def write() -> None:
+            write_durably(config.folder.ca_key, authority.key_pem, mode=0o600)
+            _renew_node_certificate(config, authority, now)
+            _renew_peer_authority(config, authority, now)
+            if publish:
+                write_durably(config.folder.ca, authority.pem.encode())
+
+        await asyncio.to_thread(write)
+        self._load()

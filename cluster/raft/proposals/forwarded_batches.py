@@ -20,9 +20,8 @@ class ForwardedBatches:
         self._state = state
         self._batches: deque[tuple[str, int, Batch]] = deque()  # (sender's id, term, batch)
         self._size_bytes = 0
-        self._appended: dict[
-            int, int
-        ] = {}  # highest sequence of each origin that went into the log in this term
+        # Highest sequence of each origin that went into the log in this term.
+        self._appended: dict[int, int] = {}
         # A restarted node does not know what it appended earlier in this term; a later term begins with nothing.
         self._appended_term = state.term + 1
 

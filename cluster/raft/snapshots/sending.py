@@ -31,9 +31,8 @@ class _Transfer:
     def __init__(self, meta: SnapshotMeta, now: float) -> None:
         self.meta = meta
         self.next_offset = 0  # of the next chunk to send
-        self.acknowledged = (
-            0  # the follower has the bytes before this offset; goes back if the follower starts over
-        )
+        # The follower has the bytes before this offset; goes back if the follower starts over.
+        self.acknowledged = 0
         self.acknowledged_at = now  # when `acknowledged` changed
         self.highest_acknowledged = 0
         self.progress_at = now  # when `highest_acknowledged` changed

@@ -112,9 +112,8 @@ class JournalWriter:
         self._removable: deque[tuple[int, str]] = (
             deque()
         )  # (position, segment's name): remove it once that is synced
-        self._callbacks: list[
-            tuple[int, int, Callable[[], None]]
-        ] = []  # heap of (position, number, callback)
+        # Heap of (position, number, callback).
+        self._callbacks: list[tuple[int, int, Callable[[], None]]] = []
         self._callback_numbers = itertools.count()
         self._has_failed = False
         self._is_closed = False

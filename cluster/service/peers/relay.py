@@ -32,9 +32,8 @@ ANSWER_SECONDS: Final = 10.0  # for the peer to open its connection
 IDLE_SECONDS: Final = 120.0  # peers close their idle connections sooner
 DAY_SECONDS: Final = 86_400
 _CHUNK_BYTES: Final = 128 << 10
-_BURST_SECONDS: Final = (
-    0.05  # that a user may be ahead of the rate; shorter sleeps would take longer than they should
-)
+# That a user may be ahead of the rate; shorter sleeps would take longer than they should.
+_BURST_SECONDS: Final = 0.05
 _POLL_SECONDS: Final = 0.01  # until the rest of a greeting has arrived
 _GREETING_BYTES_MAX: Final = 5 + (16 << 10)  # a TLS record with its header
 _TICKET: Final = re.compile(rb"TRIMARAN-RELAY [0-9a-f]{32}\n")

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes, three_nodes
+from rig import wait_for
 
 from cluster.api import certificates
 from cluster.node.certificates.authority import ClusterAuthority
@@ -17,7 +18,24 @@ from cluster.node.certificates.authority import ClusterAuthority
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:
     with three_nodes(tmp_path / "trackers") as running:
+        first = str(running.folder("n1"))
+        wait_for(
+            lambda: running.ok("cluster", "operators", "--operator", first)["operators"], "the first operator"
+        )
         yield running
+
+
+def test_the_first_node_is_lost_before_the_cluster_could_list_operators(tmp_path: Path) -> None:
+    nodes = Nodes.create(tmp_path / "trackers")
+    try:
+        nodes.start("n2", "n3")
+        nodes.wait_for_quorum("n2")
+        nodes.ok("tracker", "operator", "new", "--data-dir", str(nodes.folder("n2")), "--name", "ana")
+        nodes.ok("cluster", "remove", "n1")
+        listed = wait_for(lambda: nodes.ok("cluster", "operators")["operators"], "the list")
+        assert [each["name"] for each in listed] == ["ana"]
+    finally:
+        nodes.kill(*nodes.running)
 
 
 def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: Nodes, tmp_path: Path) -> None:

@@ -14,22 +14,14 @@ import pytest
 from rig import COMMAND, Person, Process, run, wait_for
 
 from state_machine.levels import FIRST_LEVEL, LEVEL
+from testkit import earlier_build
 from testkit.ports import free_base_port
-
-EARLIER = "759750a"  # the last build that did not know of log levels
-ROOT = Path(__file__).parents[3]
 
 
 @pytest.fixture
 def earlier(tmp_path: Path) -> dict[str, str]:
     """Return the environment in which the `trimaran` command runs the earlier build."""
-    tree = tmp_path / "earlier"
-    tree.mkdir()
-    archive = subprocess.run(["git", "archive", EARLIER], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"the history of the repository does not reach back to {EARLIER}")
-    subprocess.run(["tar", "-x", "-C", str(tree)], input=archive.stdout, check=True)
-    return {"PYTHONPATH": str(tree)}
+    return earlier_build.unpack(tmp_path / "earlier") or pytest.skip(earlier_build.MISSING)
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import runpy
+import socket
 from pathlib import Path
 
 import pytest
@@ -139,7 +140,8 @@ def test_what_init_writes_reads_back_the_same(
 
 
 def test_where_it_listens() -> None:
-    assert default_listen(HostPort("tracker1.example", 1)) == HostPort("0.0.0.0", 1)
+    everywhere = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
+    assert default_listen(HostPort("tracker1.example", 1)) == HostPort(everywhere, 1)
     assert default_listen(HostPort("10.0.0.1", 1)) == HostPort("10.0.0.1", 1)
     assert default_listen(HostPort("localhost", 1)) == HostPort("127.0.0.1", 1)
     assert default_listen(HostPort("::1", 1)) == HostPort("::1", 1)

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.api.group_links import GroupLink, new_secret, parse_link
 from testkit.people import Person
-from testkit.ports import free_ports
+from testkit.ports import free_base_port, free_ports
 from testkit.waiting import until
 
 
@@ -79,12 +79,34 @@ def test_a_link_that_does_not_work_leaves_nothing(
     assert not (stranger.home / "ca.pem").exists()
 
 
-def test_a_home_of_another_cluster_is_not_changed(link_to_crew: str, tmp_path: Path) -> None:
-    other = Person(tmp_path / "home")
-    other.home.mkdir()
-    (other.home / "config.toml").write_text('trackers = "https://127.0.0.1:9"')
-    code, message = other.refusal("join", link_to_crew, "--user", "cia")
+def test_a_link_is_not_sent_to_other_trackers_that_an_option_names(link_to_crew: str, tmp_path: Path) -> None:
+    code, message = Person(tmp_path / "home").refusal(
+        "join", link_to_crew, "--trackers", "https://127.0.0.1:9"
+    )
     assert (code, "belongs to another cluster" in message) == (5, True)
+
+
+def test_a_home_belongs_to_two_clusters(
+    ana: Person, link_to_crew: str, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    dan = person("dan")
+    dan.answer("start", "--user", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+    (tmp_path / "notes").write_text("for two groups")
+    dan.answer("share", str(tmp_path / "notes"), "--group", "crew")
+    ana.answer("share", str(tmp_path / "notes"), "--group", "choir")
+    dan.answer("join", ana.answer("invite", "choir")["link"], "--user", "dan")
+    assert dan.answer("get", "choir/notes", "-o", str(tmp_path / "copy"), "--home", str(dan.home))["verified"]
+    listed = dan.run("ps").stdout
+    assert listed.index("crew") < listed.index("In another cluster") < listed.index("choir")
+
+    # Both clusters have a group crew. The name keeps its meaning.
+    said = dan.run("join", ana.answer("invite", "crew")["link"]).stdout
+    other_home = said.split("--home ")[1].split()[0]
+    assert [file["name"] for file in dan.answer("files", "crew")] == ["notes"]
+    assert [file["name"] for file in dan.answer("files", "crew", "--home", other_home)] == ["holiday.mkv"]
+    dan.answer("group", "leave", "crew", "--home", other_home)
+    dan.answer("stop")
+    assert dan.answer("status", "--home", other_home)["peer"] is None
 
 
 def test_the_link_can_be_typed_so_that_no_process_list_shows_it(link_to_crew: str, tmp_path: Path) -> None:

@@ -6,7 +6,9 @@ The command first checks that the cluster of the link answers. Only then it send
 from __future__ import annotations
 
 import getpass
+import shlex
 import sys
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
@@ -19,11 +21,18 @@ from trimaran.background.peer import running_peer
 from trimaran.background.tracker import join_as_tracker
 from trimaran.commands.arguments import check_name
 from trimaran.common_options import DEFAULTS, CommonOptions, kept_ca
-from trimaran.connections import peer_session, signed_in
+from trimaran.connections import peer_session, signed_in, tracker_client
 from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_size
+from trimaran.other_clusters import groups_of, home_of_group, new_home, note_groups, other_homes
 from trimaran.output import Output
-from trimaran.settings import from_environment, replace_trackers, save_trackers
+from trimaran.settings import (
+    from_environment,
+    options_of_home,
+    replace_trackers,
+    save_trackers,
+    uses_cluster_of_home,
+)
 
 from .more_trackers import check_has_no_tracker, run_new_tracker
 from .questions import ask_name, ask_text
@@ -33,6 +42,7 @@ if TYPE_CHECKING:
     from cluster.api.group_links import GroupLink, Link
 
 FILES_SHOWN_MAX = 5
+TRACKER_SECONDS_MAX = 3.0
 
 
 async def join(
@@ -51,7 +61,8 @@ async def join(
 ) -> None:
     """Enter a group with the link that you were sent.
 
-    You choose a name, and need no password. Then this home's peer runs in the background, until `trimaran stop`.
+    You choose a name, and need no password. Then this home's peer runs in the background, until `trimaran stop`. The link may be to
+    another cluster than your other groups: commands find the cluster by the group's name.
 
     With a link from `trimaran invite --tracker`, this machine gets a tracker of the cluster.
     """
@@ -63,6 +74,7 @@ async def join(
         parsed = parse_link(text)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from None
+    first, common = common, await _home_for(common, parsed)
     if isinstance(parsed, TrackerLink):
         check_has_no_tracker(common.home_folder)
     is_new = not common.tracker_urls
@@ -83,31 +95,89 @@ async def join(
         return
     if await running_peer(common.home_folder) is None:
         await start_with_own_port(common)
-    await _report(common, parsed.group, asked)
+    option = await _note_group(first, common, parsed.group)
+    await _report(common, parsed.group, asked, option)
+
+
+async def _home_for(common: CommonOptions, link: Link) -> CommonOptions:
+    """The options with the home that belongs to the link's cluster; with a new one if there is none yet."""
+    from cluster.client.errors import TrackerError
+
+    if not common.tracker_urls:
+        return common
+    homes = [common, *(options_of_home(other, common) for other in other_homes(common.home_folder))]
+    if not any(_has_ca_of(each, link) for each in homes):
+        for each in homes:
+            with suppress(TrackerError):
+                async with tracker_client(each) as client:
+                    await client.within(TRACKER_SECONDS_MAX).status()  # updates the CA after a rotation
+    if not uses_cluster_of_home(common):
+        return common
+    new = options_of_home(new_home(common.home_folder, link.pin), common)
+    return next((each for each in homes if _has_ca_of(each, link)), new)
+
+
+def _has_ca_of(common: CommonOptions, link: Link) -> bool:
+    from cluster.api.group_links import pin_of
+
+    ca = common.ca_file
+    return ca is not None and ca.exists() and pin_of(ca.read_bytes()) == link.pin
+
+
+async def _note_group(first: CommonOptions, joined: CommonOptions, group: str) -> str:
+    """Let the group's name lead to the home that has joined it. Return the option that commands need if it cannot.
+
+    A link to another cluster never takes a name away from a group, because shared files would go to the wrong people.
+    """
+    out, home = Output.of(first), joined.home_folder
+    present = home_of_group(first.home_folder, group)
+    if present == home:
+        return ""
+    if home == first.home_folder:
+        note_groups(present, set(groups_of(present)) - {group})
+        out.note(
+            f"From now on, commands for your other group {group} need: --home {shlex.quote(str(present))}"
+        )
+    elif present == first.home_folder and await _is_unused(first, group):
+        note_groups(home, {*groups_of(home), group})
+    else:
+        out.note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
+        return f" --home {shlex.quote(str(home))}"
+    return ""
+
+
+async def _is_unused(common: CommonOptions, group: str) -> bool:
+    """Whether the trackers confirm that the user has no group of this name."""
+    from cluster.client.errors import TrackerError
+
+    with suppress(TrackerError, TrimaranError):
+        async with signed_in(common) as account:
+            own = await account.trackers.within(TRACKER_SECONDS_MAX).list_own_groups()
+            return all(each.name != group for each in own.groups)
+    return False
 
 
 async def _with_cluster_of(common: CommonOptions, link: Link) -> CommonOptions:
     """The options with the cluster of the link, whose CA is then kept in the home.
 
-    Raises `TrimaranError` if another cluster answers, or if the home belongs to another one.
+    Raises `TrimaranError` if another cluster answers, or if the options name another one.
     """
     from cluster.api.durable_files import write_durably
-    from cluster.api.group_links import pin_of
     from cluster.client.pinned_ca import WrongClusterError, fetch_ca
 
-    home, ca = common.home_folder, common.ca_file
+    home = common.home_folder
     if common.tracker_urls:
-        if ca is not None and ca.exists() and pin_of(ca.read_bytes()) == link.pin:
+        if _has_ca_of(common, link):
             # The link has the present address of a tracker, which may have moved to another network.
             urls = dict.fromkeys([link.tracker, *common.tracker_urls])
             common = replace(common, trackers=",".join(urls))
             replace_trackers(common)
             return common
         raise TrimaranError(
-            f"The home {home} belongs to another cluster than this link.",
+            "The link belongs to another cluster than the trackers that you named. Nothing was sent.",
             exit_code=Exit.CONFLICT,
             code="other-cluster",
-            hint="Use a home of its own for this group: trimaran join --home DIR",
+            hint="Leave out --trackers, --ca and --config, also in the environment (TRIMARAN_TRACKERS).",
         )
     try:
         pem = await fetch_ca(link)
@@ -162,12 +232,12 @@ async def _register(common: CommonOptions, link: Link, user: str | None) -> bool
     return asked
 
 
-async def _report(common: CommonOptions, group: str, asked: bool) -> None:
+async def _report(common: CommonOptions, group: str, asked: bool, option: str) -> None:
     out = Output.of(common)
     if asked:
         out.answer(
             {"group": group, "asked": True},
-            f"You have asked to join {group}. When an admin accepts, see its files with: trimaran files {group}",
+            f"You have asked to join {group}. When an admin accepts, see its files with: trimaran files {group}{option}",
         )
         return
     async with signed_in(common) as account:
@@ -178,8 +248,9 @@ async def _report(common: CommonOptions, group: str, asked: bool) -> None:
     lines = [f"You are in {group}: {people}, {format_count(len(files), 'file')} ({size})."]
     lines += [f"  {file.name}  {format_size(file.size_bytes)}" for file in files[:FILES_SHOWN_MAX]]
     if files:
-        lines.append(f"To get one: trimaran get {group}/{files[0].name}")
+        lines.append(f"To get one: trimaran get {group}/{shlex.quote(files[0].name)}{option}")
+        lines.append(f"To get all, also later ones: trimaran follow {group}{option}")
     else:
-        lines.append(f"To share a file: trimaran share FILE --group {group}")
+        lines.append(f"To share a file: trimaran share FILE --group {group}{option}")
     document = {"group": group, "asked": False, "members": members, "files": files}
     out.answer(document, lambda: out.lines(*lines))

@@ -10,17 +10,26 @@ from typing import Annotated, Any
 
 from cyclopts import Parameter
 
+from peer.api import TrimaranError
 from peer.errors import not_signed_in
 from peer.home.identity import load_sign_in
 from trimaran.background.account import keep_new_account, kept_account
 from trimaran.background.at_login import do_not_start_at_login, start_at_login
 from trimaran.background.peer import running_peer, start_peer, stop_peer
 from trimaran.background.tracker import create_tracker, has_tracker
-from trimaran.commands.arguments import Listen, check_name
+from trimaran.commands.arguments import Listen, MapPort, check_name
 from trimaran.common_options import DEFAULTS, CommonOptions
+from trimaran.other_clusters import other_homes
 from trimaran.output import Output
 from trimaran.processes import free_port
-from trimaran.settings import read_file, save_listen, save_trackers
+from trimaran.settings import (
+    options_of_home,
+    read_file,
+    save_listen,
+    save_map_port,
+    save_trackers,
+    uses_cluster_of_home,
+)
 
 from .questions import ask_name
 
@@ -36,6 +45,7 @@ async def start(
     base_port: Annotated[
         int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")
     ] = 0,
+    map_port: MapPort = False,
     at_login: Annotated[bool, Parameter(help="Start it also whenever you sign in to this machine.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -45,8 +55,22 @@ async def start(
     tracker is created on this machine too, so that you can invite others to your groups.
     """
     out, home = Output.of(common), common.home_folder
+    if map_port:
+        save_map_port(common)
+    for other in other_homes(home) if uses_cluster_of_home(common) else []:
+        try:
+            if await running_peer(other) is None:
+                await start_peer(options_of_home(other, common))
+        except TrimaranError as error:
+            out.note(f"The peer of another cluster, in {other}, did not start: {error.message}")
+        if at_login:
+            start_at_login(other)
     peer = await running_peer(home)
     if peer is not None:
+        if map_port:
+            out.note(
+                "If --map-port is new, it counts from the next start: trimaran stop, then trimaran start"
+            )
         if at_login:
             start_at_login(home)
         out.answer({"pid": peer.pid, "started": False}, f"The peer runs already (process {peer.pid}).")
@@ -86,8 +110,10 @@ async def stop(*, common: CommonOptions = DEFAULTS) -> None:
 
     It does not start at the next login either.
     """
-    do_not_start_at_login(common.home_folder)
-    was_running = await stop_peer(common.home_folder)
+    was_running = False
+    for home in (*other_homes(common.home_folder), common.home_folder):
+        do_not_start_at_login(home)
+        was_running |= await stop_peer(home)
     Output.of(common).answer(
         {"stopped": was_running},
         "Stopped. This machine shares nothing now. To start again: trimaran start"

@@ -54,7 +54,7 @@ async def status(*, common: CommonOptions = DEFAULTS) -> None:
 async def _reachability(common: CommonOptions) -> str:
     with suppress(TrimaranError):
         async with peer_session(common) as session:
-            return next((row.reachability for row in await session.ps() if row.reachability), "")
+            return await session.reachability()
     return ""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urlsplit
 
@@ -12,8 +13,10 @@ from cyclopts import Parameter
 from trimaran.commands.arguments import SharedName, check_not_empty
 from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import peer_session, serve_until_stopped
+from trimaran.errors import usage_error
 from trimaran.formatting import format_size
 from trimaran.output import Output
+from trimaran.progress import ProgressDisplay
 from trimaran.values import parse_shared_name, parse_time
 
 from .options import NO_GUEST_OPTIONS, GuestOptions
@@ -29,6 +32,15 @@ async def link(
     valid: Annotated[
         str, Parameter(name="--for", metavar="TIME", help="How long it works, like 12h or 7d (7d).")
     ] = "7d",
+    torrent: Annotated[
+        str, Parameter(metavar="FILE", help="Also write a .torrent, for BitTorrent clients.")
+    ] = "",
+    metalink: Annotated[
+        str, Parameter(metavar="FILE", help="Also write a .meta4, for programs like aria2.")
+    ] = "",
+    seed: Annotated[
+        bool, Parameter(help="Also seed the torrent with libtorrent, and let its guests help each other.")
+    ] = False,
     guests: GuestOptions = NO_GUEST_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -40,15 +52,34 @@ async def link(
     The link ends with its time, when the file is removed from the group or from this peer, when you leave the group, and
     with `trimaran unlink`.
     """
-    from msgspec.structs import replace
+    from msgspec.structs import asdict, replace
 
     group, name = parse_shared_name(shared)
     valid_seconds = parse_time(valid)
+    if seed and not torrent:
+        raise usage_error("--seed needs a torrent.", "Add: --torrent FILE")
+    files = {
+        kind: Path(path).expanduser().absolute()
+        for kind, path in (("torrent", torrent), ("metalink", metalink))
+        if path
+    }
     settings = replace(peer_settings(common), guests=guests.address)
     out = Output.of(common)
     async with peer_session(common, settings) as session:
-        made = await session.make_guest_link(group, name, valid_seconds)
-        out.answer(made, lambda: _print_link(out, made))
+        with ProgressDisplay(out) as display:
+            made = await session.make_guest_link(
+                group,
+                name,
+                valid_seconds,
+                torrent=files.get("torrent"),
+                metalink=files.get("metalink"),
+                seed=seed,
+                on_progress=display.update,
+            )
+        written = {"torrent": None, "metalink": None} | {kind: str(path) for kind, path in files.items()}
+        out.answer(asdict(made) | written, lambda: _print_link(out, made))
+        for path in files.values():
+            out.note(f"{path} contains the link. You can send that file instead.")
         if session.is_peer_run:
             return
         if session.is_remote:

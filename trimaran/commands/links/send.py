@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
-from trimaran.commands.arguments import UploadLimit, check_not_empty
+from trimaran.commands.arguments import MapPort, UploadLimit, check_not_empty
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import serve_until_stopped
 from trimaran.formatting import format_count, format_size
@@ -16,10 +16,13 @@ from trimaran.output import Output
 from trimaran.progress import ProgressDisplay
 from trimaran.values import parse_host_port, parse_rate
 
+from .meeting import NO_MEETING_OPTIONS, MeetingOptions
+
 if TYPE_CHECKING:
     from peer.api import PeerSettings, TrimaranError
     from peer.session.by_link import LinkSession
     from peer.trackerless.link_homes import LinkHome
+    from peer.trackerless.meeting import MeetingPlace
 
 LOOK_SECONDS = 0.2
 
@@ -51,6 +54,8 @@ async def send(
         ),
     ] = (),
     up: UploadLimit = "",
+    map_port: MapPort = False,
+    meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Send a file or a folder to whoever gets the link. Nobody needs an account or a tracker.
@@ -59,8 +64,10 @@ async def send(
     end as soon as one of them has it all. The same path has the same link next time.
 
     Everything on the way is encrypted, and only who has the link can connect. A link cannot be taken back from who has
-    got the file. If others cannot reach this machine, because it is behind a router: forward a port there, and name it
-    with `--port` and `--address`.
+    got the file. If others cannot reach this machine, because it is behind a router: use `--map-port`, or forward a
+    port there and name it with `--port` and `--address`.
+
+    With `--lan` or `--dht`, the link also works for people who come after this machine has left or moved.
     """
     from peer.api import PeerSettings
     from peer.home.home import HomeInUseError
@@ -74,12 +81,13 @@ async def send(
         trackers=(),
         advertise=tuple(f"https://{_checked_address(each)}" for each in address),
         up_bytes_per_second=parse_rate(up) if up else 0,
+        map_port=map_port,
     )
     try:
         home = await asyncio.to_thread(home_for_sending, common.home_folder, source, new_link=new_link)
     except HomeInUseError as error:
         raise _sent_already(path) from error
-    session = await _open(settings, home, port)
+    session = await _open(settings, home, port, meeting.places(out))
     if session is None:
         raise _sent_already(path)
     try:
@@ -94,7 +102,9 @@ async def send(
                 takes_secrets=all_files,
                 on_progress=display.update,
             )
-        link = session.link()
+        link = session.link(report.name, lan=meeting.lan, dht=meeting.dht)
+        if session.engine is not None and session.engine.port_mapping is not None:
+            out.note(session.engine.port_mapping.report)
         document = {
             "link": str(link),
             "name": link.name,
@@ -118,22 +128,27 @@ async def send(
         if report.left_out:
             out.note(f"Left out by patterns: {format_count(report.left_out, 'name')}.")
         out.note("Serving until Ctrl-C. You can end it when one of them has it all: the others get it there.")
-        reporting = asyncio.create_task(_report_receivers(session, out))
+        reporting = asyncio.create_task(_report_receivers(session, link.size_bytes, out))
         await serve_until_stopped(session)
         reporting.cancel()
     finally:
         await session.close()
 
 
-async def _open(settings: PeerSettings, home: LinkHome, port: int | None) -> LinkSession | None:
+async def _open(
+    settings: PeerSettings, home: LinkHome, port: int | None, places: list[MeetingPlace]
+) -> LinkSession | None:
     """Start the peer that sends, on the port that it had before if that is free. Return None if another command runs it."""
     from msgspec.structs import replace
 
     from peer.api import TrimaranError
     from peer.session.by_link import LinkSession, open_link_session
+    from peer.trackerless.link_trackers import KnownSwarms
 
     wanted = home.port if port is None else port
-    session = await open_link_session(replace(settings, listen=f"0.0.0.0:{wanted}"), home, None)
+    session = await open_link_session(
+        replace(settings, listen=f"0.0.0.0:{wanted}"), home, KnownSwarms(), places
+    )
     if not isinstance(session, LinkSession):
         await session.close()
         return None
@@ -143,18 +158,17 @@ async def _open(settings: PeerSettings, home: LinkHome, port: int | None) -> Lin
         await session.close()
         if error.code != "cannot-listen" or port is not None or not wanted:
             raise
-        return await _open(settings, home, 0)
+        return await _open(settings, home, 0, places)
     if session.port != home.port:
         await asyncio.to_thread(replace(home, port=session.port).save)
     return session
 
 
-async def _report_receivers(session: LinkSession, out: Output) -> None:
+async def _report_receivers(session: LinkSession, size_bytes: int, out: Output) -> None:
     """Show who downloads the file, and how much they have."""
     from peer.api import Progress, State
 
     shares: dict[str, float] = {}  # by address
-    size_bytes = session.link().size_bytes
     with ProgressDisplay(out) as display:
         while True:
             for receiver in session.receivers():

@@ -14,6 +14,8 @@ from peer.api import TrimaranError
 from trimaran.common_options import CommonOptions
 from trimaran.errors import usage_error
 
+from .meeting import MeetingOptions
+
 
 class Source(Enum):
     IN_GROUP = auto()  # GROUP/NAME
@@ -35,6 +37,7 @@ class GetOptions:
     listen: str
     advertise: str
     up: str
+    meeting: MeetingOptions
     common: CommonOptions
 
 

@@ -10,7 +10,8 @@ from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
-from cluster.api.types import AddNodeBody
+from cluster.api.types import AddNodeBody, QuotaBody
+from state_machine.limits import Quota
 from trimaran.commands.arguments import (
     InvitationSeconds,
     NodeHttp,
@@ -26,6 +27,7 @@ from trimaran.errors import usage_error
 from trimaran.operator_access import operator_client, with_noted_cluster
 from trimaran.output import Output
 
+from . import ca, groups
 from .cluster_status import fetch_status, print_status, status_document
 from .operators import cluster_app, show_log
 from .recovery import snapshots
@@ -36,6 +38,8 @@ app.command(snapshots.app)
 app.command(cluster_app)
 app.command(show_log, name="log")
 app.command(users_app)
+app.command(groups.app)
+app.command(ca.app)
 
 NodeId = Annotated[str, Parameter(help="The node's id, like n1.")]
 
@@ -137,6 +141,8 @@ async def remove(
     )
     if done.revoked_operators:
         out.note(f"Revoked, because their keys were on {node_id}: {', '.join(done.revoked_operators)}")
+    if not common.insecure:
+        out.note("Its disk has the CA's key. If others may read that disk, run: trimaran cluster ca rotate")
 
 
 @app.command
@@ -165,6 +171,24 @@ async def policy(
     async with operator_client(common, operator) as client:
         done = await client.set_policy(registration)
     Output.of(common).answer({"revision": done.revision}, f"Registration: {registration}.")
+
+
+@app.command
+async def quotas(
+    name: Annotated[Quota | None, Parameter(help="The quota to change.")] = None,
+    value: Annotated[int | None, Parameter(help="Its new value.")] = None,
+    /,
+    *,
+    operator: OperatorFolder = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Show the quotas, or change one. They are equal on all nodes. A lower quota removes nothing that exists."""
+    async with operator_client(common, operator) as client:
+        if name is not None and value is not None:
+            await client.set_quota(QuotaBody(name=name, value=value))
+        found = (await client.show_quotas()).quotas
+    out = Output.of(common)
+    out.answer(found, lambda: out.table(("QUOTA", "VALUE"), list(found.items()), empty=""))
 
 
 @app.command

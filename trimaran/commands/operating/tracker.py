@@ -103,6 +103,9 @@ async def init(
     http_listen: HttpListen = "",
     raft_listen: RaftListen = "",
     name: ExtraNames = "",
+    if_needed: Annotated[
+        bool, Parameter(help="Succeed, and change nothing, if the folder has a node already.")
+    ] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Create the data folder of a node: the first node of a new cluster, or with --join a further node.
@@ -110,7 +113,8 @@ async def init(
     The first node's folder holds the keys of the cluster's CA and of the operator, so keep it safe. To start the node,
     run `trimaran tracker run`.
     """
-    from cluster.node.data_folder import ClusterIdentity
+    from cluster.node.config import load_config
+    from cluster.node.data_folder import ClusterIdentity, DataFolder
     from cluster.node.init import init_first, init_join
 
     flags = _given(
@@ -123,7 +127,10 @@ async def init(
         insecure=common.insecure,
     )
     folder = Path(data_dir).expanduser().absolute()
-    if join:
+    exists = if_needed and DataFolder(folder).cluster.exists()
+    if exists:
+        config = load_config(folder, environment={})
+    elif join:
         config = await init_join(_read_invite(join), folder, flags, os.environ)
     else:
         config = init_first(folder, flags, os.environ)
@@ -132,8 +139,8 @@ async def init(
     cluster_id = ClusterIdentity.load(config.folder).cluster_id
     out = Output.of(common)
     out.answer(
-        _node_document(config) | {"cluster_id": cluster_id, "ca": ca},
-        f"The node {config.node_id} is created in {config.data_dir}.",
+        _node_document(config) | {"cluster_id": cluster_id, "ca": ca, "created": not exists},
+        f"The node {config.node_id} {'exists' if exists else 'is created'} in {config.data_dir}.",
     )
     if ca and not join:
         out.note(f"Users need the certificate of the cluster's CA: {ca}")
@@ -195,7 +202,7 @@ async def invite(
     raft: NodeRaft,
     valid_seconds: InvitationSeconds = 86_400,
     data_dir: Annotated[
-        str, Parameter(metavar="DIR", help="The data folder of the cluster's first node.")
+        str, Parameter(metavar="DIR", help="The data folder of a node that has an operator's certificate.")
     ] = "",
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,

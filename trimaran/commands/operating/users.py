@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from cyclopts import App
 
+from state_machine import limits
 from trimaran.commands.arguments import OperatorFolder, UserName
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.operator_access import operator_client
@@ -62,6 +63,19 @@ async def show(user: UserName, /, *, operator: OperatorFolder = "", common: Comm
 
 
 @app.command
+async def export(
+    user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+) -> None:
+    """Print what the cluster stores about a user, as JSON: groups, peers, addresses, shared files and log entries.
+
+    It has no password hash, and nothing from groups that the user has left.
+    """
+    async with operator_client(common, operator) as client:
+        exported = await client.export_user(user)
+    Output(json=True, quiet=common.quiet).answer(exported, "")
+
+
+@app.command
 async def disable(
     user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
 ) -> None:
@@ -98,4 +112,9 @@ async def delete(
     """
     async with operator_client(common, operator) as client:
         done = await client.delete_user(user)
-    Output.of(common).answer({"revision": done.revision}, f"{user} is deleted.")
+    Output.of(common).answer(
+        {"revision": done.revision},
+        f"{user} is deleted. The name stays at the files that {user} shared until they are removed, in each group's log for "
+        f"{limits.GROUP_LOG_ENTRIES_MAX:,} more entries, in the operators' log for {limits.OPERATOR_ACTS_MAX:,} more acts, "
+        "and in saved snapshots until you delete them.",
+    )

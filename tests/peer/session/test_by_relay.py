@@ -79,7 +79,7 @@ async def test_a_file_travels_by_relay_until_there_is_a_direct_way(
         assert announcer.relayed_address not in ("", first)
 
         # A way in is open now: the relay is given up.
-        announcer.direct_addresses = [f"https://{ada.listen_address}"]
+        announcer.own_addresses = [f"https://{ada.listen_address}"]
         await until(lambda: not announcer.relayed_address)
         (row,) = await ada.ps()
         assert "can reach this one at" in row.reachability

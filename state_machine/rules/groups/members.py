@@ -1,4 +1,4 @@
-"""Rules for groups: creating and deleting them, requests to join, members and their roles.
+"""Rules for groups: creating and deleting them, their members and their roles.
 
 `machine.py` calls one rule for each command.
 
@@ -15,30 +15,30 @@ from msgspec.structs import replace
 
 from state_machine import limits
 from state_machine.commands import (
-    AcceptRequest,
-    AllowGuestLinks,
+    AssignGroup,
     CreateGroup,
     DeleteGroup,
     DemoteMember,
     KickMember,
     LeaveGroup,
     PromoteMember,
-    RejectAllRequests,
-    RejectRequest,
-    RequestJoin,
     TransferGroup,
-    WithdrawRequest,
 )
 from state_machine.draft import Draft
-from state_machine.levels import FULL_REQUESTS_LEVEL, REJECTIONS_LEVEL
 from state_machine.names import name_fault, quoted
 from state_machine.outcomes import Code, Refused
-from state_machine.state.rows import Group, GroupLog, JoinRequest, LogEntry, Member, Rejection, Role
+from state_machine.rules.permissions import (
+    RANKS,
+    end_group_links,
+    require_admin,
+    require_member,
+    require_owner,
+    revoke_tokens,
+)
+from state_machine.rules.swarms import remove_user_from_group_swarms
+from state_machine.state.rows import Group, GroupLog, LogEntry, Member, Role
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
-
-from .permissions import RANKS, end_group_links, require_admin, require_member, require_owner, revoke_tokens
-from .swarms import remove_user_from_group_swarms
 
 _EMPTY_LOG: Final = GroupLog(())
 
@@ -70,22 +70,22 @@ def _change_role(state: State, draft: Draft, group: str, user: str, role: Role) 
     _put_member(state, draft, "member.changed", group, user, changed)
 
 
-_SEE_GROUPS = "See all groups, and what you are in them: trimaran group list"
-_SEE_MEMBERS = "See its members and their roles: trimaran group members GROUP"
+SEE_MEMBERS = "See its members and their roles: trimaran group members GROUP"
 
 
 def _member_not_found(draft: Draft, group: str, user: str) -> Refused:
     return draft.refuse(
-        Code.NOT_FOUND, f"group {quoted(group)} has no member {quoted(user)}", "user", _SEE_MEMBERS
+        Code.NOT_FOUND, f"group {quoted(group)} has no member {quoted(user)}", "user", SEE_MEMBERS
     )
 
 
 def _check_owned_groups(state: State, draft: Draft, user: str) -> Refused | None:
-    if state.owned_group_counts.get(user, 0) < limits.GROUPS_PER_USER_MAX:
+    groups_max = state.quota("groups_per_user")
+    if state.owned_group_counts.get(user, 0) < groups_max:
         return None
     return draft.refuse(
         Code.OVER_LIMIT,
-        f"{quoted(user)} owns {limits.GROUPS_PER_USER_MAX} groups already",
+        f"{quoted(user)} owns {groups_max} groups already",
         "group",
         "Delete or transfer a group first.",
     )
@@ -151,139 +151,11 @@ def delete_group(state: State, command: DeleteGroup, draft: Draft) -> Any:
     return None
 
 
-def request_join(state: State, command: RequestJoin, draft: Draft) -> Any:
-    group, actor = command.group, command.actor
-    if actor not in state.users:
-        return draft.refuse(Code.DENIED, f"there is no user {quoted(actor)}", hint="Register first.")
-    if group not in state.groups:
-        return draft.refuse(Code.NOT_FOUND, f"there is no group {quoted(group)}", "group", _SEE_GROUPS)
-    if state.members.get(group, actor) is not None:
-        return draft.refuse(
-            Code.CONFLICT, f"{quoted(actor)} is already a member of {quoted(group)}", hint=_SEE_MEMBERS
-        )
-    if state.join_requests.get(group, actor) is not None:
-        return None
-    rejection = state.rejections.get(group, actor)
-    if rejection is not None and command.at_ms < rejection.until_ms:
-        return draft.refuse(
-            Code.DENIED,
-            f"an admin of {quoted(group)} has rejected {quoted(actor)}, who may ask again after {rfc3339(rejection.until_ms)}",
-            "group",
-            "Or ask an admin for a link to the group.",
-        )
-    is_full = len(state.join_requests.rows(group)) >= limits.JOIN_REQUESTS_PER_GROUP_MAX
-    if is_full and state.level < FULL_REQUESTS_LEVEL:
-        return draft.refuse(
-            Code.OVER_LIMIT,
-            f"{quoted(group)} already has {limits.JOIN_REQUESTS_PER_GROUP_MAX} requests to join",
-            "group",
-            "Try again when the admins have answered some of them.",
-        )
-
-    add_request(state, draft, group, actor, command.at_ms)
-    return None
-
-
-def add_request(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
-    """Add a request to join. It replaces the oldest one of too many, or many accounts could keep others from asking."""
-    requests = state.join_requests.rows(group)
-    if len(requests) >= limits.JOIN_REQUESTS_PER_GROUP_MAX:
-        drop_request(state, draft, group, min(requests, key=lambda each: requests[each].revision), "too many")
-    state.put_join_request(group, user, JoinRequest(at_ms, draft.revision))
-    value = {"user": user, "requested_at": rfc3339(at_ms)}
-    draft.emit("request.added", f"/groups/{group}/join-requests/{user}", value)
-
-
-def drop_request(state: State, draft: Draft, group: str, user: str, reason: str) -> None:
-    state.drop_join_request(group, user)
-    draft.emit("request.removed", f"/groups/{group}/join-requests/{user}", {"reason": reason})
-
-
-def withdraw_request(state: State, command: WithdrawRequest, draft: Draft) -> Any:
-    if state.join_requests.get(command.group, command.actor) is None:
-        return draft.refuse(
-            Code.NOT_FOUND,
-            f"{quoted(command.actor)} has not asked to join {quoted(command.group)}",
-            hint=_SEE_GROUPS,
-        )
-    drop_request(state, draft, command.group, command.actor, "withdrawn")
-    return None
-
-
-def _require_request(
-    state: State, draft: Draft, group: str, user: str, actor: str, action: str
-) -> JoinRequest | Refused:
-    admin = require_admin(state, draft, group, actor, action)
-    if isinstance(admin, Refused):
-        return admin
-    request = state.join_requests.get(group, user)
-    if request is not None:
-        return request
-    if state.members.get(group, user) is not None:
-        return draft.refuse(
-            Code.CONFLICT, f"{quoted(user)} is already a member of {quoted(group)}", "user", _SEE_MEMBERS
-        )
-    return draft.refuse(
-        Code.NOT_FOUND,
-        f"{quoted(user)} has not asked to join {quoted(group)}",
-        "user",
-        "See the requests to join: trimaran group requests GROUP",
-    )
-
-
-def accept_request(state: State, command: AcceptRequest, draft: Draft) -> Any:
-    group, user = command.group, command.user
-    request = _require_request(state, draft, group, user, command.actor, "accept a request")
-    if isinstance(request, Refused):
-        return request
-    if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
-        return draft.refuse(
-            Code.OVER_LIMIT, f"{quoted(group)} has {limits.MEMBERS_PER_GROUP_MAX} members already", "user"
-        )
-
-    drop_request(state, draft, group, user, "accepted")
-    add_member(state, draft, group, user, command.at_ms)
-    log_action(state, draft, group, command.at_ms, command.actor, "accept", user)
-    return {"epoch": draft.revision}
-
-
 def add_member(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
     if state.rejections.get(group, user) is not None:
         state.rejections.drop(group, user)
     member = Member("member", at_ms, draft.revision, draft.revision)
     _put_member(state, draft, "member.added", group, user, member)
-
-
-def reject_request(state: State, command: RejectRequest, draft: Draft) -> Any:
-    group, user = command.group, command.user
-    request = _require_request(state, draft, group, user, command.actor, "reject a request")
-    if isinstance(request, Refused):
-        return request
-    _reject(state, draft, group, user, command.at_ms)
-    log_action(state, draft, group, command.at_ms, command.actor, "reject", user)
-    return None
-
-
-def reject_all_requests(state: State, command: RejectAllRequests, draft: Draft) -> Any:
-    group = command.group
-    admin = require_admin(state, draft, group, command.actor, "reject requests")
-    if isinstance(admin, Refused):
-        return admin
-    users = sorted(state.join_requests.rows(group))
-    for user in users:
-        _reject(state, draft, group, user, command.at_ms)
-    if users:
-        log_action(state, draft, group, command.at_ms, command.actor, "reject", "all")
-    return None
-
-
-def _reject(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
-    drop_request(state, draft, group, user, "rejected")
-    if (
-        state.level >= REJECTIONS_LEVEL
-        and len(state.rejections.rows(group)) < limits.REJECTIONS_PER_GROUP_MAX
-    ):
-        state.rejections.put(group, user, Rejection(at_ms + limits.REJECTED_WAIT_MS))
 
 
 def _remove_member(
@@ -375,7 +247,7 @@ def promote_member(state: State, command: PromoteMember, draft: Draft) -> Any:
     if member is None:
         return _member_not_found(draft, group, user)
     if member.role != "member":
-        return draft.refuse(Code.CONFLICT, f"{quoted(user)} is already {member.role}", "user", _SEE_MEMBERS)
+        return draft.refuse(Code.CONFLICT, f"{quoted(user)} is already {member.role}", "user", SEE_MEMBERS)
     _change_role(state, draft, group, user, "admin")
     log_action(state, draft, group, command.at_ms, command.actor, "promote", user)
     return None
@@ -401,7 +273,7 @@ def demote_member(state: State, command: DemoteMember, draft: Draft) -> Any:
             Code.CONFLICT, "the owner cannot be demoted", "user", "Transfer the group to another member."
         )
     if member.role != "admin":
-        return draft.refuse(Code.CONFLICT, f"{quoted(user)} is not an admin", "user", _SEE_MEMBERS)
+        return draft.refuse(Code.CONFLICT, f"{quoted(user)} is not an admin", "user", SEE_MEMBERS)
     _change_role(state, draft, group, user, "member")
     end_group_links(state, draft, group, made_by=user)
     log_action(state, draft, group, command.at_ms, command.actor, "demote", user)
@@ -417,7 +289,7 @@ def transfer_group(state: State, command: TransferGroup, draft: Draft) -> Any:
         return _member_not_found(draft, group, user)
     if user == command.actor:
         return draft.refuse(
-            Code.CONFLICT, f"{quoted(user)} already owns {quoted(group)}", "user", _SEE_MEMBERS
+            Code.CONFLICT, f"{quoted(user)} already owns {quoted(group)}", "user", SEE_MEMBERS
         )
     refused = _check_owned_groups(state, draft, user)
     if refused is not None:
@@ -428,16 +300,19 @@ def transfer_group(state: State, command: TransferGroup, draft: Draft) -> Any:
     return None
 
 
-def allow_guest_links(state: State, command: AllowGuestLinks, draft: Draft) -> Any:
-    group, allowed = command.group, command.allowed
-    actor = require_owner(state, draft, group, command.actor, "allow guest links")
-    if isinstance(actor, Refused):
-        return actor
+def assign_group(state: State, command: AssignGroup, draft: Draft) -> Any:
+    """An operator makes a member the owner. The quota does not count, so that a group can always get a new owner."""
+    group, user = command.group, command.user
     row = state.groups.get(group)
-    assert row is not None
-    if row.guest_links == allowed:
-        return None
-    state.put_group(group, replace(row, guest_links=allowed))
-    draft.emit("guest_links.changed", f"/groups/{group}/guest-links", {"allowed": allowed})
-    log_action(state, draft, group, command.at_ms, command.actor, "guest links", "on" if allowed else "off")
+    if row is None or state.members.get(group, user) is None:
+        return draft.refuse(
+            Code.NOT_FOUND,
+            f"there is no group {quoted(group)} with the member {quoted(user)}",
+            "user",
+            "See the groups of a user: trimaran cluster users show USER",
+        )
+    if row.owner != user:
+        _change_role(state, draft, group, row.owner, "admin")
+        _make_owner(state, draft, group, user)
+        log_action(state, draft, group, command.at_ms, "", "transfer", user)
     return None

@@ -1,0 +1,133 @@
+"""What an operator does to a cluster under load: an upgrade, new addresses, a recovery, and a restore."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+
+from chaos_tests.checkers.agreement import NEW_CLUSTER
+from chaos_tests.faults.fault import Running
+from chaos_tests.history import Sample
+from chaos_tests.trackers import operator
+from chaos_tests.trackers.tracker_cluster import TrackerCluster
+from cluster.api.types import StatusAnswer
+from cluster.client.errors import TrackerError
+from cluster.node.config import load_config, render
+from cluster.node.recovery.new_cluster import recover, restore
+from cluster.node.recovery.saved_snapshots import save_snapshot
+from state_machine.levels import FIRST_LEVEL, LEVEL
+from testkit.ports import free_ports
+from testkit.waiting import until
+
+SECONDS_MAX = 60.0
+MIXED_SECONDS = 3.0  # that two builds serve together, after each step of an upgrade
+LAST_WRITES_SECONDS = 2.0  # for the requests that had passed the proxies
+PASSPHRASE = "of the chaos run"
+
+
+async def upgrade(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
+    """Restart one tracker after the other with this build. It counts as a fault if they ran the last release."""
+    before = await _until_status(cluster, lambda status: status.quorum)
+    cluster.earlier_build = None
+    for node_id in chance.sample(cluster.node_ids, len(cluster.node_ids)):
+        process = cluster.nodes[node_id].process
+        assert process is not None
+        await asyncio.to_thread(process.stop)
+        await cluster.start(node_id)
+        await cluster.until_all_vote()
+        await asyncio.sleep(MIXED_SECONDS)
+    await _until_status(cluster, lambda status: status.log_level == LEVEL)
+    running.target, running.detail = "all", f"from level {before.log_level} of the log to {LEVEL}"
+    running.bit = before.log_level == FIRST_LEVEL
+
+
+async def new_addresses(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
+    """Start one tracker, or all, under other Raft addresses than the membership has."""
+    moved = chance.choice([cluster.node_ids, [chance.choice(cluster.node_ids)]])
+    running.target = " ".join(moved)
+    for node_id, port in zip(moved, free_ports(len(moved)), strict=True):
+        node, host = cluster.nodes[node_id], cluster.host(node_id)
+        await cluster.kill(node_id)
+        node.config = load_config(node.folder, flags={"raft": f"{host}:{port}"}, environment={})
+        node.config.folder.settings.write_text(render(node.config))
+        for (_, target), link in cluster.links.raft.items():
+            if target == node_id:
+                link.target = host, port
+    await asyncio.gather(*(cluster.start(node_id) for node_id in moved))
+    addresses = {str(node.config.raft) for node in cluster.nodes.values()}
+    await _until_status(cluster, lambda status: {node.raft for node in status.nodes} == addresses)
+    running.bit = True
+
+
+async def recovered(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
+    """Lose all disks but the first, and begin a new cluster with that one."""
+    first = cluster.nodes[cluster.node_ids[0]]
+    async with _new_cluster(cluster, running):
+        await _kill_all(cluster)
+        await recover(first.folder, {}, {})
+
+
+async def restored(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
+    """Save a snapshot, lose all disks, and begin a new cluster with the snapshot."""
+    config = cluster.nodes[cluster.node_ids[0]].config
+    file = cluster.folder / "saved.snapshot"
+    async with _new_cluster(cluster, running):
+        async with operator.client(cluster) as client:
+            await save_snapshot(
+                client, file, ca=cluster.ca, ca_key=config.folder.ca_key, passphrase=PASSPHRASE
+            )
+        await _kill_all(cluster)
+        operator.empty_folder(cluster, config.node_id)
+        flags = {name: str(getattr(config, name)) for name in ("node_id", "http", "http_listen", "raft")}
+        await restore(file, config.data_dir, flags, {}, passphrase=PASSPHRASE)
+
+
+@asynccontextmanager
+async def _new_cluster(cluster: TrackerCluster, running: Running) -> AsyncIterator[None]:
+    """The `with` block makes a new cluster in the first tracker's folder. Then the other trackers join it.
+
+    A real disaster loses the last writes. Here the users are cut off first, so the checkers can demand every write.
+    """
+    first, *others = cluster.node_ids
+    running.target = "all"
+    async with cluster.peers_rest:
+        await cluster.until_all_vote()
+        for link in cluster.links.users.values():
+            link.cut()
+        try:
+            await asyncio.sleep(LAST_WRITES_SECONDS)
+            async with operator.client(cluster) as client:
+                revision = (await client.list_users()).revision
+            old = await _until_status(cluster, lambda status: status.revision >= revision)
+            yield
+            now_ns = cluster.recorder.now_ns()
+            cluster.recorder.add(Sample(at_ns=now_ns, node=first, role=NEW_CLUSTER, term=0))
+            await cluster.start(first)
+        finally:
+            cluster.links.heal()
+        for node_id in others:
+            operator.empty_folder(cluster, node_id)
+            await operator.invite(cluster, node_id)
+        await cluster.until_all_vote()
+    running.bit = (await _until_status(cluster, lambda status: status.quorum)).cluster_id != old.cluster_id
+
+
+async def _kill_all(cluster: TrackerCluster) -> None:
+    for node_id in cluster.node_ids:
+        await cluster.kill(node_id)
+
+
+async def _until_status(cluster: TrackerCluster, holds: Callable[[StatusAnswer], bool]) -> StatusAnswer:
+    """Return the first tracker's status as soon as a condition holds for it."""
+    seen: list[StatusAnswer] = []
+
+    async def ask() -> bool:
+        with suppress(TrackerError):
+            seen[:] = [await client.status(at=cluster.direct_url(cluster.node_ids[0]))]
+        return any(map(holds, seen))
+
+    async with operator.client(cluster) as client:
+        await until(ask, SECONDS_MAX, "the expected status")
+    return seen[0]

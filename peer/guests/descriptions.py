@@ -1,0 +1,179 @@
+"""The files that describe a guest link to download programs: a torrent, and a Metalink (RFC 5854).
+
+`LocalSession.make_guest_link` has them written. The torrent is of version 1 (BEP 3), which all clients read. It is
+private (BEP 27), has the pieces of the manifest, and names the link as its web seed (BEP 19).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import time
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+from xml.etree.ElementTree import Element, SubElement, tostring
+
+from fastbencode import bencode
+
+from cluster.api.durable_files import write_durably
+from peer.api import Exit, OnProgress, Progress, State, TrimaranError
+from peer.guests.links import GuestContext, GuestLink, GuestLinks, path_of
+from peer.guests.seeding import Seeding
+from peer.manifest import Layout, Manifest, piece_digest
+from peer.storage.content import SourceChangedError
+from peer.swarm.swarm import Swarm
+
+PROGRESS_SECONDS: Final = 0.25
+
+
+class Descriptions:
+    def __init__(self, context: GuestContext, links: GuestLinks, seeding: Seeding) -> None:
+        self._context = context
+        self._links = links
+        self._seeding = seeding
+
+    async def write(
+        self,
+        link: GuestLink,
+        torrent: Path | None,
+        metalink: Path | None,
+        *,
+        seed: bool,
+        on_progress: OnProgress,
+    ) -> None:
+        """Write the files that are named, and replace none. Raises TrimaranError and OSError."""
+        for path in (torrent, metalink):
+            if path is not None and os.path.lexists(path):
+                raise TrimaranError(
+                    f"{path} exists. No link was made.",
+                    exit_code=Exit.CONFLICT,
+                    code="target-exists",
+                    hint="Name a new file.",
+                )
+        swarm, url = self._links.served(link), self._links.url
+        if swarm is None:
+            raise _changed(link)
+        if seed:
+            self._seeding.check_is_possible()
+        if torrent is not None:
+            info = _info(link, swarm.manifest.layout, await self._sha1_hashes(link, swarm, on_progress))
+            if seed:
+                await asyncio.to_thread(
+                    write_durably, self._seeding.torrent_file(link), bencode({b"info": info})
+                )
+            await self._links.set_torrent(link, _sha1(bencode(info)).hex(), is_seeded=seed)
+            await asyncio.to_thread(write_durably, torrent, _torrent(link, info, url), mode=0o600)
+        if metalink is not None:
+            content = await asyncio.to_thread(_metalink, link, swarm.manifest, url)
+            await asyncio.to_thread(write_durably, metalink, content, mode=0o600)
+
+    async def _sha1_hashes(self, link: GuestLink, swarm: Swarm, on_progress: OnProgress) -> bytes:
+        """Read all pieces, and check each against the manifest, so that the torrent vouches for no damaged bytes."""
+        layout = swarm.manifest.layout
+
+        def hash_piece(index: int) -> bytes:
+            try:
+                piece = swarm.content.read(layout.spans(index))
+            except SourceChangedError as error:
+                raise _changed(link) from error
+            if piece_digest(layout.algorithm)(piece) != swarm.manifest.digest(index):
+                raise _changed(link)
+            return _sha1(piece)
+
+        hashes = bytearray()
+        began_at = reported_at = time.monotonic()
+        for index in range(layout.pieces):
+            hashes += await asyncio.get_running_loop().run_in_executor(
+                self._context.file_threads, hash_piece, index
+            )
+            if time.monotonic() - reported_at > PROGRESS_SECONDS:
+                reported_at = time.monotonic()
+                on_progress(_progress(link, index * layout.piece_bytes, reported_at - began_at))
+        return bytes(hashes)
+
+
+def _info(link: GuestLink, layout: Layout, hashes: bytes) -> dict[bytes, Any]:
+    """Return the part of a torrent whose SHA-1 is the info hash."""
+    if not layout.size_bytes:
+        raise TrimaranError(
+            f"{link.name} is empty, and a torrent cannot be. No link was made.",
+            exit_code=Exit.USAGE,
+            code="empty-torrent",
+            hint="Leave out --torrent.",
+        )
+    info = {
+        b"name": link.name.encode(),
+        b"piece length": layout.piece_bytes,
+        b"pieces": hashes,
+        b"private": 1,
+        # Each link gets an info hash of its own, which strangers cannot compute.
+        b"source": hashlib.sha256(f"torrent {link.secret}".encode()).hexdigest().encode(),
+    }
+    if layout.kind == "file":
+        return info | {b"length": layout.size_bytes}
+    files = [{b"length": file.size_bytes, b"path": file.path.encode().split(b"/")} for file in layout.files]
+    return info | {b"files": files}
+
+
+def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
+    # For a folder, clients append its name and the path of each file.
+    web_seed = url + (path_of(link) if link.kind == "file" else f"/s/{link.secret}/")
+    torrent: dict[bytes, Any] = {
+        b"info": info,
+        b"url-list": [web_seed.encode()],
+        b"created by": b"Trimaran",
+        b"comment": f"A private link, without DHT and peer exchange. If it has ended, ask {link.made_by}.".encode(),
+    }
+    if link.is_seeded:
+        trackers = [f"{url}/announce/{link.secret}".encode()]
+        if (
+            url.startswith("http:") and urlsplit(url).port
+        ):  # UDP would show the info hash of an encrypted link
+            trackers.append(f"udp://{urlsplit(url).netloc}/announce".encode())
+        torrent |= {b"announce": trackers[0], b"announce-list": [[each] for each in trackers]}
+    return bytes(bencode(torrent))
+
+
+def _metalink(link: GuestLink, manifest: Manifest, url: str) -> bytes:
+    """Only a single file with SHA-256 gets hashes: the pieces of a folder span several files, and clients lack BLAKE3."""
+    layout = manifest.layout
+    root = Element("metalink", xmlns="urn:ietf:params:xml:ns:metalink")
+    for entry in layout.files:
+        parts = entry.path.split("/") if entry.path else []
+        file = SubElement(root, "file", name="/".join([link.name, *parts]))
+        SubElement(file, "size").text = str(entry.size_bytes)
+        SubElement(file, "url").text = url + path_of(link, *parts)
+        if layout.kind == "file" and layout.algorithm == "sha256" and layout.pieces:
+            pieces = SubElement(file, "pieces", length=str(layout.piece_bytes), type="sha-256")
+            for index in range(layout.pieces):
+                SubElement(pieces, "hash").text = manifest.digest(index).hex()
+    return bytes(tostring(root, encoding="utf-8", xml_declaration=True))
+
+
+def _sha1(data: bytes | bytearray) -> bytes:
+    return hashlib.sha1(data).digest()  # noqa: S324 - BEP 3 demands it
+
+
+def _progress(link: GuestLink, done_bytes: int, seconds: float) -> Progress:
+    return Progress(
+        group=link.group,
+        name=link.name,
+        state=State.HASHING,
+        done_bytes=done_bytes,
+        size_bytes=link.size_bytes,
+        rate_bytes_per_second=done_bytes / seconds,
+        seconds_left=None,
+        peers=0,
+        sources=[],
+    )
+
+
+def _changed(link: GuestLink) -> TrimaranError:
+    return TrimaranError(
+        f"{link.name} is no longer on this disk as it was shared. No link was made.",
+        exit_code=Exit.INTEGRITY,
+        code="source-changed",
+        hint=f"Check it: trimaran verify {link.group}/{link.name}",
+    )

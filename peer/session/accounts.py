@@ -1,0 +1,188 @@
+"""`AccountSession`: the verbs of a session that concern the account: registering, signing in and out, the password.
+
+They need only the home and the trackers. `LocalSession` (`local.py`) extends this class by the verbs of a running peer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.api.types import SessionAnswer
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from peer.api import (
+    Exit,
+    PeerSettings,
+    TrimaranError,
+    WhoReport,
+)
+from peer.errors import is_unanswered, not_signed_in, translate_tracker_error
+from peer.home.home import Home, HomeCluster, home_cluster, learnt_trackers
+from peer.home.identity import Identity, SignIn
+from peer.home.pending_writes import PendingWrites
+from peer.home.state_db import StateDatabase
+from state_machine.names import name_fault
+
+log = logging.getLogger("trimaran.peer")
+
+STATUS_SECONDS_MAX: Final = 2.0  # how long a sign-in waits for the addresses of the other trackers
+WHOAMI_SECONDS_MAX: Final = 2.0  # how long `whoami` waits for the trackers before it answers from the home
+
+
+class AccountSession:
+    """The home must be locked."""
+
+    def __init__(self, settings: PeerSettings, home: Home) -> None:
+        self._settings = settings
+        self._home = home
+        self.database = StateDatabase(home.state_file)
+        try:
+            self.identity = Identity(home, settings.ca, insecure=settings.insecure)
+        except BaseException:
+            self.database.close()
+            raise
+        self._client: TrackerClient | None = None  # made by `_tracker_client`
+        self._pending_writes = PendingWrites(self.database)
+
+    def _tracker_client(self) -> TrackerClient:
+        if self._client is None:
+            try:
+                self._client = TrackerClient(
+                    self._settings.trackers,
+                    ca=self._settings.ca,
+                    insecure=self._settings.insecure,
+                    learnt=learnt_trackers(self._home.folder, self._settings.trackers),
+                    on_learnt=self._save_trackers,
+                )
+            except TrackerError as error:
+                raise translate_tracker_error(error) from error
+        return self._client
+
+    async def _save_trackers(self, trackers: list[str]) -> None:
+        """Save the addresses of the cluster's trackers for the next command. Called when they have changed."""
+        cluster = home_cluster(self._home.folder, trackers)
+        if cluster is None:
+            return  # no user of this home has signed in to this cluster yet
+        try:
+            await asyncio.to_thread(replace(cluster, trackers=tuple(trackers)).save, self._home.folder)
+        except OSError as error:
+            log.warning("the cluster's trackers cannot be saved: %s", error)
+
+    def _require_sign_in(self) -> SignIn:
+        if self.identity.sign_in is None:
+            raise not_signed_in()
+        return self.identity.sign_in
+
+    async def register(self, user: str, password: str, invitation: str = "") -> WhoReport:
+        self._check_home_is_of(user)
+        try:
+            await self._pending_writes.once(
+                f"register/{user}",
+                lambda key: self._tracker_client().register(user, password, invitation, key=key),
+            )
+        except TrackerError as error:
+            raise translate_tracker_error(error) from error
+        return WhoReport(user=user, peer_id=self.identity.peer_id)
+
+    async def register_by_link(self, user: str, password: str, group: str, secret: str) -> bool:
+        self._check_home_is_of(user)
+        try:
+            answer = await self._pending_writes.once(
+                f"register/{user}/{group}",
+                lambda key: self._tracker_client().register_by_link(group, secret, user, password, key=key),
+            )
+        except TrackerError as error:
+            raise translate_tracker_error(error) from error
+        return answer.asked
+
+    def _check_home_is_of(self, user: str) -> None:
+        """Raise TrimaranError if the home belongs to another user. A new account could not sign in from this home, and
+        its name would be taken for ever."""
+        if name_fault(user, "user") is not None:
+            return  # the trackers refuse the name, and say what is wrong with it
+        cluster = home_cluster(self._home.folder, self._settings.trackers)
+        if cluster is not None and cluster.user != user:
+            raise TrimaranError(
+                f"The home {self._home.folder} belongs to {cluster.user}. No account was made.",
+                exit_code=Exit.CONFLICT,
+                code="home-of-another-user",
+                hint=f"Name a home for {user} with --home DIR, or with TRIMARAN_HOME for all commands of this terminal.",
+            )
+
+    async def login(self, user: str, password: str) -> WhoReport:
+        try:
+            answer = await self._sign_in(user, password)
+        except TrackerError as error:
+            raise translate_tracker_error(error) from error
+        await self._save_cluster(answer.user)
+        await self._use_session(answer)
+        return WhoReport(user=answer.user, peer_id=self.identity.peer_id)
+
+    async def _sign_in(self, user: str, password: str) -> SessionAnswer:
+        """Get a new session, and bind this peer to it. Raises TrackerError."""
+        answer = await self._tracker_client().login(user, password)
+        trackers = self._tracker_client().as_session(answer.session)
+        peer = await trackers.put_peer(self.identity.peer_id, self.identity.certificate_request())
+        await asyncio.to_thread(self.identity.set_certificate, peer.certificate_pem)
+        return answer
+
+    async def _save_cluster(self, user: str) -> None:
+        """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
+        trackers = self._tracker_client()
+        with contextlib.suppress(TrackerError):  # if it fails, `_save_trackers` adds the other trackers later
+            await trackers.within(STATUS_SECONDS_MAX).status()
+        cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
+        await asyncio.to_thread(cluster.save, self._home.folder)
+
+    async def _use_session(self, answer: SessionAnswer) -> None:
+        await self._set_sign_in(SignIn(answer.user, answer.session, answer.expires_at, time.time()))
+
+    async def _set_sign_in(self, sign_in: SignIn | None) -> None:
+        await asyncio.to_thread(self.identity.set_sign_in, sign_in)
+
+    async def logout(self) -> int:
+        sign_in = self._require_sign_in()
+        try:
+            trackers = self._tracker_client().as_session(sign_in.session)
+            done = await self._pending_writes.once(
+                f"{sign_in.user}/logout", lambda key: trackers.logout(key=key)
+            )
+            revision = done.revision
+        except TrackerError as error:
+            if error.code != "unauthenticated":  # this code means that the session has ended already
+                raise translate_tracker_error(error) from error
+            revision = 0
+        await self._set_sign_in(None)
+        return revision
+
+    async def whoami(self) -> WhoReport:
+        sign_in = self._require_sign_in()
+        try:
+            trackers = self._tracker_client().within(WHOAMI_SECONDS_MAX)
+            user = (await trackers.as_session(sign_in.session).whoami()).user
+        except TrackerError as error:
+            if not is_unanswered(error):
+                raise translate_tracker_error(error) from error
+            user = sign_in.user
+        return WhoReport(user=user, peer_id=self.identity.peer_id)
+
+    async def change_password(self, password: str, new_password: str) -> int:
+        sign_in = self._require_sign_in()
+        try:
+            trackers = self._tracker_client().as_session(sign_in.session)
+            done = await self._pending_writes.once(
+                f"{sign_in.user}/passwd",
+                lambda key: trackers.change_password(password, new_password, key=key),
+            )
+            # A new password ends all sessions, including this one.
+            answer = await self._sign_in(sign_in.user, new_password)
+        except TrackerError as error:
+            raise translate_tracker_error(error) from error
+        await self._use_session(answer)
+        return done.revision

@@ -1,0 +1,161 @@
+"""`Dht`: the BitTorrent DHT as a meeting place (BEP 5, over IPv4 and IPv6 by BEP 32). `--dht` switches it on.
+
+`LinkTrackers` (`link_trackers.py`) visits it. This peer only asks, and stores nothing for others (BEP 43). The DHT learns
+this peer's address and the meeting place of the day (`keys.py`), never the name or a hash of the file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing, suppress
+from typing import Any, Final, TypeAlias
+
+import msgspec
+from fastbencode import bdecode, bencode
+
+from cluster.api.network.addresses import host_and_port
+from peer.torrent.compact import Address, unpack_address
+from peer.tracker.local_addresses import url_of
+from peer.trackerless.keys import LinkKeys
+
+log = logging.getLogger("trimaran.peer.dht")
+
+PUBLIC_NODES: Final = (
+    ("dht.libtorrent.org", 25401),
+    ("dht.transmissionbt.com", 6881),
+    ("router.bittorrent.com", 6881),
+)
+CLOSEST: Final = 8  # nodes that store an address; K in BEP 5
+ROUNDS_MAX: Final = 16  # of one lookup, because hostile nodes can always name closer ones
+ANSWER_SECONDS: Final = 1.5
+PAUSE_SECONDS: Final = 2.0  # after the first lookup; each later pause is twice as long
+PAUSE_SECONDS_MAX: Final = 300.0
+_DATAGRAM_BYTES_MAX: Final = 1500
+_ID_BYTES: Final = 20
+
+Found: TypeAlias = Callable[[Iterable[str]], None]
+
+
+class Dht:
+    """Implements `MeetingPlace`. Each lookup begins at `first_nodes`, which may have host names."""
+
+    def __init__(self, first_nodes: Sequence[Address]) -> None:
+        self._first_nodes = first_nodes
+
+    async def visit(self, keys: LinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+        pause_seconds = PAUSE_SECONDS
+        while True:
+            port = next((host_and_port(url)[1] for url in own_addresses()), 0)
+            families = (socket.AF_INET, socket.AF_INET6)
+            counts = await asyncio.gather(
+                *(
+                    self._meet(family, place, port, found)
+                    for family in families
+                    for place in keys.meeting_places()
+                )
+            )
+            if not any(counts):
+                log.warning("no node of the DHT answers; a firewall may block UDP")
+            await asyncio.sleep(pause_seconds)
+            pause_seconds = min(2 * pause_seconds, PAUSE_SECONDS_MAX)
+
+    async def _meet(self, family: socket.AddressFamily, place: bytes, port: int, found: Found) -> int:
+        """Look up a place, and leave this peer's port at the closest nodes. Return their number."""
+        loop = asyncio.get_running_loop()
+        first: list[Address] = []
+        for host, node_port in self._first_nodes:
+            with suppress(OSError, UnicodeError):
+                resolved = await loop.getaddrinfo(host, node_port, family=family, type=socket.SOCK_DGRAM)
+                first += [(str(each[4][0]), node_port) for each in resolved]
+        try:
+            transport, queries = await loop.create_datagram_endpoint(_Queries, family=family)
+        except OSError:  # this machine lacks that version of IP
+            return 0
+        with closing(transport):
+            tokens = await _look_up(queries, family, place, first, found)
+            if port:
+                await asyncio.gather(
+                    *(
+                        queries.ask(node, b"announce_peer", info_hash=place, port=port, token=token)
+                        for node, token in tokens.items()
+                    )
+                )
+        return len(tokens)
+
+
+async def _look_up(
+    queries: _Queries, family: socket.AddressFamily, place: bytes, first: list[Address], found: Found
+) -> dict[Address, bytes]:
+    """Ask ever closer nodes for the peers at a place. Return the closest nodes, with the tokens that they demand."""
+
+    def distance(node_id: bytes) -> int:
+        return int.from_bytes(node_id) ^ int.from_bytes(place)
+
+    distances = dict.fromkeys(first, 1 << 8 * _ID_BYTES)  # of the nodes that have not failed
+    asked: set[Address] = set()
+    tokens: dict[Address, bytes] = {}
+
+    async def ask(node: Address) -> None:
+        answer = await queries.ask(node, b"get_peers", info_hash=place)
+        if answer is None:
+            del distances[node]
+            return
+        distances[node] = distance(answer.id)
+        if answer.token:
+            tokens[node] = answer.token
+        if peers := [peer for packed in answer.values if (peer := unpack_address(packed))]:
+            found([url_of("https", *peer) for peer in peers])
+        nodes, size = (answer.nodes, 26) if family == socket.AF_INET else (answer.nodes6, 38)
+        for at in range(0, len(nodes) - size + 1, size):
+            other = unpack_address(nodes[at + _ID_BYTES : at + size])
+            if other is not None and other not in asked:
+                distances[other] = distance(nodes[at : at + _ID_BYTES])
+
+    for _ in range(ROUNDS_MAX):
+        unasked = set(sorted(distances, key=distances.__getitem__)[:CLOSEST]) - asked
+        if not unasked:
+            break
+        asked |= unasked
+        await asyncio.gather(*map(ask, unasked))
+    return {node: tokens[node] for node in sorted(tokens, key=distances.__getitem__)[:CLOSEST]}
+
+
+class _Answer(msgspec.Struct):
+    id: bytes
+    token: bytes = b""
+    values: list[bytes] = []
+    nodes: bytes = b""
+    nodes6: bytes = b""
+
+
+class _Queries(asyncio.DatagramProtocol):
+    """Queries and their answers on one UDP socket (KRPC in BEP 5)."""
+
+    def __init__(self) -> None:
+        self._id = secrets.token_bytes(_ID_BYTES)
+        self._open: dict[tuple[Address, bytes], asyncio.Future[_Answer]] = {}
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport: asyncio.DatagramTransport = transport
+
+    async def ask(self, node: Address, method: bytes, **arguments: bytes | int) -> _Answer | None:
+        """Return None if the node sends no valid answer in time."""
+        transaction = secrets.token_bytes(4)
+        named = {name.encode(): value for name, value in arguments.items()} | {b"id": self._id}
+        answered = self._open[node, transaction] = asyncio.get_running_loop().create_future()
+        self._transport.sendto(
+            bencode({b"t": transaction, b"y": b"q", b"q": method, b"a": named, b"ro": 1}), node
+        )
+        await asyncio.wait([answered], timeout=ANSWER_SECONDS)
+        return answered.result() if answered.done() else None
+
+    def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
+        # Strangers send these bytes. Anything but an answer to an open query is ignored.
+        with suppress(ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError):
+            message = bdecode(data[:_DATAGRAM_BYTES_MAX])
+            answer = msgspec.convert({name.decode(): value for name, value in message[b"r"].items()}, _Answer)
+            self._open.pop((addr[:2], message[b"t"])).set_result(answer)

@@ -1,0 +1,58 @@
+"""The fallback of a group whose cluster is lost: its members meet like the peers of a file link.
+
+If the owner allows it, the trackers give the members a secret, and a new one after each removal. `trimaran group serve`
+and `trimaran get --without-trackers` call `load_fallback`. Their peer has a home of its own, because every member can sign
+tokens with the secret, and must not reach the files of other groups with them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from peer.api import Exit, State, TrimaranError
+from peer.home.home import Home
+from peer.home.state_db import ShareRecord, StateDatabase
+from peer.swarm.authorization import Authorizer
+from peer.tracker.cache import TrackerCache
+from peer.tracker.saved_rights import SavedRights
+from peer.trackerless.link_homes import LinkHome, home_for_group
+from peer.trackerless.link_trackers import KnownSwarms
+
+
+def load_fallback(home: Path, user: str, group: str) -> tuple[LinkHome, KnownSwarms]:
+    """Return what the user's home heard last from the trackers about a group. Blocks. Raises TrimaranError."""
+    with closing(StateDatabase(Home(home).state_file)) as database:
+        secret = SavedRights(database, user, Authorizer()).fallback_secret(group)
+        cache = TrackerCache(database, user)
+        records = database.records()
+    if not secret:
+        raise TrimaranError(
+            f"This home has no fallback secret of {group}. The owner did not allow it, or this peer has not run since.",
+            exit_code=Exit.DENIED,
+            code="no-fallback",
+            hint="You can send single files without trackers: trimaran send PATH",
+        )
+    files = cache.files(group)
+    current = {(group, file.name, file.manifest_id) for file in files}
+    known = KnownSwarms(
+        group=group,
+        files=files,
+        addresses=list(dict.fromkeys(url for peer in cache.peers(group, "") for url in peer.addresses)),
+        shares=[record for record in records if record.key in current and record.state is State.COMPLETE],
+    )
+    return home_for_group(home, bytes.fromhex(secret)), known
+
+
+def copy_shares(shares: Sequence[ShareRecord], source: Home, target: Home, user: str) -> None:
+    """Let the peer of `target`, whose user is `user`, offer shares of `source`. The files stay where they are. Blocks."""
+    with closing(StateDatabase(source.state_file)) as old, closing(StateDatabase(target.state_file)) as new:
+        for record in shares:
+            manifest, signatures = source.load_manifest(record.manifest_id), old.signatures(record.path)
+            if manifest is not None and signatures is not None:
+                target.save_manifest(manifest)
+                new.put_signatures(record.path, *signatures)
+                new.put(replace(record, user=user, group_id=0, watch=False))

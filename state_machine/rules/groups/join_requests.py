@@ -1,0 +1,156 @@
+"""Rules for requests to join a group: asking, withdrawing, accepting, rejecting. `machine.py` calls one for each command."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from state_machine import limits
+from state_machine.commands import (
+    AcceptRequest,
+    RejectAllRequests,
+    RejectRequest,
+    RequestJoin,
+    WithdrawRequest,
+)
+from state_machine.draft import Draft
+from state_machine.levels import FULL_REQUESTS_LEVEL, REJECTIONS_LEVEL
+from state_machine.names import quoted
+from state_machine.outcomes import Code, Refused
+from state_machine.rules.permissions import (
+    require_admin,
+)
+from state_machine.state.rows import JoinRequest, Rejection
+from state_machine.state.state import State
+from state_machine.timestamps import rfc3339
+
+from .members import SEE_MEMBERS, add_member, log_action
+
+_SEE_GROUPS = "See all groups, and what you are in them: trimaran group list"
+
+
+def request_join(state: State, command: RequestJoin, draft: Draft) -> Any:
+    group, actor = command.group, command.actor
+    if actor not in state.users:
+        return draft.refuse(Code.DENIED, f"there is no user {quoted(actor)}", hint="Register first.")
+    if group not in state.groups:
+        return draft.refuse(Code.NOT_FOUND, f"there is no group {quoted(group)}", "group", _SEE_GROUPS)
+    if state.members.get(group, actor) is not None:
+        return draft.refuse(
+            Code.CONFLICT, f"{quoted(actor)} is already a member of {quoted(group)}", hint=SEE_MEMBERS
+        )
+    if state.join_requests.get(group, actor) is not None:
+        return None
+    rejection = state.rejections.get(group, actor)
+    if rejection is not None and command.at_ms < rejection.until_ms:
+        return draft.refuse(
+            Code.DENIED,
+            f"an admin of {quoted(group)} has rejected {quoted(actor)}, who may ask again after {rfc3339(rejection.until_ms)}",
+            "group",
+            "Or ask an admin for a link to the group.",
+        )
+    is_full = len(state.join_requests.rows(group)) >= limits.JOIN_REQUESTS_PER_GROUP_MAX
+    if is_full and state.level < FULL_REQUESTS_LEVEL:
+        return draft.refuse(
+            Code.OVER_LIMIT,
+            f"{quoted(group)} already has {limits.JOIN_REQUESTS_PER_GROUP_MAX} requests to join",
+            "group",
+            "Try again when the admins have answered some of them.",
+        )
+
+    add_request(state, draft, group, actor, command.at_ms)
+    return None
+
+
+def add_request(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
+    """Add a request to join. It replaces the oldest one of too many, or many accounts could keep others from asking."""
+    requests = state.join_requests.rows(group)
+    if len(requests) >= limits.JOIN_REQUESTS_PER_GROUP_MAX:
+        drop_request(state, draft, group, min(requests, key=lambda each: requests[each].revision), "too many")
+    state.put_join_request(group, user, JoinRequest(at_ms, draft.revision))
+    value = {"user": user, "requested_at": rfc3339(at_ms)}
+    draft.emit("request.added", f"/groups/{group}/join-requests/{user}", value)
+
+
+def drop_request(state: State, draft: Draft, group: str, user: str, reason: str) -> None:
+    state.drop_join_request(group, user)
+    draft.emit("request.removed", f"/groups/{group}/join-requests/{user}", {"reason": reason})
+
+
+def withdraw_request(state: State, command: WithdrawRequest, draft: Draft) -> Any:
+    if state.join_requests.get(command.group, command.actor) is None:
+        return draft.refuse(
+            Code.NOT_FOUND,
+            f"{quoted(command.actor)} has not asked to join {quoted(command.group)}",
+            hint=_SEE_GROUPS,
+        )
+    drop_request(state, draft, command.group, command.actor, "withdrawn")
+    return None
+
+
+def _require_request(
+    state: State, draft: Draft, group: str, user: str, actor: str, action: str
+) -> JoinRequest | Refused:
+    admin = require_admin(state, draft, group, actor, action)
+    if isinstance(admin, Refused):
+        return admin
+    request = state.join_requests.get(group, user)
+    if request is not None:
+        return request
+    if state.members.get(group, user) is not None:
+        return draft.refuse(
+            Code.CONFLICT, f"{quoted(user)} is already a member of {quoted(group)}", "user", SEE_MEMBERS
+        )
+    return draft.refuse(
+        Code.NOT_FOUND,
+        f"{quoted(user)} has not asked to join {quoted(group)}",
+        "user",
+        "See the requests to join: trimaran group requests GROUP",
+    )
+
+
+def accept_request(state: State, command: AcceptRequest, draft: Draft) -> Any:
+    group, user = command.group, command.user
+    request = _require_request(state, draft, group, user, command.actor, "accept a request")
+    if isinstance(request, Refused):
+        return request
+    if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
+        return draft.refuse(
+            Code.OVER_LIMIT, f"{quoted(group)} has {limits.MEMBERS_PER_GROUP_MAX} members already", "user"
+        )
+
+    drop_request(state, draft, group, user, "accepted")
+    add_member(state, draft, group, user, command.at_ms)
+    log_action(state, draft, group, command.at_ms, command.actor, "accept", user)
+    return {"epoch": draft.revision}
+
+
+def reject_request(state: State, command: RejectRequest, draft: Draft) -> Any:
+    group, user = command.group, command.user
+    request = _require_request(state, draft, group, user, command.actor, "reject a request")
+    if isinstance(request, Refused):
+        return request
+    _reject(state, draft, group, user, command.at_ms)
+    log_action(state, draft, group, command.at_ms, command.actor, "reject", user)
+    return None
+
+
+def reject_all_requests(state: State, command: RejectAllRequests, draft: Draft) -> Any:
+    group = command.group
+    admin = require_admin(state, draft, group, command.actor, "reject requests")
+    if isinstance(admin, Refused):
+        return admin
+    users = sorted(state.join_requests.rows(group))
+    for user in users:
+        _reject(state, draft, group, user, command.at_ms)
+    if users:
+        log_action(state, draft, group, command.at_ms, command.actor, "reject", "all")
+    return None
+
+
+def _reject(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
+    drop_request(state, draft, group, user, "rejected")
+    if (
+        state.level >= REJECTIONS_LEVEL
+        and len(state.rejections.rows(group)) < limits.REJECTIONS_PER_GROUP_MAX
+    ):
+        state.rejections.put(group, user, Rejection(at_ms + limits.REJECTED_WAIT_MS))

@@ -1,0 +1,85 @@
+"""The CA is replaced while people use the cluster. Afterwards its old key cannot pose as a tracker."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from nodes import IDS, three_nodes
+from rig import PASSWORD, Person, wait_for
+
+from cluster.client.client import TrackerClient
+from cluster.client.errors import Unavailable
+
+
+def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path: Path) -> None:
+    with three_nodes(tmp_path / "trackers") as nodes:
+        operator = ("--operator", str(nodes.folder("n1")))
+        first_ca = (nodes.data / "ca.pem").read_text()
+        ana = nodes.person("ana")
+        ana.environment.pop("TRIMARAN_CA")  # the home has its own copy
+        (tmp_path / "film").write_bytes(os.urandom(300_000))
+        ana.start_peer()
+        try:
+            ana.ok("share", str(tmp_path / "film"), "--group", "crew")
+            nodes.kill("n3")
+            assert nodes.run("cluster", "ca", "rotate", *operator).code == 7
+            begun = (nodes.folder("n1") / "ca/ca.key").read_text()
+            assert (nodes.folder("n1") / "ca.pem").read_text() == first_ca, "n3 would be refused"
+            nodes.start("n3")
+            nodes.wait_for_quorum(*IDS)
+            nodes.ok("cluster", "ca", "rotate", *operator)
+            assert {(nodes.folder(each) / "ca/ca.key").read_text() for each in IDS} == {begun}
+            nodes.ok("cluster", "ca", "rotate", *operator)
+            nodes.kill(*IDS)
+            nodes.start(*IDS)
+            nodes.wait_for_quorum(*IDS)
+            newest = (nodes.folder("n2") / "ca.pem").read_text()
+            assert newest != first_ca
+
+            # A new peer knows only the newest CA. It gets the file from a peer that the first CA certified.
+            laptop = Person(
+                nodes.options | {"TRIMARAN_CA": str(nodes.folder("n2") / "ca.pem")},
+                tmp_path / "laptop",
+                "ana",
+            )
+            laptop.ok("login", "ana")
+            laptop.ok("get", "crew/film", "-o", str(tmp_path / "copy"))
+            ana.stop_peer()
+            ana.start_peer()
+            wait_for(lambda: (ana.home / "ca.pem").read_text() == newest, "the home has the new CA")
+        finally:
+            ana.stop_peer()
+        # The first operator still counts, and a snapshot brings the new CA back.
+        snapshot, secret = str(tmp_path / "saved"), {"TRIMARAN_SNAPSHOT_PASSPHRASE": PASSWORD}
+        nodes.ok("cluster", "snapshot", "save", snapshot, "--with-keys", *operator, **secret)
+        nodes.kill(*IDS)
+        shutil.rmtree(nodes.folder("n1"))
+        addresses = ("--http", nodes.url("n1"), "--raft", f"127.0.0.1:{nodes.port + 100}")
+        nodes.ok(
+            "tracker", "restore", snapshot, "--node-id", "n1", *addresses, "--data-dir", operator[1], **secret
+        )
+        nodes.start("n1")
+        (ana.home / "ca.pem").write_text(first_ca)  # as on a machine that was off all the time
+        assert [file["name"] for file in ana.ok("files", "crew")] == ["film"]
+
+
+async def test_a_running_client_refuses_a_tracker_with_the_old_key(tmp_path: Path) -> None:
+    with three_nodes(tmp_path / "trackers") as nodes:
+        operator = ("--operator", str(nodes.folder("n1")))
+        nodes.kill("n3")
+        nodes.ok("cluster", "remove", "n3", *operator)
+        ca = Path(shutil.copy(nodes.data / "ca.pem", tmp_path))
+        async with (
+            TrackerClient([nodes.url("n1")], ca=ca) as told,
+            TrackerClient([nodes.url("n1")], ca=ca) as not_told,
+        ):
+            nodes.ok("cluster", "ca", "rotate", *operator)
+            await told.status()
+            nodes.kill("n1", "n2")
+            nodes.start("n3")  # the stolen disk
+            assert (await not_told.status(at=nodes.url("n3"))).node == "n3"
+            with pytest.raises(Unavailable, match="certificate"):
+                await told.status(at=nodes.url("n3"))

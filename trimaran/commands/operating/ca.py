@@ -1,0 +1,48 @@
+"""The rotation of the cluster's certificate authority. `cluster.py` adds the command as `cluster ca rotate`."""
+
+from __future__ import annotations
+
+from cyclopts import App
+
+from peer.api import Exit, TrimaranError
+from trimaran.commands.arguments import OperatorFolder
+from trimaran.common_options import DEFAULTS, CommonOptions
+from trimaran.operator_access import operator_client
+from trimaran.output import Output
+
+app = App(name="ca", help="Replace the cluster's certificate authority.")
+
+
+@app.command
+async def rotate(*, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
+    """Replace the cluster's CA, so that a copy of its old key cannot pose as a tracker. The cluster serves meanwhile.
+
+    All nodes must run. After an interruption, run the command again. Running peers take the new CA within minutes, the
+    others at their next start. Links of `trimaran invite` that were not used yet stop working.
+    """
+    from cluster.api.group_links import pin_of
+    from cluster.client.errors import Unavailable
+
+    out = Output.of(common)
+    async with operator_client(common, operator) as client:
+        nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
+        try:
+            key_pem = (await client.next_ca(nodes[0].address)).key_pem
+            for node in nodes:
+                await client.use_ca(node.address, key_pem, publish=False)
+                out.note(f"{node.id} has certificates of the new CA.")
+            # The first node publishes last, so that it continues an interrupted rotation with the same CA.
+            for node in reversed(nodes):
+                await client.use_ca(node.address, key_pem, publish=True)
+        except Unavailable as error:
+            raise TrimaranError(
+                f"The rotation is not finished, and the cluster serves as before: {error.message.rstrip('.')}.",
+                exit_code=Exit.UNFINISHED,
+                code="rotation-unfinished",
+                hint="Start that node, or remove it (trimaran cluster remove). Then run this command again.",
+            ) from error
+        await client.status()  # replaces this operator's copy of the CA
+    out.answer(
+        {"pin": pin_of(key_pem), "nodes": [node.id for node in nodes]},
+        "The cluster has a new CA. Older snapshots have the old one, so save one now: trimaran cluster snapshot save",
+    )
