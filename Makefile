@@ -10,7 +10,7 @@ HOURS ?= 1
 SECONDS ?= 60
 SEED ?=
 
-.PHONY: setup demo test browser torrent pictures lint simulate swarm downloads chaos chaos-nightly chaos-long revocation bench bench-full clean
+.PHONY: setup wheel demo test browser torrent pictures lint simulate swarm downloads chaos chaos-nightly chaos-long revocation bench bench-full clean
 
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
@@ -20,6 +20,9 @@ $(VENV)/.installed: requirements.lock pyproject.toml
 	@touch $@
 
 setup: $(VENV)/.installed
+
+wheel: setup
+	$(BIN)/python -m hatchling build -t wheel
 
 demo: setup
 	@$(BIN)/trimaran demo $(if $(FILE),--file "$(FILE)")

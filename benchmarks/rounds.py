@@ -24,7 +24,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.contenders.contender import Work
-from benchmarks.contenders.trimaran import Trimaran, TrimaranTls
+from benchmarks.contenders.trimaran import Trimaran, TrimaranInsecure
 from benchmarks.swarm import MIB, warm_memory
 from testkit import network_namespaces
 from testkit.network_namespaces import Host
@@ -105,7 +105,7 @@ def main() -> int:
     parser.add_argument("--tls", action="store_true")
     parser.add_argument("--links", action="store_true")
     options = parser.parse_args()
-    kind = TrimaranTls if options.tls else Trimaran
+    kind = Trimaran if options.tls else TrimaranInsecure
     taken = []
     with (
         tempfile.TemporaryDirectory(prefix="trimaran-rounds-") as base,

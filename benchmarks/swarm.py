@@ -2,7 +2,7 @@
 
     python -m benchmarks.swarm [--full] [--only SCENARIO,...] [--contenders NAME,...] [--rounds N] [--scale S]
 
-Each round runs every contender once; medians are given. `--scale` shrinks the sizes (1 is the stated size).
+All contenders encrypt. Each round runs every contender once; medians are given. `--scale` shrinks the sizes (1 is the stated size).
 Scenarios that this machine cannot give (no root, a missing program) are skipped with the reason.
 """
 
@@ -29,8 +29,9 @@ from benchmarks import results
 from benchmarks.contenders.bittorrent import Libtorrent
 from benchmarks.contenders.contender import Contender, Distance, Run, Work
 from benchmarks.contenders.one_by_one import RsyncOneByOne, TrimaranOneByOne
-from benchmarks.contenders.rsync import Rsync
-from benchmarks.contenders.trimaran import Trimaran, TrimaranBlake3, TrimaranTls
+from benchmarks.contenders.ssh import Rsync, Scp
+from benchmarks.contenders.syncthing import Syncthing
+from benchmarks.contenders.trimaran import Trimaran, TrimaranBlake3
 from testkit import network_namespaces
 from testkit.network_namespaces import Host
 
@@ -85,11 +86,11 @@ _UNEQUAL = [2_000_000, 8_000_000, 32_000_000]
 
 SCENARIOS = (
     Scenario("one-to-one", "1 GiB, CPU-bound, loopback", 1024 * MIB, loopback(1),
-             (Trimaran, TrimaranBlake3, TrimaranTls, Libtorrent)),
+             (Trimaran, TrimaranBlake3, Libtorrent, Rsync, Scp, Syncthing)),
     Scenario("one-to-eight", "256 MiB to eight, CPU-bound, loopback", 256 * MIB, loopback(8),
-             (Trimaran, TrimaranBlake3, Libtorrent)),
+             (Trimaran, Libtorrent, Rsync, Scp, Syncthing)),
     Scenario("one-to-eight-limited", "128 MiB to eight, 20 MB/s of upload each", 128 * MIB, _EIGHT,
-             (Trimaran, Libtorrent), bound_seconds=_EIGHT_BOUND),
+             (Trimaran, Libtorrent, Rsync, Syncthing), bound_seconds=_EIGHT_BOUND),
     Scenario("unequal-seeders", "256 MiB from seeders of 2, 8 and 32 MB/s", 256 * MIB, limited(_UNEQUAL, [0]),
              (Trimaran, Libtorrent), bound_seconds=lambda size: size / sum(_UNEQUAL)),
     Scenario("flash-crowd", "32 MiB to 32, one seeder, 5 MB/s of upload each", 32 * MIB, _CROWD,
@@ -101,7 +102,7 @@ SCENARIOS = (
     Scenario("one-by-one", "200 files of 1 to 200 KiB, each shared and fetched by itself", 20 * MIB, loopback(1),
              (TrimaranOneByOne, RsyncOneByOne), files=200),
     Scenario("folder", "10,000 files of 1 to 200 KiB, to a fresh target", 1000 * MIB, loopback(1),
-             (Trimaran, Rsync, Libtorrent), files=10_000),
+             (Trimaran, Libtorrent, Rsync, Scp, Syncthing), files=10_000),
 )  # fmt: skip
 
 

@@ -12,7 +12,7 @@ from enum import IntEnum, StrEnum
 from pathlib import Path
 from typing import Final, Literal, Protocol
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
 
@@ -134,6 +134,16 @@ class PsRow(Struct, frozen=True, kw_only=True):
     reachability: str = ""
     # Of an unfinished download: a digit for each part of the file, from 0 (nothing of it is complete) to 9 (all of it).
     piece_map: str = ""
+    has_new_version: bool = False  # in the group, and not on this peer
+
+
+class StatusReport(Struct, frozen=True, kw_only=True):
+    """Where a peer accepts connections, and whether other peers reach it. Only `peer_id` is set while it does not run."""
+
+    peer_id: str
+    listen: str = ""
+    reachable: bool | None = None  # directly or by relay; None while that is not known
+    reachability: str = ""  # the same in words, with the reason
 
 
 class Progress(Struct, frozen=True, kw_only=True):
@@ -240,7 +250,7 @@ class FollowReport(Struct, frozen=True, kw_only=True):
 class GuestLinkReport(Struct, frozen=True, kw_only=True):
     """A guest link: a URL under which people outside a group can fetch one of its files."""
 
-    link_id: str
+    link_id: str = field(name="id")
     url: str
     group: str
     name: str
@@ -365,9 +375,7 @@ class PeerSession(Protocol):
     async def cancel(self, group: str, name: str) -> None: ...
     async def verify(self, group: str, name: str, on_progress: OnProgress) -> PsRow: ...
     async def ps(self) -> list[PsRow]: ...
-    async def reachability(self) -> str:
-        """Return in words whether other peers can reach this one; "" while that is not known."""
-
+    async def status(self) -> StatusReport: ...
     async def limits(self, change: LimitsChange | None) -> Limits: ...
 
     # Groups whose files arrive by themselves, while `serve_forever` runs.

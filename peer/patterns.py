@@ -6,6 +6,7 @@ library `pathspec` matches them. The lists below say what programs leave behind 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -101,3 +102,8 @@ def _bad_pattern(message: str) -> TrimaranError:
         code="usage",
         hint="Write patterns as in a .gitignore file, like '*.tmp'.",
     )
+
+
+def pattern_of(path: str) -> str:
+    """Return the pattern that matches only this path of a folder, and what is below it."""
+    return "/" + re.sub(r"[\\*?\[\] ]", r"\\\g<0>", path)

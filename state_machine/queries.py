@@ -67,6 +67,7 @@ class GroupLinkInfo(msgspec.Struct, frozen=True):
     expires_ms: int
     uses_left: int
     ask: bool
+    used: int
 
 
 class FileInfo(msgspec.Struct, frozen=True):
@@ -263,7 +264,13 @@ def list_group_links(state: State, group: str) -> list[GroupLinkInfo]:
     rows = sorted(state.group_links.rows(group).items(), key=lambda item: item[1].revision)
     return [
         GroupLinkInfo(
-            group_link_id(secret_hash), row.made_by, row.made_ms, row.expires_ms, row.uses_left, row.ask
+            group_link_id(secret_hash),
+            row.made_by,
+            row.made_ms,
+            row.expires_ms,
+            row.uses_left,
+            row.ask,
+            row.used,
         )
         for secret_hash, row in rows
     ]

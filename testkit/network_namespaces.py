@@ -1,4 +1,4 @@
-"""Hosts of a benchmark: this machine's loopback, or network namespaces on a bridge with limited upload.
+"""Hosts of a test or a benchmark: this machine's loopback, or network namespaces on a bridge with limited upload.
 
 Where the user is not root, or `ip` is missing, namespaces cannot be made: `Hosts.limited` raises
 `Unavailable` with the reason, and the scenario is skipped with it.
@@ -10,7 +10,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 
@@ -36,7 +36,10 @@ def _ip(*words: str) -> None:
 
 @contextmanager
 def limited(
-    upload_bytes_per_second: Sequence[int], burst_bytes: int = 128 * 1024, burst_seconds: float = 0.0
+    upload_bytes_per_second: Sequence[int],
+    burst_bytes: int = 128 * 1024,
+    burst_seconds: float = 0.0,
+    network: str = "10.77",
 ) -> Iterator[tuple[list[Host], Host]]:
     """Hosts on one bridge, each with its own address and upload limit (`tbf`; 0 is unlimited), and one
     more on the bridge itself, unlimited, for trackers.
@@ -56,7 +59,7 @@ def limited(
         _ip("-n", bridge, "link", "add", "br0", "type", "bridge")
         _ip("-n", bridge, "link", "set", "br0", "up")
         _ip("-n", bridge, "link", "set", "lo", "up")
-        _ip("-n", bridge, "addr", "add", "10.77.255.254/16", "dev", "br0")
+        _ip("-n", bridge, "addr", "add", f"{network}.255.254/16", "dev", "br0")
         hosts = []
         for number, rate in enumerate(upload_bytes_per_second, 1):
             name = f"{mark}n{number}"
@@ -77,11 +80,11 @@ def limited(
                 name,
             )
             _ip("-n", bridge, "link", "set", f"v{number}", "master", "br0", "up")
-            address = f"10.77.{number // 250}.{number % 250 + 1}"
+            address = f"{network}.{number // 250}.{number % 250 + 1}"
             _ip("-n", name, "addr", "add", f"{address}/16", "dev", "eth0")
             _ip("-n", name, "link", "set", "eth0", "up")
             _ip("-n", name, "link", "set", "lo", "up")
-            _ip("-n", name, "route", "add", "default", "via", "10.77.255.254")
+            _ip("-n", name, "route", "add", "default", "via", f"{network}.255.254")
             run = ["ip", "netns", "exec", name]
             subprocess.run(
                 [*run, "sysctl", "-qw", "net.ipv4.tcp_congestion_control=reno"],
@@ -96,10 +99,21 @@ def limited(
                 if done.returncode:
                     raise Unavailable(f"{' '.join(command)}: {done.stderr.strip()}")
             hosts.append(Host(name, address, tuple(run)))
-        yield hosts, Host(bridge, "10.77.255.254", ("ip", "netns", "exec", bridge))
+        yield hosts, Host(bridge, f"{network}.255.254", ("ip", "netns", "exec", bridge))
     finally:
         for name in reversed(made):
             subprocess.run(["ip", "netns", "delete", name], capture_output=True, check=False)
+
+
+@contextmanager
+def hosts_or_loopback(count: int) -> Iterator[list[Host]]:
+    """Hosts with one network namespace each; where those cannot be made, this machine."""
+    with ExitStack() as stack:
+        try:
+            hosts, _ = stack.enter_context(limited([0] * count))
+        except Unavailable:
+            hosts = [LOOPBACK] * count
+        yield hosts
 
 
 @contextmanager

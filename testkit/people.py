@@ -13,6 +13,9 @@ from typing import Any
 
 import orjson
 
+from testkit.network_namespaces import LOOPBACK, Host
+from testkit.processes import Process, wait_until
+
 ROOT = Path(__file__).parents[1]
 
 
@@ -20,14 +23,28 @@ ROOT = Path(__file__).parents[1]
 class Person:
     home: Path
     python_path: str = str(ROOT)  # where Python looks for modules first
+    host: Host = LOOPBACK
+
+    @property
+    def _environment(self) -> dict[str, str]:
+        clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
+        return clean | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path}
+
+    def start(self, *words: str) -> Process:
+        """Start a command with `--json`, and with a user's folder of its own. The caller ends it."""
+        return Process(
+            [sys.executable, "-m", "trimaran", *words, "--json"],
+            self.home.with_suffix(f".{words[0]}.log"),
+            environment=self._environment | {"HOME": str(self.home.with_suffix(".user"))},
+            prefix=self.host.prefix,
+        )
 
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command as a script would: stdin is no terminal."""
-        clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
         return subprocess.run(
-            [sys.executable, "-m", "trimaran", *words],
+            [*self.host.prefix, sys.executable, "-m", "trimaran", *words],
             input=stdin,
-            env=clean | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path},
+            env=self._environment,
             cwd=self.home.parent,
             capture_output=True,
             text=True,
@@ -38,10 +55,9 @@ class Person:
     def on_terminal(self, *words: str) -> str:
         """All that a command writes to a terminal, with its control sequences."""
         ours, theirs = pty.openpty()
-        clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
         with subprocess.Popen(
             [sys.executable, "-m", "trimaran", *words],
-            env=clean | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path, "TERM": "xterm"},
+            env=self._environment | {"TERM": "xterm"},
             cwd=self.home.parent,
             stdin=theirs,
             stdout=theirs,
@@ -66,3 +82,15 @@ class Person:
         done = self.run(*words, "--json")
         assert done.returncode != 0, f"{words} succeeded: {done.stdout}"
         return done.returncode, orjson.loads(done.stderr.splitlines()[-1])["error"]["message"]
+
+
+def first_answer(command: Process) -> Any:
+    """Wait for the first JSON document of a command that `Person.start` began."""
+
+    def documents() -> list[str]:
+        return [line for line in command.output().split("\n")[:-1] if line.startswith("{")]
+
+    wait_until(lambda: bool(documents()), 60, "its answer", [command])
+    document = orjson.loads(documents()[0])
+    assert "error" not in document, document
+    return document

@@ -8,11 +8,13 @@ from __future__ import annotations
 import shutil
 import socket
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
+from testkit.network_namespaces import Host
 from testkit.ports import free_ports
 from testkit.processes import Process, wait_until
 
@@ -69,6 +71,19 @@ class Aria2:
         torrent.write_bytes(libtorrent.bencode(made.generate()))
         magnet = libtorrent.make_magnet_uri(libtorrent.load_torrent_file(str(torrent)))
         return Seeded(f"{magnet}&x.pe=127.0.0.1:{self.port}", torrent)
+
+
+@contextmanager
+def private_dht(host: Host, log: Path, count: int = 20) -> Iterator[tuple[Process, int]]:
+    """Run `dht_nodes.py`. Return its process, and the port of one node."""
+    ports = free_ports(count)
+    command = [sys.executable, "-W", "ignore", "-m", "testkit.dht_nodes", host.address, *map(str, ports)]
+    nodes = Process(command, log, prefix=host.prefix)
+    try:
+        wait_until(lambda: "ready" in nodes.output(), 60, "the nodes know each other", [nodes])
+        yield nodes, ports[0]
+    finally:
+        nodes.kill()
 
 
 def python_path() -> str:

@@ -17,6 +17,7 @@ settings.register_profile("no-deadline", deadline=None)
 settings.load_profile("no-deadline")
 
 ONE_WORKER = (  # real processes, set up once for the file
+    "tests/blackbox/links/test_stock_clients.py",
     "tests/chaos/test_live_rights.py",
     "tests/deploy/test_monitoring.py",
     "tests/trimaran/first_steps/test_join.py",

@@ -17,6 +17,7 @@ from .values import parse_host_port, parse_rate, parse_urls
 if TYPE_CHECKING:
     from peer.api import PeerSettings
 
+NO_HOME = Path("/dev/null/no-home")  # cannot be created; trackers and their operators need no home
 _GROUP = Group("Common options", sort_key=90)
 
 
@@ -81,7 +82,20 @@ def home_folder(home: str) -> Path:
         return Path(home).expanduser().absolute()
     from platformdirs import user_data_path
 
-    return user_data_path("trimaran", appauthor=False)
+    try:
+        return user_data_path("trimaran", appauthor=False)
+    except RuntimeError:  # no $HOME, as in containers
+        return NO_HOME
+
+
+def login_name() -> str:
+    """The user's name on this machine, which commands propose as a name."""
+    from getpass import getuser
+
+    try:
+        return getuser()
+    except (KeyError, OSError):  # the system knows only a number
+        return "user"
 
 
 def peer_settings(
@@ -100,8 +114,8 @@ def peer_settings(
     if not trackers:
         raise usage_error(
             "No tracker is known.",
-            "Name the cluster's nodes once with --trackers URL,URL,URL (or TRIMARAN_TRACKERS), "
-            "or start a cluster on this machine: trimaran tracker local --data-dir DIR",
+            "To begin: trimaran start. If you were sent a link: trimaran join. "
+            "Or name a cluster's nodes once with --trackers URL,URL,URL (or TRIMARAN_TRACKERS).",
         )
     plain = [url for url in trackers if url.startswith("http:")]
     if plain and not common.insecure:

@@ -93,7 +93,7 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
         has_no_node = error.field == "node_id"
         return usage_error(
             message,
-            "Name an existing node's data folder with --data-dir, or a new node with --node-id."
+            "Name an existing node's data folder with --data-dir. To make a new node: trimaran tracker init --node-id ID"
             if has_no_node
             else "",
         )

@@ -122,7 +122,7 @@ async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificat
 
 def operator_folder(common: CommonOptions, folder: str) -> Path:
     """The folder with the operator's certificate: `folder`, or the noted one."""
-    data_dir = Path(folder).expanduser() if folder else _noted_folder(common)
+    data_dir = Path(folder).expanduser() if folder else noted_folder(common)
     if data_dir is None:
         raise usage_error(
             "No operator's certificate is known.",
@@ -142,11 +142,11 @@ def note_folder(common: CommonOptions, data_dir: Path) -> None:
 
 def with_noted_cluster(common: CommonOptions) -> CommonOptions:
     """The options with the trackers of the noted folder, unless the options name trackers."""
-    data_dir = _noted_folder(common)
+    data_dir = noted_folder(common)
     return common if data_dir is None else with_cluster_of(common, data_dir)
 
 
-def _noted_folder(common: CommonOptions) -> Path | None:
+def noted_folder(common: CommonOptions) -> Path | None:
     try:
         return Path((common.home_folder / _NOTE).read_text(encoding="utf-8").strip())
     except OSError:

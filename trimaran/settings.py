@@ -71,6 +71,7 @@ FILE_KEYS = frozenset(
         "metalink",
         "name",
         "node_id",
+        "new_ca",
         "new_link",
         "nodes",
         "only",
@@ -92,7 +93,6 @@ FILE_KEYS = frozenset(
         "tracker",
         "trackers",
         "up",
-        "user",
         "uses",
         "valid_seconds",
         "watch",
@@ -169,7 +169,7 @@ def read_file(config: str, home: str) -> dict[str, Any]:
     path = Path(config).expanduser() if config else home_folder(home) / "config.toml"
     try:
         table = tomllib.loads(path.read_text(encoding="utf-8"))
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         if config:
             raise usage_error(
                 f"There is no settings file {path}.", "Check --config or TRIMARAN_CONFIG."

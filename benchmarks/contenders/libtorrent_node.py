@@ -1,7 +1,7 @@
 """One libtorrent node, as its own process: `seed|leech TORRENT FOLDER LISTEN PEER,PEER... GO_FILE DONE_FILE`.
 
 Tuned for this work as its authors' guidance and our own trials suggest (the high-performance preset, no
-encryption, no uTP, deep request queues, generous unchoking). It starts when GO_FILE appears, and writes
+uTP, deep request queues, generous unchoking). Encryption of all bytes is forced (RC4). It starts when GO_FILE appears, and writes
 DONE_FILE when everything is on disk.
 """
 
@@ -27,7 +27,7 @@ def settings(listen: str) -> dict[str, Any]:
     base.update(
         listen_interfaces=listen, enable_dht=False, enable_lsd=False, enable_upnp=False, enable_natpmp=False,
         allow_multiple_connections_per_ip=True, alert_mask=ALERTS, enable_outgoing_utp=False, enable_incoming_utp=False,
-        in_enc_policy=2, out_enc_policy=2, prefer_rc4=False, aio_threads=4, hashing_threads=2, max_out_request_queue=1500,
+        in_enc_policy=0, out_enc_policy=0, allowed_enc_level=2, aio_threads=4, hashing_threads=2, max_out_request_queue=1500,
         max_allowed_in_request_queue=2000, request_queue_time=3, send_buffer_watermark=4 << 20,
         send_buffer_low_watermark=512 << 10, send_buffer_watermark_factor=150, max_queued_disk_bytes=64 << 20,
         unchoke_slots_limit=200, choking_algorithm=0, seed_choking_algorithm=1, mixed_mode_algorithm=0,

@@ -6,12 +6,10 @@ rsync fetches each from a server that has them already.
 
 from __future__ import annotations
 
-import subprocess
 import time
 from pathlib import Path
 
-from benchmarks.contenders.contender import Run
-from benchmarks.contenders.rsync import Rsync
+from benchmarks.contenders.ssh import Rsync
 from benchmarks.contenders.trimaran import GROUP, Trimaran, ignore
 from peer.session.local import open_session
 
@@ -41,28 +39,13 @@ class TrimaranOneByOne(Trimaran):
 
 
 class RsyncOneByOne(Rsync):
-    def go(self) -> Run:
-        work, target = self.work, self.targets()[0]
-        script = "".join(
-            f'mkdir -p "{(target / path.relative_to(work.source)).parent}"; '
-            f'rsync -a "{self.url}/{path.relative_to(work.source)}" "{target / path.relative_to(work.source)}"\n'
-            for path in files_of(work.source)
+    def script(self) -> str:
+        source, (target,) = self.work.source, self.targets()
+        folders = {path: target / path.parent.relative_to(source) for path in files_of(source)}
+        return "".join(
+            f'mkdir -p "{folder}"; {self.copy(path, folder)}\n' for path, folder in folders.items()
         )
-        return timed_script(self, script)
 
 
 def files_of(folder: Path) -> list[Path]:
     return sorted(path for path in folder.rglob("*") if path.is_file())
-
-
-def timed_script(contender: Rsync, script: str) -> Run:
-    """Run it in a shell beside the leecher, and count what it used."""
-    before = contender.cpu_seconds()
-    begun = time.monotonic()
-    done = subprocess.run(
-        [*contender.work.leechers[0].prefix, "sh", "-e"],
-        input=script + "cat /proc/$$/stat\n", capture_output=True, text=True, check=True,
-    )  # fmt: skip
-    seconds = time.monotonic() - begun
-    cpu = sum(int(field) for field in done.stdout.rpartition(")")[2].split()[11:15]) / 100
-    return Run(seconds, seconds, contender.cpu_seconds() - before + cpu, contender.peak_bytes())

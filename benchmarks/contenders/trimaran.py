@@ -21,7 +21,7 @@ GROUP, NAME = "bench", "it"
 
 class Trimaran(Contender):
     name = "trimaran"
-    insecure = True
+    insecure = False
     algorithm = "sha256"
     shared_as = NAME
 
@@ -141,9 +141,9 @@ class TrimaranBlake3(Trimaran):
     algorithm = "blake3"
 
 
-class TrimaranTls(Trimaran):
-    name = "trimaran TLS"
-    insecure = False
+class TrimaranInsecure(Trimaran):
+    name = "trimaran --insecure"
+    insecure = True
 
 
 def ignore(_: Progress) -> None:

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from chaos_tests.faults.fault import Running
 from chaos_tests.faults.schedule import Schedule
-from chaos_tests.history import Fault
+from chaos_tests.history import FOREVER_NS, Fault
 from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.peers.swarm import Swarm
 from chaos_tests.small_disks import fill
@@ -107,6 +107,8 @@ async def source_damaged(swarm: Swarm, chance: random.Random, peer: ChaosPeer, r
     name = f"rotten-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
     path = swarm.files[name].path
+    # No lease is checked in this swarm, because the seeder finds the damage and leaves it.
+    swarm.files[name] = swarm.files[name]._replace(from_ns=FOREVER_NS)
     good = path.with_suffix(".good")
     good.write_bytes(path.read_bytes())
     times = path.stat()

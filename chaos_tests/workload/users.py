@@ -34,6 +34,8 @@ class Workload:
         self.groups: list[str] = []
         self.cast: dict[str, list[str]] = {}  # group -> users; the first is its owner, the second an admin
         self.stopping = asyncio.Event()
+        # By watcher: prefix and revision of its new list, until the next message ends the gap in the history.
+        self._open_gaps: dict[str, tuple[str, int]] = {}
         self.hang_up = asyncio.Event()  # for the watchers, who stay until the last write is told
 
     async def set_up(self, groups: int, users_per_group: int) -> None:
@@ -88,6 +90,13 @@ class Workload:
         raise RuntimeError(f"setting up failed: {method} {path}: {reply.code} {reply.body}")
 
     async def close(self) -> None:
+        for watcher, (prefix, listed) in self._open_gaps.items():
+            self.recorder.add(
+                Watched(
+                    at_ns=self.recorder.now_ns(), watcher=watcher, node="", prefix=prefix, revision=listed + 1,
+                    events=[], resumed=True,
+                )
+            )  # fmt: skip
         for api in self.apis.values():
             await api.close()
 
@@ -256,6 +265,7 @@ class Workload:
                         reply = await self.apis["observer"].call(node, "GET", f"/v1/groups/{group}/files")
                         if reply.end == "ok" and reply.revision is not None:
                             since, relisted = reply.revision, True
+                            self._open_gaps[watcher] = prefix, since
                     elif response.status == 200:
                         async for line in response.content:
                             if line.startswith(b"data:") and (message := orjson.loads(line[5:])).get(
@@ -269,6 +279,7 @@ class Workload:
                                     )
                                 )  # fmt: skip
                                 relisted = False
+                                self._open_gaps.pop(watcher, None)
                             if self.hang_up.is_set():
                                 return
             except (OSError, TimeoutError, asyncio.IncompleteReadError, ValueError) as error:

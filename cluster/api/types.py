@@ -342,6 +342,7 @@ class GroupLinkView(Struct, frozen=True, kw_only=True):
     made_at: str
     expires_at: str
     uses_left: int
+    used: int
     ask: bool
 
 

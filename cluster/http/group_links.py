@@ -37,6 +37,7 @@ async def list_links(service: Service, request: Request) -> t.GroupLinksAnswer:
             made_at=rfc3339(link.made_ms),
             expires_at=rfc3339(link.expires_ms),
             uses_left=link.uses_left,
+            used=link.used,
             ask=link.ask,
         )
         for link in queries.list_group_links(service.machine.state, request.group)

@@ -42,12 +42,12 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `advice` says what to do; "" when it is fine."""
+    """The result of one check. `hint` says what to do; "" when it is fine."""
 
-    check: str
+    name: str
     state: State
-    found: str
-    advice: str = ""
+    detail: str
+    hint: str = ""
 
 
 def check_folder(folder: DataFolder, now: datetime, *, insecure: bool) -> Iterator[Finding]:

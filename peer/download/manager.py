@@ -312,6 +312,9 @@ class DownloadManager:
 
     def _row_of_share(self, record: ShareRecord) -> PsRow:
         row = row_of_share(record, self._context.swarms.get(record.manifest_id))
+        current = self._context.agent.cache.file(record.group, record.name)
+        if current and (record.group, record.name, current.manifest_id) not in self._context.catalog.records:
+            row = msgspec.structs.replace(row, has_new_version=True)
         if row.state is State.COMPLETE and self._context.agent.credentials.session_error is not None:
             reason = "not offered: the session has ended; sign in again"
             return msgspec.structs.replace(row, state=State.WAITING, reason=reason)

@@ -36,6 +36,7 @@ from peer.api import (
     PeerSettings,
     PsRow,
     ShareReport,
+    StatusReport,
     TrimaranError,
     ignore_progress,
 )
@@ -267,11 +268,16 @@ class LocalSession(AccountSession):
             return self.engine.downloads.rows()
         return await asyncio.to_thread(saved_rows, self._home, self.database)
 
-    async def reachability(self) -> str:
+    async def status(self) -> StatusReport:
         if self.engine is None:
-            return ""
-        mapping = self.engine.port_mapping
-        return f"{self.engine.agent.reachability.report} {mapping.report if mapping else ''}".strip()
+            return StatusReport(peer_id=self.identity.peer_id)
+        reachability, mapping = self.engine.agent.reachability, self.engine.port_mapping
+        return StatusReport(
+            peer_id=self.identity.peer_id,
+            listen=self.listen_address,
+            reachable=reachability.is_reachable,
+            reachability=f"{reachability.report} {mapping.report if mapping else ''}".strip(),
+        )
 
     async def limits(self, change: LimitsChange | None) -> Limits:
         async with self._limits_lock:  # otherwise two changes at once could undo each other

@@ -29,6 +29,7 @@ _REPEATABLE: Final = frozenset(
         "pause",
         "resume",
         "ps",
+        "status",
         "limits",
         "login",
         "whoami",

@@ -14,6 +14,7 @@ import asyncio
 import hashlib
 import itertools
 import os
+import shlex
 import stat
 from collections.abc import Sequence
 from concurrent.futures import Executor
@@ -35,11 +36,12 @@ from peer.manifest import (
     StatSignature,
 )
 from peer.paths import is_unfinished, path_errors
-from peer.patterns import LEFT_BEHIND, Patterns
+from peer.patterns import LEFT_BEHIND, Patterns, pattern_of
 from peer.storage.secret_files import is_private, looks_secret, secret_file, secret_folder
 
 _READ_BYTES: Final = 1 << 20
 _DETAILS_MAX: Final = 50  # names listed in an error
+_EXCLUDES_PROPOSED_MAX: Final = 30
 
 
 class Scan(Struct, frozen=True):
@@ -85,7 +87,7 @@ def scan(
             found = _Found(Patterns([*LEFT_BEHIND, *exclude]))
             _walk(path, path, "", found)
         else:
-            raise _refusal([(path, "neither a file nor a folder")])
+            raise _refusal(path, [(path, "neither a file nor a folder")])
     except (OSError, RuntimeError) as error:  # RuntimeError: a loop of links
         raise _unreadable(path, error) from error
     kind: Kind = "file" if stat.S_ISREG(top.st_mode) else "folder"
@@ -98,7 +100,7 @@ def scan(
         if not names:
             found.refused.append((path / error.path if error.path else path, error.reason))
     if found.refused:
-        raise _refusal(found.refused)
+        raise _refusal(path, found.refused)
     if found.secrets and not takes_secrets:
         raise _secrets_found(path, found.secrets)
     signature_by_path = {entry.path: signature for entry, signature in found.files}
@@ -194,7 +196,7 @@ def _key_refusal(path: Path, description: str) -> TrimaranError:
     )
 
 
-def _refusal(refused: Sequence[tuple[Path, str]]) -> TrimaranError:
+def _refusal(root: Path, refused: Sequence[tuple[Path, str]]) -> TrimaranError:
     """Return the error that names everything in a folder that cannot be shared."""
     hint = "Rename it, or leave it out with --exclude. Nothing was shared."
     if len(refused) == 1:
@@ -205,6 +207,9 @@ def _refusal(refused: Sequence[tuple[Path, str]]) -> TrimaranError:
         message = f"{len(refused)} names cannot be shared."
         details = _shortened([f"{str(path)!r}: {reason}" for path, reason in refused])
         hint = hint.replace(" it", " them")
+    names = [str(path.relative_to(root)) for path, _ in refused if path != root]
+    if 0 < len(names) <= _EXCLUDES_PROPOSED_MAX and all(name.isprintable() for name in names):
+        hint += " To share the rest, add: " + shlex.join(f"--exclude={pattern_of(name)}" for name in names)
     return TrimaranError(message, exit_code=Exit.USAGE, code="not-shareable", hint=hint, details=details)
 
 

@@ -22,6 +22,7 @@ from peer.home.state_db import StateDatabase
 FILES_MAX: Final = 4_096
 PEERS_PER_FILE_MAX: Final = 24
 OTHER_PEERS_MAX: Final = 24  # peers of other files of the same group, which may have this file now
+LAST_ADDRESSES_MAX: Final = 64  # peers
 SAVED_SECONDS: Final = 5.0  # at least, between writes
 # On average; a large cache is written less often, because each write has all of it.
 SAVED_BYTES_PER_SECOND: Final = 50_000
@@ -35,6 +36,7 @@ class _Content(Struct):
     user: str
     files: list[t.FileView]
     peers: dict[str, list[t.SwarmPeer]]  # by manifest id
+    last_addresses: dict[str, list[str]] = {}
 
 
 class TrackerCache:
@@ -46,6 +48,8 @@ class TrackerCache:
         self._files: OrderedDict[tuple[str, str], t.FileView] = OrderedDict()
         # By manifest id, then by peer id.
         self._peers: OrderedDict[str, OrderedDict[str, t.SwarmPeer]] = OrderedDict()
+        # By peer id, also of peers that have left; the latest at the end. The fallback of a group tries them.
+        self.last_addresses: dict[str, list[str]] = {}
         self.setting = SavedSetting(
             database,
             _SETTING,
@@ -64,6 +68,7 @@ class TrackerCache:
             return
         if content.user != self._user:
             return
+        self.last_addresses = content.last_addresses
         for file in content.files:
             self._files[file.group, file.name] = file
         for manifest_id, peers in content.peers.items():
@@ -71,7 +76,9 @@ class TrackerCache:
 
     def _encode(self) -> bytes:
         peers = {manifest_id: list(by_id.values()) for manifest_id, by_id in self._peers.items()}
-        return msgspec.msgpack.encode(_Content(self._user, list(self._files.values()), peers))
+        return msgspec.msgpack.encode(
+            _Content(self._user, list(self._files.values()), peers, self.last_addresses)
+        )
 
     # --- files ----------------------------------------------------------------------------------
 
@@ -140,6 +147,10 @@ class TrackerCache:
         if peer.quarantined or not peer.addresses:
             return
         by_id[peer.peer_id] = peer
+        self.last_addresses.pop(peer.peer_id, None)
+        self.last_addresses[peer.peer_id] = peer.addresses
+        if len(self.last_addresses) > LAST_ADDRESSES_MAX:
+            del self.last_addresses[next(iter(self.last_addresses))]
         if len(by_id) > PEERS_PER_FILE_MAX:
             # Remove a leecher if there is one, even a new one: seeders are more useful.
             leecher = next((peer_id for peer_id, each in by_id.items() if not each.complete), None)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
@@ -51,6 +52,7 @@ class Credentials:
         self._expired: set[str] = set()  # groups whose expiry was reported to `events`
         self._renewing: set[str] = set()  # groups whose token is being renewed
         self._certify_at = 0.0  # not earlier; see `CERTIFY_SECONDS`
+        self._is_session_due = False
         self.session_error: TrackerError | None = None  # set when the trackers have ended the session
 
     # --- session --------------------------------------------------------------------------------
@@ -63,6 +65,11 @@ class Credentials:
             self.session_error = error
             log.warning("the session has ended; sign in again to go on sharing")
         return True
+
+    def renew_session_soon(self) -> None:
+        """A signing key was retired, perhaps because its node was removed. A session that it signed would end with it."""
+        self._is_session_due = True
+        self._certify_at = time.monotonic() + random.uniform(0, CERTIFY_SECONDS)  # noqa: S311 - not all peers at once
 
     # --- tokens ---------------------------------------------------------------------------------
 
@@ -145,6 +152,7 @@ class Credentials:
         sign_in = self._identity.sign_in
         answer = await self._client.put_peer(self._identity.peer_id, self._identity.certificate_request())
         await asyncio.to_thread(self._identity.set_certificate, answer.certificate_pem)
+        self._is_session_due = False
         if not answer.session:
             return  # trackers of earlier versions return no session
         if await asyncio.to_thread(
@@ -176,7 +184,7 @@ class Credentials:
         if (
             self.session_error is None
             and now >= self._certify_at
-            and self._identity.renewal_in_seconds() <= 0
+            and (self._is_session_due or self._identity.renewal_in_seconds() <= 0)
         ):
             self._certify_at = now + CERTIFY_SECONDS
             self._run_in_background(self.try_to_certify())

@@ -197,6 +197,8 @@ class GroupWatch:
         _, collection, *path = event.path.split("/")
         if collection == "keys":
             self._keys_wanted.set()
+            if event.type == "key.retired":
+                self._credentials.renew_session_soon()
         elif path and path[0] in groups and (handler := _HANDLERS.get(event.type)) is not None:
             value = event.value if isinstance(event.value, dict) else {}
             try:

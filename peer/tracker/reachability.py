@@ -51,6 +51,16 @@ class Reachability:
         self._error = ""  # why no tracker has checked
 
     @property
+    def is_reachable(self) -> bool | None:
+        """Whether a tracker has reached this peer, or passes connections on to it; None while that is not known."""
+        if self._checks is None or self._error:
+            return None
+        results = {check.result for check in self._checks}
+        if self._relayed_address.url or "reached" in results:
+            return True
+        return None if results == {"untried"} else False
+
+    @property
     def report(self) -> str:
         """What is known, as sentences for the user; "" before the first check."""
         error = self._clock.error

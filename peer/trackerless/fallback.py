@@ -41,7 +41,7 @@ def load_fallback(home: Path, user: str, group: str) -> tuple[LinkHome, KnownSwa
     known = KnownSwarms(
         group=group,
         files=files,
-        addresses=list(dict.fromkeys(url for peer in cache.peers(group, "") for url in peer.addresses)),
+        addresses=[url for urls in reversed(cache.last_addresses.values()) for url in urls],
         shares=[record for record in records if record.key in current and record.state is State.COMPLETE],
     )
     return home_for_group(home, bytes.fromhex(secret)), known

@@ -125,7 +125,9 @@ def _use_link(
 ) -> Any:
     link_id = group_link_id(secret_hash)
     if link.uses_left > 1:
-        state.group_links.put(group, secret_hash, replace(link, uses_left=link.uses_left - 1))
+        state.group_links.put(
+            group, secret_hash, replace(link, uses_left=link.uses_left - 1, used=link.used + 1)
+        )
         value = {"link_id": link_id, "uses_left": link.uses_left - 1}
         draft.emit("link.used", f"/groups/{group}/links/{link_id}", value)
     else:

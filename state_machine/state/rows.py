@@ -68,6 +68,7 @@ class GroupLink(Row, frozen=True, gc=False):
     uses_left: int
     ask: bool  # whoever uses it must still be accepted
     revision: int
+    used: int = 0
 
 
 class LogEntry(Row, frozen=True, gc=False):

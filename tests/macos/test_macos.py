@@ -47,10 +47,10 @@ def test_a_folder_and_its_new_version_reach_another_peer(people: list[Person], t
         (album / f"{number}.jpg").write_bytes(os.urandom(1000))
     (tmp_path / "song").write_bytes(os.urandom(3 * MIB))
 
-    ana.answer("start", "--user", "ana", "--base-port", str(free_base_port(1)))
+    ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
     ana.answer("share", str(album), "--group", "crew")
     ana.answer("share", str(tmp_path / "song"), "--group", "crew")
-    ben.answer("join", ana.answer("invite", "crew", "--no-ask")["link"], "--user", "ben")
+    ben.answer("join", ana.answer("invite", "crew", "--no-ask")["link"], "--name", "ben")
     ben.answer("get", "crew/song", "-o", str(tmp_path / "got"))
     ben.answer("get", "crew/album", "-o", str(tmp_path / "got"))
     assert (tmp_path / "got/song").read_bytes() == (tmp_path / "song").read_bytes()

@@ -59,6 +59,7 @@ def dispatch(arguments: Sequence[str]) -> int:
 
 
 def _run(arguments: list[str]) -> int:
+    from trimaran.common_options import DEFAULTS, NO_HOME
     from trimaran.errors import usage_error
     from trimaran.other_clusters import other_homes
     from trimaran.output import Output
@@ -83,7 +84,13 @@ def _run(arguments: list[str]) -> int:
         app.help_print([])
         return 2  # a missing command is a usage error, as it is for `uv`
     function, bound, *_ = app.parse_args(words, exit_on_error=False, print_error=False)
-    common = bound.arguments.get("common")
+    common = bound.arguments.get("common", DEFAULTS if "common" in bound.signature.parameters else None)
+    if (
+        common is not None
+        and common.home_folder == NO_HOME
+        and words[0] not in ("tracker", "cluster", "demo")
+    ):
+        raise usage_error("This user has no home folder.", "Name a folder with --home DIR, or TRIMARAN_HOME.")
     others = other_homes(common.home_folder) if common is not None and uses_cluster_of_home(common) else []
     if common is None or not others:
         return _call(function, bound, words)

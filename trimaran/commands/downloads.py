@@ -6,11 +6,13 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
@@ -132,6 +134,7 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
         empty="This peer has no downloads and no shares.",
     )
     reasons = [f"{name_of(row)}: {row.reason}" for row in rows if row.reason]
+    reasons += [new_version_line(row) for row in rows if row.has_new_version]
     if reasons:
         out.lines("", *reasons)
     for reachability in {row.reachability for row in rows if row.reachability}:
@@ -141,6 +144,12 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
             "", "Some files have several versions. To see which one the group has: trimaran info GROUP/NAME"
         )
         out.table(("VERSION", "PATH"), [(name_of(row), row.path) for row in repeated], empty="")
+
+
+def new_version_line(row: PsRow) -> str:
+    shared = f"{row.group}/{row.name}"
+    command = shlex.join(["trimaran", "get", shared, "--replace", "-o", str(Path(row.path).parent)])
+    return f"{shared} has a new version. To get it: {command}"
 
 
 def _state_label(state: State) -> str:

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -15,6 +14,7 @@ from cyclopts import Parameter
 
 from cluster.client.errors import TrackerError
 from peer.api import Exit
+from peer.patterns import pattern_of
 from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import peer_session, serve_until_stopped, signed_in
 from trimaran.errors import usage_error
@@ -36,9 +36,6 @@ from .downloading import download
 from .links.fallback import fallback_session
 from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
 from .links.sources import GetOptions, Source, find_source
-
-_SPECIAL = re.compile(r"[\\*?\[\] ]")  # in patterns
-
 
 GROUP_SECONDS_MAX = 3.0  # how long `share` looks for its group before it goes on
 
@@ -338,7 +335,7 @@ def _selected(shared: Sequence[str], only: tuple[str, ...]) -> dict[tuple[str, s
     whole = set()
     for each in shared:
         group, name, path = parse_path_in_group(each)
-        patterns = ("/" + _SPECIAL.sub(r"\\\g<0>", path),) if path else only
+        patterns = (pattern_of(path),) if path else only
         if not patterns:
             whole.add((group, name))
         selected[group, name] = (

@@ -81,10 +81,12 @@ async def restore(
     *,
     ca_key: Path | None = None,
     passphrase: str = "",
+    new_ca: bool = False,
 ) -> NewCluster:
     """Create the only node of a new cluster out of a saved snapshot, in a new folder.
 
-    The CA's key comes from the file `ca_key`, or from the snapshot, which `passphrase` opens. Raises `ConfigError` and
+    The CA's key comes from the file `ca_key`, or from the snapshot, which `passphrase` opens. With `new_ca`
+    none is needed. Raises `ConfigError` and
     `NodeError`.
     """
     about, state = read_snapshot(snapshot)
@@ -92,7 +94,9 @@ async def restore(
     folder = config.folder
     check_is_new(folder)
     authority = None
-    if about.ca_pem:
+    if about.ca_pem and new_ca:
+        authority = ClusterAuthority.make(secrets.token_hex(8))
+    elif about.ca_pem:
         folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         if ca_key is not None:
             try:
@@ -103,7 +107,7 @@ async def restore(
             key_pem = unseal(about.sealed_ca_key, passphrase)
         else:
             raise ConfigError(
-                "this snapshot has no key of the cluster's CA: name a copy of ca/ca.key with --ca-key",
+                "this snapshot has no key of the cluster's CA: name a copy of ca/ca.key with --ca-key, or use --new-ca",
                 field="ca_key",
             )
         write_durably(folder.ca, about.ca_pem.encode())

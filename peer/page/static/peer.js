@@ -91,3 +91,9 @@ export async function follow(onChanges, onLine) {
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }
 }
+
+/** On the welcome page: makes the account and starts the peer. Returns the address of the peer's page. */
+export async function begin(name, link) {
+  sessionStorage.setItem(TOKEN, location.hash.slice(1));
+  return (await ask("/api/begin", { name, link })).address;
+}

@@ -20,19 +20,19 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
 
     def doctor() -> tuple[int, dict[str, Any]]:
         done = run("tracker", "doctor", "--data-dir", str(folder), environment=environment)
-        return done.code, {each["check"]: each for each in done.json["findings"]}
+        return done.code, {each["name"]: each for each in done.json["checks"]}
 
     code, found = doctor()
-    assert (code, found["nodes"]["state"]) == (6, "broken"), "the node does not run"
+    assert (code, found["nodes"]["state"]) == (2, "broken"), "the node does not run"
     assert {path: path.stat().st_mtime_ns for path in folder.rglob("*") if path.is_file()} == before
 
     node = Process(["tracker", "run", "--data-dir", str(folder)], environment)
     try:
         wait_for(lambda: "certificate: operator operator" in doctor()[1], "the node's first operator")
         code, found = doctor()
-        assert code == 0, found
+        assert code == 1, found
         assert found["nodes"]["state"] == "soon", "one node alone may not fail"
-        assert found["last snapshot"]["advice"].endswith("trimaran cluster snapshot save")
+        assert found["last snapshot"]["hint"].endswith("trimaran cluster snapshot save")
         good = ["clocks", "keys", "addresses", "equal data", "certificate: CA", "certificate: this node"]
         assert {name: found[name]["state"] for name in good} == dict.fromkeys(good, "fine")
 
@@ -40,7 +40,7 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
         assert saved.code == 0, saved
         (folder / "tls" / "node.key").chmod(0o644)
         code, found = doctor()
-        assert (code, found["keys"]["state"], found["last snapshot"]["state"]) == (6, "broken", "fine")
-        assert found["keys"]["advice"].startswith("chmod 600")
+        assert (code, found["keys"]["state"], found["last snapshot"]["state"]) == (2, "broken", "fine")
+        assert found["keys"]["hint"].startswith("chmod 600")
     finally:
         assert node.stop() == 0

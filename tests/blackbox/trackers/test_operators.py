@@ -43,8 +43,8 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     shutil.rmtree(nodes.folder("n1"))
     n2 = str(nodes.folder("n2"))
     doctor = nodes.run("tracker", "doctor", "--data-dir", n2)
-    found = {each["check"]: each["found"] for each in doctor.json["findings"]}
-    assert doctor.code == 6
+    found = {each["name"]: each["detail"] for each in doctor.json["checks"]}
+    assert doctor.code == 2
     assert "n2 has no connection to n1" in found["addresses"]
     refused = nodes.run("cluster", "remove", "n1", "--operator", n2)
     assert refused.code == 4

@@ -111,7 +111,7 @@ def test_a_damaged_snapshot_is_refused(nodes: Nodes, tmp_path: Path) -> None:
     operator = ("--operator", str(nodes.folder("n1")))
     folder = tmp_path / "snapshots"
     folder.mkdir()
-    file = Path(nodes.ok("cluster", "snapshot", "save", str(folder), *operator)["file"])
+    file = Path(nodes.ok("cluster", "snapshot", "save", str(folder), *operator)["path"])
     data = bytearray(file.read_bytes())
     data[-40] ^= 1
     file.write_bytes(data)

@@ -13,7 +13,7 @@ import pytest
 
 from peer.api import Exit, GuestAddress, GuestLinkReport, TrimaranError
 from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers, share
+from testkit.peers.sessions import Peers, share, silently_other_bytes
 
 NAME = "schön & <b>gut<b> 100%.bin"
 HERE = GuestAddress(listen="127.0.0.1:0")
@@ -205,3 +205,14 @@ async def test_links_have_the_same_url_after_a_restart(
                 pass
             await asyncio.sleep(0.05)
     serving.cancel()
+
+
+async def test_a_guest_gets_no_damaged_bytes(
+    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    _, link = await shared(ana, tmp_path)
+    silently_other_bytes(tmp_path / NAME)
+    with pytest.raises(TrimaranError) as refused:
+        await ana.make_guest_link("boats", NAME, 60, torrent=tmp_path / "torrent")
+    assert refused.value.exit_code is Exit.INTEGRITY
+    assert await status(http, link.url) == 503

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import pytest
@@ -47,8 +48,11 @@ def test_all_names_that_cannot_be_shared_are_listed_at_once(tmp_path: Path) -> N
     for name in ("aux.c", "xt_dscp.c", "Sleep...", "lib64", "в пути"):
         assert name in named
     assert "fine.c" not in named
-    assert "--exclude" in refused.value.hint
-    assert shared(root, "aux.c", "xt_dscp.c", "Sleep*", "lib64", "в*") == ["fine.c", "xt_DSCP.c"]
+    proposed = shlex.split(refused.value.hint.partition("add: ")[2])
+    assert shared(root, *(option.removeprefix("--exclude=") for option in proposed)) == [
+        "fine.c",
+        "xt_DSCP.c",
+    ]
 
 
 def test_secrets_are_named_and_need_consent(tmp_path: Path) -> None:

@@ -30,5 +30,5 @@ def person(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str],
 def ana(person: Callable[[str], Person]) -> Person:
     ana = person("ana")
     (port,) = free_ports(1)
-    ana.answer("start", "--user", "ana", "--listen", f"0.0.0.0:{port}", "--base-port", str(free_base_port(1)))
+    ana.answer("start", "--name", "ana", "--listen", f"0.0.0.0:{port}", "--base-port", str(free_base_port(1)))
     return ana

@@ -25,7 +25,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     unit = start_at_login(home)
     assert (unit.parent / "default.target.wants" / unit.name).resolve() == unit
     checked = subprocess.run(
-        ["systemd-analyze", "verify", "--user", "--man=no", str(unit)],
+        ["systemd-analyze", "verify", "--name", "--man=no", str(unit)],
         capture_output=True,
         text=True,
         check=False,

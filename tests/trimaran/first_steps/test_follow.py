@@ -27,7 +27,7 @@ async def test_a_followed_group_survives_what_people_do(
     (port,) = free_ports(1)
     ben.home.mkdir()
     (ben.home / "config.toml").write_text(f'listen = "127.0.0.1:{port}"\n')
-    ben.answer("join", link, "--user", "ben")
+    ben.answer("join", link, "--name", "ben")
     ben.answer("follow", "followed", str(crew), "--exclude", "*.iso")
 
     async def reported(is_right: Callable[[dict[str, Any]], bool]) -> None:

@@ -31,7 +31,7 @@ def test_a_link_is_all_that_another_person_needs(
     (port,) = free_ports(1)
     ben.home.mkdir()
     (ben.home / "config.toml").write_text(f'listen = "0.0.0.0:{port}"\n')
-    joined = ben.answer("join", link_to_crew, "--user", "ben")
+    joined = ben.answer("join", link_to_crew, "--name", "ben")
     assert (joined["members"], [file["name"] for file in joined["files"]]) == (2, ["holiday.mkv"])
     shown = ben.on_terminal("get", "crew/holiday.mkv", "-o", str(tmp_path), "--down", "2M")
     assert (tmp_path / "holiday.mkv").read_bytes() == bytes(range(256)) * 4096
@@ -50,7 +50,12 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
     cho.home.mkdir()
     (port,) = free_ports(1)
     (cho.home / "config.toml").write_text(f'listen = "0.0.0.0:{port}"\n')
-    assert cho.answer("join", link, "--user", "cho") == {"group": "crew", "asked": True}
+    assert cho.answer("join", link, "--name", "cho") == {
+        "user": "cho",
+        "group": "crew",
+        "role": None,
+        "asked": True,
+    }
     cho.answer("stop")
     notes = ana.home / "background.log"
     await until(lambda: "cho asks to join crew" in notes.read_text(), 10.0, "the running peer says it")
@@ -71,7 +76,7 @@ def test_a_link_that_does_not_work_leaves_nothing(
     link_to_crew: str, tmp_path: Path, change: Callable[[GroupLink], str], code: int, says: str
 ) -> None:
     stranger = Person(tmp_path / "home")
-    got_code, message = stranger.refusal("join", change(parse_link(link_to_crew)), "--user", "cia")
+    got_code, message = stranger.refusal("join", change(parse_link(link_to_crew)), "--name", "cia")
     assert got_code == code
     assert says in message
     assert not (stranger.home / "config.toml").exists()
@@ -90,11 +95,11 @@ def test_a_home_belongs_to_two_clusters(
     ana: Person, link_to_crew: str, person: Callable[[str], Person], tmp_path: Path
 ) -> None:
     dan = person("dan")
-    dan.answer("start", "--user", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+    dan.answer("start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
     (tmp_path / "notes").write_text("for two groups")
     dan.answer("share", str(tmp_path / "notes"), "--group", "crew")
     ana.answer("share", str(tmp_path / "notes"), "--group", "choir")
-    dan.answer("join", ana.answer("invite", "choir")["link"], "--user", "dan")
+    dan.answer("join", ana.answer("invite", "choir")["link"], "--name", "dan")
     assert dan.answer("get", "choir/notes", "-o", str(tmp_path / "copy"), "--home", str(dan.home))["verified"]
     listed = dan.run("ps").stdout
     assert listed.index("crew") < listed.index("In another cluster") < listed.index("choir")
@@ -106,17 +111,38 @@ def test_a_home_belongs_to_two_clusters(
     assert [file["name"] for file in dan.answer("files", "crew", "--home", other_home)] == ["holiday.mkv"]
     dan.answer("group", "leave", "crew", "--home", other_home)
     dan.answer("stop")
-    assert dan.answer("status", "--home", other_home)["peer"] is None
+    assert dan.answer("status", "--home", other_home)["pid"] is None
 
 
 def test_the_link_can_be_typed_so_that_no_process_list_shows_it(link_to_crew: str, tmp_path: Path) -> None:
-    done = Person(tmp_path / "home").run("join", "--json", "--user", "cia", stdin=link_to_crew[:-9] + "\n")
+    done = Person(tmp_path / "home").run("join", "--json", "--name", "cia", stdin=link_to_crew[:-9] + "\n")
     assert (done.returncode, json.loads(done.stderr)["error"]["message"]) == (2, "That is not a whole link.")
 
 
 def test_links_are_listed_and_revoked_without_their_secrets(ana: Person, link_to_crew: str) -> None:
     made = ana.answer("invite", "crew", "--for", "1h")
     listed = ana.answer("invite", "crew", "--list")
-    assert made["link_id"] in [each["link_id"] for each in listed]
+    assert made["id"] in [each["id"] for each in listed]
     assert parse_link(made["link"]).secret not in json.dumps(listed)
-    assert ana.answer("invite", "crew", "--revoke", made["link_id"])["links_ended"] == 1
+    assert ana.answer("invite", "crew", "--revoke", made["id"])["links_ended"] == 1
+
+
+async def test_status_tells_of_a_new_version(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    plan = tmp_path / "plan"
+    plan.write_text("first")
+    ana.answer("share", str(plan), "--group", "planners")
+    eve = person("eve")
+    made = ana.answer("invite", "planners", "--uses", "3", "--no-ask")
+    assert eve.answer("join", made["link"], "--name", "eve")["role"] == "member"
+    (listed,) = ana.answer("invite", "planners", "--list")
+    assert (listed["id"], listed["uses"], listed["used"]) == (made["id"], 3, 1)
+    eve.answer("get", "planners/plan", "-o", str(tmp_path / "copy"))
+    plan.write_text("second")
+    ana.answer("share", str(plan), "--group", "planners", "--replace")
+    await until(lambda: "planners/plan has a new version" in eve.run("status").stdout)
+    eve.answer(*eve.run("status").stdout.split("To get it: trimaran ")[1].split())
+    assert (tmp_path / "copy/plan").read_text() == "second"
+    assert "new version" not in eve.run("ps").stdout
+    assert eve.answer("status").keys() >= {"peer_id", "user", "listen", "pid", "page", "reachable", "groups"}

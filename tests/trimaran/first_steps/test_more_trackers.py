@@ -21,12 +21,12 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
         )
 
     link = ana.answer("invite", "--tracker")["link"]
-    assert ben.answer("join", link, "--user", "ben")["admitted"]
+    assert ben.answer("join", link, "--name", "ben")["admitted"]
     assert ben.refusal("join", link)[0] == 5  # it has a tracker
-    assert cho.refusal("join", link, "--user", "cho")[0] == 4  # the link was used
+    assert cho.refusal("join", link, "--name", "cho")[0] == 4  # the link was used
 
     # Ben's tracker came by a link, too, and can make one as well.
-    assert cho.answer("join", ben.answer("invite", "--tracker")["link"], "--user", "cho")["admitted"]
+    assert cho.answer("join", ben.answer("invite", "--tracker")["link"], "--name", "cho")["admitted"]
     ana.answer("stop")  # the machine on which all began
     assert cho.answer("group", "create", "choir")
     assert (

@@ -38,4 +38,4 @@ def test_the_page_makes_a_link_that_another_person_can_use(
     token = ask("api/enter", {"code": code})["token"]
     link = ask("api/do/invite", {"group": "readers"}, token)["result"]["link"]
     dan = person("dan")
-    assert dan.answer("join", link, "--user", "dan")["members"] == 2
+    assert dan.answer("join", link, "--name", "dan")["members"] == 2

@@ -26,7 +26,7 @@ def test_a_name_is_enough_and_no_password_is_readable_by_others(ana: Person) -> 
 
 def test_a_second_start_finds_the_running_peer(ana: Person) -> None:
     first, second = ana.answer("start"), ana.answer("start")
-    assert first == second
+    assert first["pid"] == second["pid"]
     assert not first["started"]
 
 

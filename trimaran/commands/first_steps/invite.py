@@ -94,7 +94,13 @@ async def _make_link(
 
     made = await make_link(account, group, uses=uses, valid_seconds=valid_seconds, ask=ask)
     out = Output.of(common)
-    document = {"link": str(made.link), "link_id": made.link_id, "expires_at": made.expires_at}
+    document = {
+        "id": made.link_id,
+        "link": str(made.link),
+        "group": group,
+        "uses": uses,
+        "expires_at": made.expires_at,
+    }
     out.answer(document, lambda: _print_link(out, made.link, made.link_id, made.expires_at, uses, ask))
 
 
@@ -121,8 +127,21 @@ async def _print_links(common: CommonOptions, account: Account, group: str) -> N
         (link.link_id, link.made_by, link.uses_left, "ask" if link.ask else "enter", link.expires_at)
         for link in links
     ]
+    documents = [
+        {
+            "id": link.link_id,
+            "link": None,  # the trackers know only the hash of its secret
+            "group": group,
+            "uses": link.uses_left + link.used,
+            "used": link.used,
+            "ask": link.ask,
+            "made_by": link.made_by,
+            "expires_at": link.expires_at,
+        }
+        for link in links
+    ]
     out.answer(
-        links,
+        documents,
         lambda: out.table(
             ("ID", "MADE BY", "USES LEFT", "LETS PEOPLE", "UNTIL"),
             rows,

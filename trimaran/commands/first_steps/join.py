@@ -5,7 +5,6 @@ The command first checks that the cluster of the link answers. Only then it send
 
 from __future__ import annotations
 
-import getpass
 import shlex
 import sys
 from contextlib import suppress
@@ -20,8 +19,8 @@ from trimaran.background.account import forget_account, keep_new_account
 from trimaran.background.peer import running_peer
 from trimaran.background.tracker import join_as_tracker
 from trimaran.commands.arguments import check_name
-from trimaran.common_options import DEFAULTS, CommonOptions, kept_ca
-from trimaran.connections import peer_session, signed_in, tracker_client
+from trimaran.common_options import DEFAULTS, CommonOptions, kept_ca, login_name
+from trimaran.connections import peer_session, signed_in, stored_sign_in, tracker_client
 from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.other_clusters import groups_of, home_of_group, new_home, note_groups, other_homes
@@ -51,7 +50,7 @@ async def join(
     ] = "",
     /,
     *,
-    user: Annotated[
+    name: Annotated[
         str | None, Parameter(help="Your name, if this home has no account yet.", validator=check_name)
     ] = None,
     base_port: Annotated[
@@ -83,7 +82,7 @@ async def join(
         if isinstance(parsed, TrackerLink):
             common = await join_as_tracker(common, parsed, base_port)
         if load_sign_in(common.home_folder) is None:
-            asked = await _register(common, parsed, user)
+            asked = await _register(common, parsed, name)
         elif isinstance(parsed, GroupLink):
             asked = await _enter(common, parsed)
     except (TrimaranError, TrackerError):
@@ -211,7 +210,7 @@ async def _register(common: CommonOptions, link: Link, user: str | None) -> bool
 
     home, asked = common.home_folder, False
     group = f" in {link.group}" if isinstance(link, GroupLink) else ""
-    name = user or ask_name(f"Your name{group}", getpass.getuser())
+    name = user or ask_name(f"Your name{group}", login_name())
     while True:
         account = keep_new_account(home, name)
         try:
@@ -225,7 +224,7 @@ async def _register(common: CommonOptions, link: Link, user: str | None) -> bool
         except TrimaranError as error:
             if error.outcome == "definite":
                 forget_account(home)
-            if error.exit_code is not Exit.CONFLICT or not sys.stdin.isatty():
+            if error.exit_code is not Exit.CONFLICT or user or not sys.stdin.isatty():
                 raise
             name = ask_name(f"{name} is taken here. Another name", f"{name}2")
     save_trackers(common)
@@ -236,12 +235,13 @@ async def _report(common: CommonOptions, group: str, asked: bool, option: str) -
     out = Output.of(common)
     if asked:
         out.answer(
-            {"group": group, "asked": True},
+            {"user": stored_sign_in(common).user, "group": group, "role": None, "asked": True},
             f"You have asked to join {group}. When an admin accepts, see its files with: trimaran files {group}{option}",
         )
         return
     async with signed_in(common) as account:
-        members = (await account.trackers.list_members(group)).member_count
+        shown = await account.trackers.list_members(group)
+        members = shown.member_count
         files = (await account.trackers.list_files(group)).files
     size = format_size(sum(file.size_bytes for file in files))
     people = "1 person" if members == 1 else f"{members} people"
@@ -252,5 +252,12 @@ async def _report(common: CommonOptions, group: str, asked: bool, option: str) -
         lines.append(f"To get all, also later ones: trimaran follow {group}{option}")
     else:
         lines.append(f"To share a file: trimaran share FILE --group {group}{option}")
-    document = {"group": group, "asked": False, "members": members, "files": files}
+    document = {
+        "user": account.user,
+        "group": group,
+        "role": shown.role,
+        "asked": False,
+        "members": members,
+        "files": files,
+    }
     out.answer(document, lambda: out.lines(*lines))

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import getpass
 from typing import Annotated, Any
 
 from cyclopts import Parameter
@@ -13,12 +12,14 @@ from cyclopts import Parameter
 from peer.api import TrimaranError
 from peer.errors import not_signed_in
 from peer.home.identity import load_sign_in
+from state_machine.names import name_fault
 from trimaran.background.account import keep_new_account, kept_account
 from trimaran.background.at_login import do_not_start_at_login, start_at_login
 from trimaran.background.peer import running_peer, start_peer, stop_peer
 from trimaran.background.tracker import create_tracker, has_tracker
 from trimaran.commands.arguments import Listen, MapPort, check_name
-from trimaran.common_options import DEFAULTS, CommonOptions
+from trimaran.common_options import DEFAULTS, CommonOptions, login_name
+from trimaran.errors import usage_error
 from trimaran.other_clusters import other_homes
 from trimaran.output import Output
 from trimaran.processes import free_port
@@ -32,13 +33,14 @@ from trimaran.settings import (
 )
 
 from .questions import ask_name
+from .status import read_status
 
 FIRST_PEER_PORT = 7300
 
 
 async def start(
     *,
-    user: Annotated[
+    name: Annotated[
         str | None, Parameter(help="Your name, if this home has no account yet.", validator=check_name)
     ] = None,
     listen: Listen = "",
@@ -73,28 +75,35 @@ async def start(
             )
         if at_login:
             start_at_login(home)
-        out.answer({"pid": peer.pid, "started": False}, f"The peer runs already (process {peer.pid}).")
+        out.answer(
+            (await read_status(common))[0] | {"started": False},
+            f"The peer runs already (process {peer.pid}).",
+        )
         return
     sign_in, account = load_sign_in(home), kept_account(home)
     if sign_in is None and account is None:
         if common.tracker_urls and not has_tracker(home):
             raise not_signed_in()
-        name = user or ask_name("Your name", getpass.getuser())
+        name = name or ask_name("Your name", login_name())
+        if fault := name_fault(name, "name"):  # before a tracker is made for an account that it would refuse
+            raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")
         if not has_tracker(home):
             common = create_tracker(common, base_port)
             save_trackers(common)
-        account = keep_new_account(home, name)
-    ready = await start_with_own_port(common, listen)
+        keep_new_account(home, name)
+    await start_with_own_port(common, listen)
     if at_login:
         start_at_login(home)
 
-    name = account.user if account is not None else sign_in.user if sign_in is not None else ""
-    lines = [f"This machine now shares the files of {name} while it is on. To end that: trimaran stop"]
+    document, _ = await read_status(common)
+    lines = [
+        f"This machine now shares the files of {document['user']} while it is on. To end that: trimaran stop"
+    ]
     if has_tracker(home):
         lines.append("It also has the tracker, which others need to find the files.")
     lines.append("To see it in a browser: trimaran open")
     lines.append("Next:  trimaran share FILE --group GROUP     then     trimaran invite GROUP")
-    out.answer(ready | {"user": name, "started": True}, lambda: out.lines(*lines))
+    out.answer(document | {"started": True}, lambda: out.lines(*lines))
 
 
 async def start_with_own_port(common: CommonOptions, listen: str = "") -> dict[str, Any]:

@@ -6,11 +6,11 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from peer.api import TrimaranError
 from peer.errors import not_signed_in
 from peer.home.identity import load_sign_in
 from trimaran.background.join_requests import JoinRequest, waiting_requests
 from trimaran.background.peer import RunningPeer, running_peer
+from trimaran.commands.downloads import new_version_line
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import peer_session, signed_in
 from trimaran.output import Output
@@ -21,6 +21,13 @@ NO_TRACKER = "No tracker answers. Running downloads continue; sharing and joinin
 
 async def status(*, common: CommonOptions = DEFAULTS) -> None:
     """Show what runs, whether others can reach this peer, and what waits for you."""
+    document, lines = await read_status(common)
+    out = Output.of(common)
+    out.answer(document, lambda: out.lines(*lines))
+
+
+async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]:
+    """The status for `--json`, and for people. `start` prints the former, too."""
     from cluster.api.tracker_health import health_in_words
     from cluster.client.errors import TrackerError
 
@@ -28,34 +35,37 @@ async def status(*, common: CommonOptions = DEFAULTS) -> None:
     if sign_in is None:
         raise not_signed_in()
     peer = await running_peer(common.home_folder)
-    reachability = await _reachability(common) if peer is not None else ""
+    async with peer_session(common) as session:
+        own = await session.status()
+        outdated = [row for row in await session.ps() if row.has_new_version]
+        page = (await session.open_page()).partition("#")[0] if peer is not None else None
+    reachability = own.reachability
+    groups: list[str] | None = None
     nodes: dict[str, bool] = {}  # for each tracker, whether it answers
     requests: list[JoinRequest] = []
     with suppress(TrackerError):
         async with signed_in(common) as account:
             trackers = account.trackers.within(TRACKER_SECONDS_MAX)
             nodes = {node.id: node.reachable for node in (await trackers.status()).nodes}
+            groups = [group.name for group in (await trackers.list_own_groups()).groups if group.role]
             requests = await waiting_requests(account)
 
     document: dict[str, Any] = {
         "user": sign_in.user,
-        "peer": None if peer is None else {"pid": peer.pid, "since": _time(peer).isoformat()},
+        "peer_id": own.peer_id,
+        "pid": peer and peer.pid,
+        "since": peer and _time(peer).isoformat(),
+        "listen": own.listen or None,
+        "page": page,
+        "groups": groups,
+        "reachable": own.reachable,
         "reachability": reachability,
         "trackers": {"answering": sum(nodes.values()), "all": len(nodes)} if nodes else None,
         "requests": [request._asdict() for request in requests],
     }
     trackers_line = health_in_words(nodes) if nodes else NO_TRACKER
     lines = [_peer_line(sign_in.user, peer), *([reachability] if reachability else []), trackers_line]
-    lines += map(str, requests)
-    out = Output.of(common)
-    out.answer(document, lambda: out.lines(*lines))
-
-
-async def _reachability(common: CommonOptions) -> str:
-    with suppress(TrimaranError):
-        async with peer_session(common) as session:
-            return await session.reachability()
-    return ""
+    return document, [*lines, *map(str, requests), *map(new_version_line, outdated)]
 
 
 def _time(peer: RunningPeer) -> datetime:

@@ -52,7 +52,8 @@ async def link(
     The link ends with its time, when the file is removed from the group or from this peer, when you leave the group, and
     with `trimaran unlink`.
     """
-    from msgspec.structs import asdict, replace
+    from msgspec import to_builtins
+    from msgspec.structs import replace
 
     group, name = parse_shared_name(shared)
     valid_seconds = parse_time(valid)
@@ -77,7 +78,7 @@ async def link(
                 on_progress=display.update,
             )
         written = {"torrent": None, "metalink": None} | {kind: str(path) for kind, path in files.items()}
-        out.answer(asdict(made) | written, lambda: _print_link(out, made))
+        out.answer(to_builtins(made) | written, lambda: _print_link(out, made))
         for path in files.values():
             out.note(f"{path} contains the link. You can send that file instead.")
         if session.is_peer_run:

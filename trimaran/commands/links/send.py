@@ -14,7 +14,7 @@ from trimaran.connections import serve_until_stopped
 from trimaran.formatting import format_count, format_size
 from trimaran.output import Output
 from trimaran.progress import ProgressDisplay
-from trimaran.values import parse_host_port, parse_rate
+from trimaran.values import parse_host_port, parse_rate, parse_time
 
 from .meeting import NO_MEETING_OPTIONS, MeetingOptions
 
@@ -31,6 +31,10 @@ async def send(
     path: Annotated[str, Parameter(help="A file or a folder.", validator=check_not_empty)],
     /,
     *,
+    valid: Annotated[
+        str,
+        Parameter(name="--for", metavar="TIME", help="End after this time, like 2h or 1d. Else at Ctrl-C."),
+    ] = "",
     exclude: Annotated[
         tuple[str, ...],
         Parameter(
@@ -75,6 +79,7 @@ async def send(
     from peer.trackerless.link_trackers import GROUP
 
     out = Output.of(common)
+    valid_seconds = parse_time(valid) if valid else None
     source = Path(path).expanduser()
     settings = PeerSettings(
         home=common.home_folder,
@@ -127,9 +132,12 @@ async def send(
         )
         if report.left_out:
             out.note(f"Left out by patterns: {format_count(report.left_out, 'name')}.")
-        out.note("Serving until Ctrl-C. You can end it when one of them has it all: the others get it there.")
+        out.note(
+            f"Serving {f'for {valid}' if valid else 'until Ctrl-C'}. You can end it when one of them has it all: the others get it there."
+        )
         reporting = asyncio.create_task(_report_receivers(session, link.size_bytes, out))
-        await serve_until_stopped(session)
+        async with asyncio.timeout(valid_seconds):  # ends the serving as Ctrl-C does
+            await serve_until_stopped(session)
         reporting.cancel()
     finally:
         await session.close()

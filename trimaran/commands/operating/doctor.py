@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from trimaran.commands.arguments import DataDir
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import tracker_client
-from trimaran.operator_access import with_cluster_of
+from trimaran.operator_access import noted_folder, with_cluster_of
 from trimaran.output import Output
 
 from .cluster_status import REPLACE, ClusterStatus, fetch_status
@@ -27,18 +27,19 @@ _CLOCK_MS: Final = 5_000
 _CONNECT_SECONDS: Final = 3.0
 
 
-async def doctor(*, data_dir: DataDir, common: CommonOptions = DEFAULTS) -> int:
+async def doctor(*, data_dir: DataDir = "", common: CommonOptions = DEFAULTS) -> int:
     """Check a node and its cluster: clocks, certificates, keys, addresses, disk, equal data and the last snapshot.
 
     Each line is fine, soon (it works, but not for long) or broken, and says what to do. Run it on the node's machine, as the
-    node's user. It changes nothing. If something is broken, the exit code is 6.
+    node's user. It changes nothing. The exit code is that of the worst line: 0 fine, 1 soon, 2 broken.
     """
     from cluster.node.config import load_config
     from cluster.node.folder_checks import State, check_folder
-    from peer.api import Exit
 
-    folder = Path(data_dir).expanduser().absolute()
-    config = load_config(folder, environment={})
+    config = load_config(
+        Path(data_dir).expanduser().absolute() if data_dir else noted_folder(common), environment={}
+    )
+    folder = config.data_dir
     now = datetime.now(UTC)
     findings = await asyncio.to_thread(
         lambda: list(check_folder(config.folder, now, insecure=config.insecure))
@@ -46,22 +47,21 @@ async def doctor(*, data_dir: DataDir, common: CommonOptions = DEFAULTS) -> int:
     findings += [finding async for finding in _check_cluster(with_cluster_of(common, folder), config, now)]
     out = Output.of(common)
     out.answer(
-        {"findings": findings},
+        {"checks": findings},
         lambda: out.table(
             ("CHECK", "STATE", "FOUND"),
             [
                 (
-                    each.check,
+                    each.name,
                     each.state if each.state is State.FINE else each.state.upper(),
-                    f"{each.found}. {each.advice}" if each.advice else each.found,
+                    f"{each.detail}. {each.hint}" if each.hint else each.detail,
                 )
                 for each in findings
             ],
             empty="",
         ),
     )
-    is_broken = any(each.state is State.BROKEN for each in findings)
-    return Exit.CLUSTER_UNAVAILABLE if is_broken else Exit.DONE
+    return max(list(State).index(each.state) for each in findings)
 
 
 async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> AsyncIterator[Finding]:

@@ -6,14 +6,13 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from getpass import getuser
 from pathlib import Path
 from typing import Annotated
 
 from cyclopts import App, Parameter
 
 from trimaran.commands.arguments import DataDir, OperatorFolder
-from trimaran.common_options import DEFAULTS, CommonOptions
+from trimaran.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran.errors import usage_error
 from trimaran.operator_access import make_operator, note_folder, operator_client
 from trimaran.output import Output
@@ -46,7 +45,7 @@ async def new(
     """
     node_folder = Path(data_dir).expanduser().absolute()
     folder = Path(output).expanduser().absolute() if output else None
-    operator = await make_operator(common, node_folder, name or getuser(), folder)
+    operator = await make_operator(common, node_folder, name or login_name(), folder)
     if folder is None:
         note_folder(common, node_folder)
     ends = _date(operator.expires_at_ms)

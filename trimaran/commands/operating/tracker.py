@@ -17,7 +17,7 @@ from peer.api import Exit, TrimaranError
 from trimaran.commands.arguments import DataDir, InvitationSeconds, NodeHttp, NodeRaft, OperatorFolder
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.errors import usage_error
-from trimaran.operator_access import note_folder, operator_client
+from trimaran.operator_access import note_folder, noted_folder, operator_client
 from trimaran.output import Output
 
 from .doctor import doctor
@@ -98,7 +98,12 @@ async def init(
     http: NodeHttp = "",
     raft: NodeRaft = "",
     join: Annotated[
-        str, Parameter(metavar="FILE", help="Join a cluster with this invite; - reads it from stdin.")
+        str,
+        Parameter(
+            metavar="FILE",
+            allow_leading_hyphen=True,
+            help="Join a cluster with this invite; - reads it from stdin.",
+        ),
     ] = "",
     http_listen: HttpListen = "",
     raft_listen: RaftListen = "",
@@ -134,6 +139,7 @@ async def init(
         config = await init_join(_read_invite(join), folder, flags, os.environ)
     else:
         config = init_first(folder, flags, os.environ)
+    if not join or noted_folder(common) is None:  # a noted folder may have the operator's certificate
         note_folder(common, folder)
     ca = None if config.insecure else str(config.folder.ca)
     cluster_id = ClusterIdentity.load(config.folder).cluster_id

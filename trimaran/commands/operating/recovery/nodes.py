@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
+from state_machine.timestamps import rfc3339
 from trimaran.commands.arguments import DataDir, NodeHttp, NodeRaft
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.operator_access import note_folder
@@ -90,6 +91,7 @@ async def restore(
         str,
         Parameter(metavar="FILE", help="A copy of the old cluster's ca/ca.key, if the snapshot has no keys."),
     ] = "",
+    new_ca: Annotated[bool, Parameter(help="Make a new CA, because the old one's key is lost.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Begin a new cluster with a saved snapshot, in a new folder.
@@ -107,8 +109,13 @@ async def restore(
         os.environ,
         ca_key=Path(ca_key).expanduser() if ca_key else None,
         passphrase=os.environ.get(PASSPHRASE, ""),
+        new_ca=new_ca,
     )
     _report(common, cluster)
+    if new_ca:
+        Output.of(common).note(
+            f"Each user must copy {cluster.config.folder.ca} into their home, and restart their peer."
+        )
 
 
 def _given(**options: str) -> dict[str, Any]:
@@ -120,12 +127,13 @@ def _report(common: CommonOptions, cluster: NewCluster) -> None:
     note_folder(common, config.data_dir)
     out = Output.of(common)
     out.answer(
-        {
+        state_document(state)
+        | {
             "id": config.node_id,
             "data_dir": str(config.data_dir),
             "cluster_id": cluster.cluster_id,
             "old_cluster_id": state.cluster_id,
-            "changed_at_ms": state.changed_at_ms,
+            "lost_since": rfc3339(state.changed_at_ms) if state.changed_at_ms else None,
             "damage": state.damage,
         },
         f"The node {config.node_id} in {config.data_dir} is a new cluster.",

@@ -14,7 +14,7 @@ from trimaran.errors import usage_error
 from trimaran.operator_access import operator_client, operator_folder, with_cluster_of
 from trimaran.output import Output
 
-from .states import format_time, print_state, state_document
+from .states import format_time, print_state, snapshot_document
 
 app = App(name="snapshot", help="Save the state of the cluster in a file, and check such a file.")
 
@@ -42,6 +42,7 @@ async def save(
     """
     from cluster.node.data_folder import DataFolder
     from cluster.node.recovery.saved_snapshots import remove_older, save_snapshot
+    from cluster.node.recovery.saved_state import read_snapshot
 
     folder = operator_folder(common, operator)
     ca_key = DataFolder(folder).ca_key if with_keys else None
@@ -57,11 +58,17 @@ async def save(
         path, about = await save_snapshot(
             client, Path(file).expanduser(), ca=ca, ca_key=ca_key, passphrase=passphrase
         )
+    about, state = read_snapshot(path)  # older snapshots are removed only if this one can be loaded
     removed = remove_older(path, about.cluster_id, keep) if keep > 0 else []
-    Output.of(common).answer(
-        {"file": str(path), "revision": about.revision, "removed": [str(each) for each in removed]},
+    out = Output.of(common)
+    out.answer(
+        snapshot_document(path, about, state) | {"removed": [str(each) for each in removed]},
         f"Revision {about.revision} is saved in {path}.",
     )
+    if about.ca_pem and not with_keys:
+        out.note(
+            "A restore also needs the CA's key. Keep a copy of a node's ca/ca.key, or save with --with-keys."
+        )
 
 
 @app.command
@@ -81,13 +88,4 @@ def info(
         print_state(out, state)
         out.lines(f"CA's key: {'included, encrypted' if about.sealed_ca_key else 'not included'}")
 
-    out.answer(
-        state_document(state)
-        | {
-            "created_at_ms": about.created_at_ms,
-            "node": about.node,
-            "version": about.version,
-            "has_ca_key": bool(about.sealed_ca_key),
-        },
-        print_info,
-    )
+    out.answer(snapshot_document(Path(file).expanduser(), about, state), print_info)

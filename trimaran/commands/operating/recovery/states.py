@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING
 
+from state_machine.timestamps import rfc3339
 from trimaran.output import Output
 
 if TYPE_CHECKING:
+    from cluster.api.snapshot_file import SnapshotDescription
     from cluster.node.recovery.saved_state import SavedState
 
 
@@ -26,6 +29,17 @@ def state_document(state: SavedState) -> dict[str, object]:
         "users": rows["users"],
         "groups": rows["groups"],
         "files": rows["files"],
+    }
+
+
+def snapshot_document(path: Path, about: SnapshotDescription, state: SavedState) -> dict[str, object]:
+    return state_document(state) | {
+        "path": str(path),
+        "size_bytes": path.stat().st_size,
+        "created_at": rfc3339(about.created_at_ms),
+        "node": about.node,
+        "version": about.version,
+        "has_ca_key": bool(about.sealed_ca_key),
     }
 
 

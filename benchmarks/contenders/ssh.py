@@ -1,0 +1,72 @@
+"""rsync and scp over ssh, from a server of the benchmark's own to a fresh target."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+from benchmarks.contenders.contender import Contender, Run
+from testkit.ports import free_ports
+from testkit.processes import TICKS, Process, wait_until
+
+SSHD = "/usr/sbin/sshd"
+
+
+class Rsync(Contender):
+    name = "rsync"
+
+    @staticmethod
+    def missing() -> str | None:
+        is_here = shutil.which("rsync") and shutil.which(SSHD)
+        return None if is_here else "rsync or sshd is not installed (Debian: rsync, openssh-server)"
+
+    def start(self) -> None:
+        folder, host = self.work.folder, self.work.seeders[0]
+        key, (port,) = folder / "key", free_ports(1)
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+        Path("/run/sshd").mkdir(exist_ok=True)
+        (folder / "sshd.conf").write_text(
+            f"ListenAddress {host.address}:{port}\nHostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\n"
+            f"AuthenticationMethods publickey\nPidFile none\nSubsystem sftp internal-sftp\nSetEnv HOME={folder}\n"
+        )
+        self.settings = folder / "ssh.conf"
+        # AES-GCM, as in TLS. It is faster than ssh's default on processors that have instructions for it.
+        self.settings.write_text(
+            f"HostName {host.address}\nPort {port}\nIdentityFile {key}\nCiphers aes128-gcm@openssh.com\n"
+            f"UserKnownHostsFile {folder}/known\nStrictHostKeyChecking accept-new\nBatchMode yes\n"
+        )
+        server = Process(
+            [SSHD, "-D", "-e", "-f", str(folder / "sshd.conf")], folder / "sshd.log", prefix=host.prefix
+        )
+        self.processes.append(server)
+        wait_until(lambda: "listening" in server.output(), 10, "sshd listens", [server])
+
+    def copy(self, source: Path, folder: Path) -> str:
+        """The shell command that fetches `source` into `folder`."""
+        return f'rsync -a -e "ssh -F {self.settings}" "seeder:{source}" "{folder}/"'
+
+    def script(self) -> str:
+        """All leechers fetch at once."""
+        folders = [target.parent for target in self.targets()]
+        return (
+            "".join(f'mkdir "{each}"; {self.copy(self.work.source, each)} &\n' for each in folders) + "wait\n"
+        )
+
+    def go(self) -> Run:
+        before, begun = self.cpu_seconds(), time.monotonic()
+        done = subprocess.run(
+            [*self.work.leechers[0].prefix, "sh", "-ec", self.script() + "cat /proc/$$/stat"],
+            capture_output=True, text=True, check=True,
+        )  # fmt: skip
+        seconds = time.monotonic() - begun
+        cpu = sum(int(field) for field in done.stdout.rpartition(")")[2].split()[11:15]) / TICKS
+        return Run(seconds, seconds, self.cpu_seconds() - before + cpu, self.peak_bytes())
+
+
+class Scp(Rsync):
+    name = "scp"
+
+    def copy(self, source: Path, folder: Path) -> str:
+        return f'scp -qr -F "{self.settings}" "seeder:{source}" "{folder}/"'

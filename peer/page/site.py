@@ -1,0 +1,136 @@
+"""A web site on 127.0.0.1: its static files, its headers, and which requests it refuses. `server.py` and `welcome.py` add their routes.
+
+Every web site that the user visits can send requests to 127.0.0.1. Therefore requests need a token (`access.py`), must
+name this machine as their `Host` (else a site could point its own name to 127.0.0.1), and must not come from another
+site.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from importlib import resources
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import msgspec
+import orjson
+from aiohttp import web
+
+from peer.api import Exit, TrimaranError
+from peer.page.access import is_of_this_user
+from peer.page.actions import described
+
+BODY_BYTES_MAX: Final = 64 << 10
+_HOSTS: Final = frozenset({"127.0.0.1", "localhost", "::1"})
+_FILES: Final = {
+    "index.html": "text/html",
+    "welcome.html": "text/html",
+    "style.css": "text/css",
+    "icon.svg": "image/svg+xml",
+    **dict.fromkeys(
+        ("preact.js", "app.js", "group.js", "parts.js", "peer.js", "views.js", "welcome.js"),
+        "text/javascript",
+    ),
+}
+HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
+    "img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'",
+    "Cache-Control": "no-store",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+_STATUS: Final = {
+    Exit.USAGE: 400,
+    Exit.NOT_FOUND: 404,
+    Exit.DENIED: 403,
+    Exit.CONFLICT: 409,
+    Exit.CLUSTER_UNAVAILABLE: 503,
+    Exit.NO_SPACE: 507,
+}
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+
+def local_site(first_file: str, is_valid: Callable[[str], bool]) -> web.Application:
+    """Return a site that shows `first_file` at `/`. Routes below `/api/` need a token for which `is_valid` holds."""
+
+    @web.middleware
+    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+        refusal = _refusal(request, is_valid)
+        if refusal is None:
+            try:
+                response = await handler(request)
+            except TrimaranError as error:
+                response = json_answer({"error": described(error)}, _STATUS.get(error.exit_code, 500))
+            except web.HTTPException as error:
+                response = refuse(error.status, "refused", error.reason)
+        else:
+            response = refusal
+        if not response.prepared:
+            response.headers.update(HEADERS)
+        return response
+
+    async def send_file(request: web.Request) -> web.Response:
+        name = request.match_info["file"] or first_file
+        if name not in _FILES:
+            raise web.HTTPNotFound
+        body = await asyncio.to_thread((resources.files("peer.page") / "static" / name).read_bytes)
+        return web.Response(body=body, content_type=_FILES[name], charset="utf-8")
+
+    app = web.Application(middlewares=[guard], client_max_size=BODY_BYTES_MAX)
+    app.router.add_get("/{file:[a-z.]*}", send_file)
+    return app
+
+
+def _refusal(request: web.Request, is_valid: Callable[[str], bool]) -> web.Response | None:
+    """Return the answer to a request that is not allowed."""
+    host = request.headers.get("Host", "")
+    try:
+        is_local = urlsplit(f"//{host}").hostname in _HOSTS
+    except ValueError:
+        is_local = False
+    if not is_local:
+        return refuse(421, "other-host", "This page answers only at 127.0.0.1 and localhost.")
+    if not request.path.startswith("/api/"):
+        return None
+    origin, site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
+    if origin not in (None, f"http://{host}") or site not in ("same-origin", "none"):
+        return refuse(403, "other-site", "Only the page itself may ask for this.")
+    kind, _, token = request.headers.get("Authorization", "").partition(" ")
+    if request.path != "/api/enter" and not (kind == "Bearer" and is_valid(token)):
+        return refuse(401, "not-entered", "This browser has not been let in.", "In a terminal: trimaran open")
+    return None
+
+
+async def require_this_user(request: web.Request) -> None:
+    """Raise TrimaranError for a request from another user of this machine."""
+    client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
+    if not (client and server and await asyncio.to_thread(is_of_this_user, client[1], server[1])):
+        raise TrimaranError(
+            "This page belongs to another user of this computer.", exit_code=Exit.DENIED, code="other-user"
+        )
+
+
+async def json_body(request: web.Request) -> dict[str, Any]:
+    with contextlib.suppress(orjson.JSONDecodeError):
+        body = orjson.loads(await request.read())
+        if isinstance(body, dict):
+            return body
+    raise web.HTTPBadRequest(reason="The body is not a JSON object.")
+
+
+def json_answer(document: object, status: int = 200) -> web.Response:
+    return web.Response(
+        body=orjson.dumps(document, default=msgspec.to_builtins),
+        status=status,
+        content_type="application/json",
+    )
+
+
+def refuse(status: int, code: str, message: str, hint: str = "") -> web.Response:
+    error = {"code": code, "message": message, "outcome": "definite", "hint": hint}
+    return json_answer({"error": error}, status)

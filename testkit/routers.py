@@ -1,0 +1,74 @@
+"""Home routers in network namespaces: nftables translates addresses, and miniupnpd opens ports on request.
+
+No namespace has a link to this machine's own network.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from testkit.network_namespaces import Host, Unavailable
+from testkit.processes import Process, wait_until
+
+OUTSIDE = "11.77"  # miniupnpd refuses to work if the router's outer address is private or reserved
+_RULES = """
+table inet filter {
+    chain miniupnpd {}
+    chain prerouting_miniupnpd {}
+    chain postrouting_miniupnpd {}
+    chain input { type filter hook input priority 0; iifname eth0 ct state new drop; }
+    chain prerouting { type nat hook prerouting priority -100; jump prerouting_miniupnpd; }
+    chain postrouting { type nat hook postrouting priority 100; oifname eth0 masquerade; }
+}
+"""
+
+
+def _run(host: Host, command: str, stdin: str = "") -> str:
+    done = subprocess.run([*host.prefix, "sh", "-ec", command], input=stdin, capture_output=True, text=True)
+    if done.returncode:
+        raise Unavailable(f"{command}: {done.stderr.strip()}")
+    return done.stdout
+
+
+@contextmanager
+def behind(router: Host, network: str) -> Iterator[Host]:
+    """Make a host a router, and return a new host behind it. `network` is like 192.168.1. Raises `Unavailable`."""
+    name = f"{router.name}h"
+    host = Host(name, f"{network}.2", ("ip", "netns", "exec", name))
+    subprocess.run(["ip", "netns", "add", name], check=True)
+    try:
+        _run(
+            router,
+            f"ip link add lan up type veth peer name eth0 netns {name}; ip addr add {network}.1/24 dev lan",
+        )
+        _run(router, "echo 1 > /proc/sys/net/ipv4/ip_forward; nft -f -", _RULES)
+        _run(host, f"ip link set lo up; ip link set eth0 up; ip addr add {host.address}/24 dev eth0")
+        _run(host, f"ip route add default via {network}.1")
+        yield host
+    finally:
+        subprocess.run(["ip", "netns", "delete", name], check=False)
+
+
+@contextmanager
+def opening_ports(router: Host, protocol: str, folder: Path) -> Iterator[None]:
+    """Let the router open ports by `natpmp` or by `upnp`. Raises `Unavailable`."""
+    if not shutil.which("miniupnpd"):
+        raise Unavailable("miniupnpd is not installed (Debian: miniupnpd-nftables)")
+    settings = folder / f"{protocol}.conf"
+    switches = [f"enable_{each}={'yes' if each == protocol else 'no'}" for each in ("natpmp", "upnp")]
+    settings.write_text("\n".join(["ext_ifname=eth0", "listening_ip=lan", *switches, ""]))
+    command = ["miniupnpd", "-d", "-f", str(settings), "-P", str(settings.with_suffix(".pid"))]
+    daemon = Process(command, settings.with_suffix(".log"), prefix=router.prefix)
+    try:
+        wait_until(lambda: bool(_run(router, "ss -Hlun")), 10, "miniupnpd listens", [daemon])
+        yield
+    finally:
+        daemon.stop()
+
+
+def forwards_a_port(router: Host) -> bool:
+    return "dnat" in _run(router, "nft list chain inet filter prerouting_miniupnpd")

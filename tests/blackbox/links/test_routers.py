@@ -1,0 +1,90 @@
+"""Peers behind real routers: by relay, then through a port that the router opens."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from testkit.network_namespaces import Host, Unavailable, limited
+from testkit.people import Person, first_answer
+from testkit.processes import wait_until
+from testkit.routers import OUTSIDE, behind, forwards_a_port, opening_ports
+
+UPLINK_BYTES_PER_SECOND = 5_000_000
+
+
+@pytest.fixture
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as opened:
+        yield opened
+
+
+def two_homes(stack: ExitStack, protocol: str, folder: Path) -> tuple[Host, Host, Person, Person]:
+    """Return a public host, Ana's router, and Ana and Ben, each behind a router."""
+    try:
+        routers, public = stack.enter_context(limited([UPLINK_BYTES_PER_SECOND] * 2, network=OUTSIDE))
+        anas, bens = (stack.enter_context(behind(each, f"192.168.{n}")) for n, each in enumerate(routers))
+        stack.enter_context(opening_ports(routers[0], protocol, folder))
+    except Unavailable as reason:
+        pytest.skip(str(reason))
+    return public, routers[0], Person(folder / "ana", host=anas), Person(folder / "ben", host=bens)
+
+
+def test_a_file_travels_by_relay_and_then_through_a_port_of_the_router(
+    stack: ExitStack, tmp_path: Path
+) -> None:
+    public, router, ana, ben = two_homes(stack, "natpmp", tmp_path)
+    server, data = Person(tmp_path / "server", host=public), str(tmp_path / "n1")
+    http, raft = f"{public.address}:7000", f"{public.address}:7100"
+    server.answer("tracker", "init", "--node-id", "n1", "--http", http, "--raft", raft, "--data-dir", data)
+    stack.callback((tracker := server.start("tracker", "run", "--data-dir", data)).kill)
+    first_answer(tracker)
+    cho = Person(tmp_path / "cho", host=ana.host)
+    for person, verb in ((ana, "register"), (ben, "login"), (cho, "login")):
+        done = person.run(
+            verb, "ana", "--trackers", http, "--ca", f"{data}/ca.pem", "--password-stdin", stdin="long enough"
+        )
+        assert done.returncode == 0, done.stderr
+    stack.callback(ana.run, "stop")
+
+    def seconds_for(name: str, way: str) -> float:
+        (tmp_path / name).write_bytes(os.urandom(20_000_000))
+        ana.answer("share", str(tmp_path / name), "--group", "crew")
+        wait_until(lambda: way in ana.answer("status")["reachability"], 30, way)
+        began = time.monotonic()
+        ben.answer("get", f"crew/{name}", "-o", str(tmp_path / "copy"))
+        seconds = time.monotonic() - began
+        assert (tmp_path / "copy" / name).read_bytes() == (tmp_path / name).read_bytes()
+        return seconds
+
+    ana.answer("start")
+    relayed = seconds_for("first", "by relay")
+    assert not forwards_a_port(router), "a port is opened only on request"
+    ana.answer("stop")
+    ana.answer("start", "--map-port")
+    direct = seconds_for("second", f"can reach this one at https://{router.address}:")
+    print(f"by relay {relayed:.2f} s, directly {direct:.2f} s")
+    assert relayed < 2 * direct
+
+    # Behind the same router, the file does not pass the uplink.
+    nearby = cho.answer("get", "crew/second", "-o", str(tmp_path / "nearby"))
+    assert nearby["seconds"] < nearby["size_bytes"] / UPLINK_BYTES_PER_SECOND
+    ana.answer("stop")
+    assert not forwards_a_port(router)
+
+
+def test_send_opens_a_port_by_upnp_and_closes_it(stack: ExitStack, tmp_path: Path) -> None:
+    pytest.importorskip("miniupnpc")
+    _, router, ana, ben = two_homes(stack, "upnp", tmp_path)
+    (tmp_path / "film").write_bytes(os.urandom(100_000))
+    stack.callback((sender := ana.start("send", str(tmp_path / "film"), "--map-port")).kill)
+    link = first_answer(sender)["link"]
+    assert forwards_a_port(router), sender.output()
+    assert ben.answer("get", link, "-o", str(tmp_path / "copy"))["verified"]
+    assert sender.stop() == 0
+    assert not forwards_a_port(router)

@@ -1,0 +1,157 @@
+"""Guest links, fetched by programs that know nothing of Trimaran."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from importlib.util import find_spec
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+from fastbencode import bdecode, bencode
+
+from testkit.network_namespaces import LOOPBACK, Host, hosts_or_loopback
+from testkit.people import Person
+from testkit.ports import free_base_port, free_ports
+from testkit.processes import Process, wait_until
+
+FILE, FOLDER = "film ü 100%.bin", "Für 50% Elise"
+CONTENT = {name: os.urandom(700_001) for name in (FILE, f"{FOLDER}/a ü%20.bin", f"{FOLDER}/in ü/50% off")}
+ARIA2 = ("aria2c", "--no-conf", "--seed-time=0", "--enable-dht=false")
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[list[Host]]:
+    with hosts_or_loopback(2) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def ana(hosts: list[Host], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+    """She shares the file and the folder, which have other names on her disk."""
+    folder = tmp_path_factory.mktemp("ana")
+    ana = Person(folder / "home", host=hosts[0])
+    ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+    try:
+        for name, content in CONTENT.items():
+            (folder / f"my {name}").parent.mkdir(parents=True, exist_ok=True)
+            (folder / f"my {name}").write_bytes(content)
+        for name in (FILE, FOLDER):
+            ana.answer("share", f"my {name}", "--name", name, "--group", "crew")
+        ana.answer("group", "links", "crew", "on")
+        yield ana
+    finally:
+        ana.run("stop")
+
+
+@pytest.fixture(scope="module")
+def links(ana: Person) -> list[dict[str, str]]:
+    return [
+        ana.answer("link", f"crew/{name}", "--torrent", f"{name}.torrent", "--metalink", f"{name}.meta4")
+        for name in (FILE, FOLDER)
+    ]
+
+
+def command_of(client: str, description: str, target: Path) -> list[str]:
+    port, web_port = free_ports(2)
+    profile = f"{target}-{port}"
+    if client == "libtorrent":
+        if not find_spec("libtorrent"):
+            pytest.skip("libtorrent is not installed")
+        return [sys.executable, "-m", "trimaran", "get", description, "-o", str(target), "--home", profile]
+    if client == "qbittorrent":
+        settings = Path(profile, "qBittorrent/config/qBittorrent.conf")
+        settings.parent.mkdir(parents=True)
+        settings.write_text(
+            "[LegalNotice]\nAccepted=true\n[BitTorrent]\nSession\\DHTEnabled=false\n[Preferences]\nConnection\\ResolvePeerCountries=false\n"
+        )
+        return [
+            "qbittorrent-nox",
+            f"--profile={profile}",
+            f"--webui-port={web_port}",
+            f"--save-path={target}",
+            description,
+        ]
+    if client == "transmission":
+        Path(profile).mkdir()
+        Path(profile, "settings.json").write_text('{"dht-enabled": false}')
+        return ["transmission-cli", "-M", "-p", str(port), "-g", profile, "-w", str(target), description]
+    return [*ARIA2, f"--dir={target}", description]
+
+
+def fetch(commands: list[list[str]], host: Host, target: Path) -> None:
+    """Run the commands until `target` has all files with the right bytes."""
+    if not shutil.which(commands[0][0]):
+        pytest.skip(f"{commands[0][0]} is not installed")
+
+    def is_complete() -> bool:
+        return all(
+            (target / name).exists() and (target / name).read_bytes() == data
+            for name, data in CONTENT.items()
+        )
+
+    with ExitStack() as stack:
+        for command in commands:
+            environment = os.environ | {"LC_ALL": "C.UTF-8"}
+            stack.callback(
+                Process(command, target.with_suffix(".log"), prefix=host.prefix, environment=environment).kill
+            )
+        wait_until(is_complete, 60, "all files")
+
+
+def test_curl(links: list[dict[str, str]], hosts: list[Host], tmp_path: Path) -> None:
+    urls = {name: links[name != FILE]["url"] + quote(name.partition("/")[2]) for name in CONTENT}
+    commands = [
+        ["curl", "--create-dirs", "-o", str(tmp_path / "copy" / name), url] for name, url in urls.items()
+    ]
+    fetch(commands, hosts[1], tmp_path / "copy")
+
+
+@pytest.mark.parametrize(
+    ("client", "kind"),
+    [
+        ("aria2", "metalink"),
+        *((each, "torrent") for each in ("aria2", "transmission", "libtorrent", "qbittorrent")),
+    ],
+)
+def test_a_description_is_enough(
+    client: str, kind: str, links: list[dict[str, str]], hosts: list[Host], tmp_path: Path
+) -> None:
+    if client == "qbittorrent" and hosts[1] is LOOPBACK:
+        pytest.skip("qBittorrent would talk to this machine's network")
+    fetch([command_of(client, link[kind], tmp_path / "copy") for link in links], hosts[1], tmp_path / "copy")
+
+
+@pytest.mark.parametrize(("client", "tracker"), [("aria2", b"http"), ("libtorrent", b"udp")])
+def test_a_seeded_link_needs_no_web_seed_and_ends_when_it_is_withdrawn(
+    client: str, tracker: bytes, ana: Person, hosts: list[Host], tmp_path: Path
+) -> None:
+    pytest.importorskip("libtorrent")
+    made = [
+        ana.answer("link", f"crew/{name}", "--seed", "--torrent", str(tmp_path / f"{name}.torrent"))
+        for name in (FILE, FOLDER)
+    ]
+    for link in made:
+        torrent = bdecode(Path(link["torrent"]).read_bytes())
+        (url,) = [url for (url,) in torrent[b"announce-list"] if url.startswith(tracker)]
+        Path(link["torrent"]).write_bytes(bencode({b"info": torrent[b"info"], b"announce": url}))
+    fetch(
+        [command_of(client, link["torrent"], tmp_path / "copy") for link in made], hosts[1], tmp_path / "copy"
+    )
+    list_seeders = ["pgrep", "-P", str(ana.answer("status")["pid"]), "-f", "peer.torrent.seeder"]
+    assert len(subprocess.check_output(list_seeders).split()) == 2
+    for link in made:
+        ana.answer("unlink", link["id"])
+    wait_until(lambda: not subprocess.run(list_seeders, capture_output=True).stdout, 2, "the seeders end")
+    assert b" 404 " in subprocess.check_output([*hosts[1].prefix, "curl", "-sI", made[0]["url"]])
+
+
+def test_a_description_replaces_no_file_and_then_leaves_no_link(ana: Person) -> None:
+    before = len(ana.answer("links"))
+    assert ana.refusal("link", f"crew/{FILE}", "--torrent", f"my {FILE}")[0] == 5
+    assert len(ana.answer("links")) == before

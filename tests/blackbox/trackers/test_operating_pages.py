@@ -1,0 +1,121 @@
+"""An operator types the commands of docs/operating/ as they are printed, through the life of a cluster.
+
+Each host is a folder and two ports here, and `systemctl` starts a process.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+from pathlib import Path
+
+from rig import Person, Process, run, wait_for
+
+from testkit.ports import free_base_port
+
+PAGES = Path(__file__).parents[3] / "docs" / "operating"
+
+
+class Operator:
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.port = folder, free_base_port(4)
+        self.host = "host1"
+        self.nodes: dict[str, Process] = {}
+        self._exported: dict[str, str] = {}
+
+    @property
+    def _environment(self) -> dict[str, str]:
+        return self._exported | {"TRIMARAN_HOME": str(self.folder / self.host / "home")}
+
+    def follow(self, page: str, heading: str, host: str = "") -> None:
+        """Type the first block of commands below a heading."""
+        self.host = host or self.host
+        section = (PAGES / page).read_text(encoding="utf-8").split(f"\n## {heading}\n")[1]
+        for line in section.split("```sh\n")[1].split("```")[0].splitlines():
+            if line.startswith("# on host"):
+                self.host = line.removeprefix("# on ")
+            elif not line.startswith("#"):
+                self._type(line)
+
+    def _type(self, line: str) -> None:
+        if line.startswith("systemctl"):
+            self.stop(self.host)
+            line = "trimaran tracker run --data-dir /var/lib/trimaran"
+        line = re.sub(
+            r"host(\d):(\d+)", lambda m: f"localhost:{self.port + int(m[1]) - 1 + int(m[2]) - 7000}", line
+        )
+        line = re.sub(r"\w+\.(invite|json)", lambda m: str(self.folder / m[0]), line)
+        line = line.replace("/var/lib/trimaran-snapshots", str(self.folder))
+        line = line.replace("/var/lib/trimaran", str(self.folder / self.host / "data"))
+        line = re.sub(r"\*\.snapshot", lambda m: next(self.folder.glob(m[0])).name, line)
+        command, _, output = line.partition(" > ")
+        program, *argv = shlex.split(command, comments=True)
+        if program == "export":
+            self._exported.update([argv[0].split("=", 1)])
+        elif argv[:2] == ["tracker", "run"]:
+            self.nodes[self.host] = Process(argv, self._environment)
+            wait_for(self._are_all_ready, "all nodes are ready")
+        else:
+            done = run(*argv, environment=self._environment, as_json=False)
+            assert done.code == 0, (line, done)
+            if output:
+                Path(output).write_text(done.out)
+
+    def _are_all_ready(self) -> bool:
+        nodes = run("cluster", "status", environment=self._environment).json["nodes"]
+        return sum(node["ready"] for node in nodes) == len(self.nodes)
+
+    def stop(self, host: str) -> None:
+        if host in self.nodes:
+            assert self.nodes.pop(host).stop() == 0
+
+    def lose(self, *hosts: str) -> None:
+        for host in hosts:
+            self.nodes.pop(host).kill()
+            shutil.rmtree(self.folder / host)
+
+
+def test_the_life_of_a_cluster(tmp_path: Path) -> None:
+    operator = Operator(tmp_path)
+    try:
+        operator.follow("trackers.md", "Three nodes")
+        ana, ben = (Person({}, tmp_path / name, name) for name in ("ana", "ben"))
+        for person in (ana, ben):
+            person.ok(
+                "register",
+                person.name,
+                "--trackers",
+                f"localhost:{operator.port}",
+                "--ca",
+                str(tmp_path / "host1/data/ca.pem"),
+            )
+        ben.ok("group", "create", "crew")
+        ana.ok("group", "join", "crew")
+        ben.ok("group", "accept", "crew", "ana")
+
+        operator.lose("host1")
+        operator.follow("trackers.md", "Replacing a node")
+        operator.follow("certificates.md", "Replacing the CA", "host2")
+        for host in list(operator.nodes):
+            operator.follow("trackers.md", "Restarts and upgrades", host)
+        operator.follow("trackers.md", "Quotas", "host2")
+        operator.follow("recovery.md", "Save a snapshot every night")
+
+        operator.lose(*operator.nodes)
+        operator.follow("recovery.md", "All nodes are lost", "host1")
+        operator.stop("host1")
+        operator.follow("recovery.md", "One node is left")
+        operator.follow("trackers.md", "Users")
+
+        exported = json.loads((tmp_path / "ben.json").read_text())
+        assert exported["user"]["groups"] == {"crew": "owner"}
+        assert [entry["action"] for entry in exported["logs"]["crew"]] == ["create", "accept"]
+        ana.ok("login", "ana")  # the lost first node had signed her session
+        assert [(group["owner"], group["members"]) for group in ana.ok("group", "list")] == [("ana", 1)]
+        assert "transfer" in [entry["action"] for entry in ana.ok("group", "log", "crew")]
+        assert ana.run("group", "create", "second").error["code"] == "over-limit"
+        ben.refused(4, "login", "ben")
+    finally:
+        operator.lose(*operator.nodes)

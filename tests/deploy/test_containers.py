@@ -1,0 +1,65 @@
+"""The commands and variables of the compose file and the StatefulSet, run as plain processes, make a cluster of three."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+import yaml
+
+from testkit.people import Person
+from testkit.ports import free_ports
+from testkit.processes import ROOT, Process, wait_until
+
+PATH = f"{ROOT}/deploy/container:{Path(sys.executable).parent}:{os.environ['PATH']}"
+
+
+def compose() -> list[dict[str, str]]:
+    services = yaml.safe_load((ROOT / "deploy/container/compose.yaml").read_text())["services"]
+    return [service["environment"] for service in services.values()]
+
+
+def stateful_set() -> list[dict[str, str]]:
+    *_, nodes = yaml.safe_load_all((ROOT / "deploy/kubernetes/trackers.yaml").read_text())
+    (init,) = nodes["spec"]["template"]["spec"]["initContainers"]
+    pods = [f"{nodes['metadata']['name']}-{number}" for number in range(nodes["spec"]["replicas"])]
+    return [{each["name"]: each.get("value", pod) for each in init["env"]} for pod in pods]
+
+
+@pytest.mark.parametrize("nodes", [compose(), stateful_set()], ids=["compose", "kubernetes"])
+def test_three_nodes_find_each_other(nodes: list[dict[str, str]], tmp_path: Path) -> None:
+    folders = {"/first/node": f"{tmp_path}/0", "/operator": f"{tmp_path}/operator"}
+    environments = [
+        {
+            name: folders.get(value) or re.sub(r".*:\d+$", f"localhost:{free_ports(1)[0]}", value)
+            for name, value in node.items()
+        }
+        | {
+            "PATH": PATH,
+            "TRIMARAN_DATA_DIR": f"{tmp_path}/{number}",
+            "TRIMARAN_HOME": f"{tmp_path}/home{number}",
+        }
+        for number, node in enumerate(nodes)
+    ]
+    assert subprocess.run(["init-node"], env=environments[1]).returncode == 1, (
+        "it begins no cluster of its own"
+    )
+    operator = Person(tmp_path / "home0")
+    with ExitStack() as stack:
+        for number, environment in enumerate(environments):
+            subprocess.run(["init-node"], env=environment, check=True)
+            node = Process(
+                ["init-node", "trimaran", "tracker", "run"],
+                tmp_path / f"{number}.log",
+                environment=environment,
+            )
+            stack.callback(node.kill)
+            if not number:
+                operator.answer("tracker", "operator", "new", "--data-dir", "0", "-o", "operator")
+        wait_until(lambda: operator.answer("cluster", "status")["one_more_may_fail"], 30, "three nodes")
+        assert node.stop() == 0, "the node itself gets the signal"
