@@ -6,7 +6,7 @@ and hashes are fields of the command. So every node reaches the same state.
 
 Log entries outlive the code that wrote them. A command's tag and the order of its fields never change; new fields are
 appended with a default, and new commands get new tags. `at_ms` is the proposer's clock in milliseconds since the Unix
-epoch. In `actor` stands the user who sent the request; the rule checks that user's permissions.
+epoch. `actor` is the user who sent the request; the rule checks that user's permissions.
 """
 
 from __future__ import annotations
@@ -398,9 +398,9 @@ class RetireSigningKey(Command, frozen=True, tag="key.retire"):
 
 
 class Prune(Command, frozen=True, tag="prune"):
-    """Remove revocations, revoked sessions, retired keys and invitations that expired before `before_ms`.
+    """Remove revocations, revoked sessions, retired keys, invitations, links and rejections that expired before `before_ms`.
 
-    The leader proposes it at intervals, with a margin for wrong clocks.
+    The leader proposes it at intervals, with a margin for wrong clocks. The nodes then compare their states.
     """
 
     before_ms: int

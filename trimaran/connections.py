@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from peer.home.identity import SignIn
 
 REVISION_SECONDS_MAX = 1.0
+GROUPS_SECONDS_MAX = 3.0
 
 
 @asynccontextmanager
@@ -101,4 +102,16 @@ async def current_revision(common: CommonOptions) -> int | None:
     with suppress(TrackerError, TimeoutError):
         async with asyncio.timeout(REVISION_SECONDS_MAX), tracker_client(common) as client:
             return (await client.status()).revision
+    return None
+
+
+async def has_group(common: CommonOptions, group: str) -> bool | None:
+    """Whether the user is in a group of this name, or asks to join it. None if the trackers do not tell."""
+    from cluster.client.errors import TrackerError
+    from peer.api import TrimaranError
+
+    with suppress(TrackerError, TrimaranError):
+        async with signed_in(common) as account:
+            own = await account.trackers.within(GROUPS_SECONDS_MAX).list_own_groups()
+            return any(each.name == group for each in own.groups)
     return None

@@ -1,7 +1,7 @@
 """An operator's access to the cluster: its addresses, and the operator's certificate.
 
 The commands in `commands/operating/` open it with `operator_client`. The addresses and the
-certificate are in the data folder of a node. `tracker init` and `tracker local` note that folder in
+certificate are in the data folder of a node. Commands that create such a folder note that folder in
 `HOME/tracker-folder`, so that operators need no options on the machine where they created the cluster.
 """
 

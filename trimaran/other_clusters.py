@@ -6,9 +6,10 @@ command that names this group in that home.
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
-_GROUPS = "groups.txt"  # one name on each line
+_GROUPS = "groups.json"  # a list of names
 
 
 def other_homes(home: Path) -> list[Path]:
@@ -22,7 +23,7 @@ def new_home(home: Path, pin: str) -> Path:
 
 def groups_of(other_home: Path) -> list[str]:
     try:
-        return (other_home / _GROUPS).read_text(encoding="utf-8").splitlines()
+        return list(json.loads((other_home / _GROUPS).read_bytes()))
     except FileNotFoundError:
         return []
 
@@ -34,4 +35,10 @@ def home_of_group(home: Path, group: str) -> Path:
 def note_groups(other_home: Path, groups: set[str]) -> None:
     from cluster.api.durable_files import write_durably
 
-    write_durably(other_home / _GROUPS, "\n".join(sorted(groups)).encode())
+    write_durably(other_home / _GROUPS, json.dumps(sorted(groups)).encode())
+
+
+def forget_group(home: Path, group: str) -> None:
+    """Let the group's name no longer lead to this home."""
+    if group in (groups := set(groups_of(home))):
+        note_groups(home, groups - {group})

@@ -66,7 +66,7 @@ ROUTES: tuple[Route, ...] = (
     Route("download_snapshot", "GET", "/v1/cluster/snapshot", OPERATOR,
           "Send the replicated state as a snapshot file"),
     Route("next_ca", "POST", "/v1/cluster/ca", OPERATOR,
-          "Begin a rotation of the CA on this node, or return the CA of the unfinished one", answer=t.CaKeyAnswer),
+          "Make the next CA, and let this node use it", answer=t.CaKeyAnswer),
     Route("use_ca", "PUT", "/v1/cluster/ca", OPERATOR,
           "Let this node use the next CA", body=t.CaKeyBody, answer=t.Done),
     # users

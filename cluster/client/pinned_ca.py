@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import aiohttp
 
-from cluster.api.certificates import CertificateError
+from cluster.api.certificate_authority import pem_of
+from cluster.api.certificates import CertificateError, parse_certificate
 from cluster.api.group_links import Link, pin_of
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
@@ -28,7 +29,9 @@ async def fetch_ca(link: Link) -> bytes:
             aiohttp.ClientSession(timeout=exact_timeout(SECONDS_MAX)) as http,
             http.get(f"{link.tracker}/v1/ca", ssl=False, allow_redirects=False) as response,
         ):
-            pem = await response.content.read(ANSWER_BYTES_MAX)
+            pem = b""
+            while part := await response.content.read(ANSWER_BYTES_MAX - len(pem)):
+                pem += part
     except (aiohttp.ClientSSLError, aiohttp.ServerDisconnectedError, aiohttp.ClientResponseError) as error:
         raise WrongClusterError from error
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -38,7 +41,7 @@ async def fetch_ca(link: Link) -> bytes:
         ) from error
     try:
         if response.status == 200 and pin_of(pem) == link.pin:
-            return pem
+            return pem_of(parse_certificate(pem)).encode()  # the pin vouches for the first certificate only
     except CertificateError:
         pass
     raise WrongClusterError

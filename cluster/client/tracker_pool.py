@@ -122,7 +122,8 @@ class TrackerPool:
         await self._http.close()
 
     async def call(self, request: Request, deadline_seconds: float) -> object:
-        """Return the answer of any tracker. Raises a `TrackerError`, at the deadline at the latest."""
+        """Return the answer of any tracker. Raises a `TrackerError`, at the deadline at the latest; only the first
+        refusal that rests on one node can take a second round, after the pool has learnt the other nodes."""
         try:
             answer = await self._failover.call(request, deadline_seconds)
         except ApiProblem as error:

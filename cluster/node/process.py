@@ -1,6 +1,6 @@
 """A tracker node as a process of the operating system: lock, signals, memory, log, and the service manager.
 
-`node.py` calls these functions before and after it runs the node.
+`node.py` uses these functions while it runs the node. A recovery takes the lock, too.
 """
 
 from __future__ import annotations

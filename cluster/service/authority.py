@@ -80,7 +80,10 @@ class CaRotation(Protocol):
     """One node's part in a rotation of the cluster's CA. Both methods may be repeated, and raise `AuthorityError`."""
 
     async def next_ca(self) -> str:
-        """Return key and certificates of the next CA. Make it, unless this node uses one that is not published yet."""
+        """Make and use the next CA, and return its key and certificates.
+
+        The key is new also after an interrupted rotation, because a node that is lost since may have the earlier one.
+        """
 
     async def use_ca(self, key_pem: str, *, publish: bool) -> None:
         """Issue this node's certificates with that CA. With `publish`, tell clients to trust only that CA."""

@@ -15,10 +15,11 @@ services:
     <<: *node
     environment:
       FIRST_NODE: n1
+      JOIN_WITH: /second/node # if its volume is lost, n1 must not begin a second cluster
       TRIMARAN_NODE_ID: n1
       TRIMARAN_HTTP: ${TRACKER_HOST:-localhost}:7000
       TRIMARAN_RAFT: localhost:7100
-    volumes: [n1:/data]
+    volumes: [n1:/data, n2:/second:ro]
   n2:
     <<: *node
     depends_on: [n1]

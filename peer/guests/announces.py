@@ -1,6 +1,6 @@
 """The answers to announces of BitTorrent clients, over HTTP (BEP 3) and UDP (BEP 15): who else has a seeded link.
 
-The server for guests (`server.py`) passes both on from its port. An announce counts only for the address from which it
+The server for guests (`server.py`) passes them to `Announces`. An announce counts only for the address from which it
 came. Over UDP most clients send no path, so there the info hash is the secret.
 """
 

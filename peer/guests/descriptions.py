@@ -63,11 +63,13 @@ class Descriptions:
                 await asyncio.to_thread(
                     write_durably, self._seeding.torrent_file(link), bencode({b"info": info})
                 )
-            await self._links.set_torrent(link, _sha1(bencode(info)).hex(), is_seeded=seed)
+            link.torrent, link.info_hash, link.is_seeded = str(torrent), _sha1(bencode(info)).hex(), seed
             await asyncio.to_thread(write_durably, torrent, _torrent(link, info, url), mode=0o600)
         if metalink is not None:
             content = await asyncio.to_thread(_metalink, link, swarm.manifest, url)
             await asyncio.to_thread(write_durably, metalink, content, mode=0o600)
+            link.metalink = str(metalink)
+        await self._links.save_changes()
 
     async def _sha1_hashes(self, link: GuestLink, swarm: Swarm, on_progress: OnProgress) -> bytes:
         """Read all pieces, and check each against the manifest, so that the torrent vouches for no damaged bytes."""

@@ -48,6 +48,8 @@ class GuestLink(Struct, kw_only=True):
     made_ms: int
     expires_ms: int
     fetched_bytes: int = 0
+    torrent: str | None = None  # where this file was written
+    metalink: str | None = None
     info_hash: str = ""  # of its torrent, in hex
     is_seeded: bool = False  # by BitTorrent's own protocol
 
@@ -211,9 +213,8 @@ class GuestLinks:
             raise _disk_full("No link was made.")
         return link
 
-    async def set_torrent(self, link: GuestLink, info_hash: str, *, is_seeded: bool) -> None:
-        """Raises TrimaranError."""
-        link.info_hash, link.is_seeded = info_hash, is_seeded
+    async def save_changes(self) -> None:
+        """Save the fields that `descriptions.py` has set. Raises TrimaranError."""
         if not await self._save():
             raise _disk_full("No link was made.")
         self.on_change()
@@ -294,6 +295,8 @@ def _report(link: GuestLink, url: str, reason: str) -> GuestLinkReport:
         encrypted=url.startswith("https:"),
         fetched_bytes=link.fetched_bytes,
         reason=reason,
+        torrent=link.torrent,
+        metalink=link.metalink,
         info_hash=link.info_hash or None,
     )
 

@@ -1,7 +1,8 @@
 """The seeding of guest links by BitTorrent's own protocol: one process of libtorrent for each link made with `--seed`.
 
 The server for guests (`server.py`) calls `update` whenever a right may have changed. A link that ends loses its process,
-and with it all connections. `announces.py` reports the guests that ask for a torrent.
+and with it all connections. `announces.py` adds each guest that announces itself, and `descriptions.py` writes the
+torrents.
 """
 
 from __future__ import annotations
@@ -96,12 +97,16 @@ class Seeding:
                 hint="Leave out --seed: the torrent works without it. Or end a link: trimaran unlink LINK",
             )
 
-    def update(self) -> None:
-        """Run a process for exactly those seeded links that may be served now."""
+    def update(self, host: str) -> None:
+        """Run a process for exactly those seeded links that may be served now. They listen at the IP address `host`."""
         rate = self._context.limits().up_bytes_per_second
         wanted = {
             link.info_hash: Seed(
-                torrent=str(self.torrent_file(link)), path=str(swarm.content.path), up_bytes_per_second=rate
+                torrent=str(self.torrent_file(link)),
+                path=str(swarm.content.path),
+                host=host,
+                is_encrypted=self._links.url.startswith("https:"),
+                up_bytes_per_second=rate,
             )
             for link in self._links
             if link.is_seeded and (swarm := self._links.served(link)) is not None

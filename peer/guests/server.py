@@ -66,7 +66,7 @@ class GuestServer:
         self._runner: web.ServerRunner | None = None
         self._http: LimitedServer | None = None
         self._opening = asyncio.Lock()
-        self._port = 0
+        self._host, self._port = "", 0  # where it listens
         self._seeding = Seeding(context, links)
         self._announces = Announces(self._seeding)
         self._udp: asyncio.DatagramTransport | None = None
@@ -110,7 +110,7 @@ class GuestServer:
         runner = web.ServerRunner(http, shutdown_timeout=0.5)
         await runner.setup()
         try:
-            bound_host, self._port = await http.listen(host.strip("[]"), int(port or 0))
+            self._host, self._port = await http.listen(host.strip("[]"), int(port or 0))
         except OSError as error:
             await runner.cleanup()
             in_use = error.errno == errno.EADDRINUSE
@@ -124,7 +124,7 @@ class GuestServer:
         self._http, self._runner = http, runner
         try:
             self._udp, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-                lambda: self._announces, local_addr=(bound_host, self._port)
+                lambda: self._announces, local_addr=(self._host, self._port)
             )
         except OSError as error:
             log.warning("BitTorrent clients can announce themselves only by HTTP: %s", error)
@@ -162,7 +162,7 @@ class GuestServer:
     def _links_changed(self) -> None:
         """End the transfers whose link has ended, or may not be served now. Seed the other links."""
         if self._http is not None:
-            self._seeding.update()
+            self._seeding.update(self._host)
         for transport, link in list(self._transfers.items()):
             if self._links.served(link) is None:
                 reset(transport)

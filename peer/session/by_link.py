@@ -57,8 +57,8 @@ class LinkSession(LocalSession):
         write_durably(ca, keys.authority.pem.encode())
         super().__init__(replace(settings, ca=ca), home)
         self.identity.sign_in = SignIn(user_of(self.identity.peer_id), session="")
-        if known.shares:
-            copy_shares(known.shares, users_home, home, self.identity.sign_in.user)
+        if known.group:
+            copy_shares(known, users_home, home, self.identity.sign_in.user)
 
         def context() -> ssl.SSLContext:
             return certificates.mutual_context(

@@ -1,6 +1,9 @@
 """The links of this peer: WebSocket connections on which two peers of a swarm tell each other which pieces they have.
 
-The engine (`session/engine.py`) starts them, and receives their events. Two peers have one link in each swarm that they
+The engine (`session/engine.py`) owns `Links`, and receives its events. Downloads open links, the piece server passes on
+incoming ones, and the share catalog closes them.
+
+Two peers have one link in each swarm that they
 share. Either of them may open it. Both then send a `hello` frame with a token for the group, and close the link if the
 other's token is not valid. `messages.py` defines the frames. This module opens, accepts and closes links, sends news on
 them, and passes the news of other peers on to `LinkEvents`.

@@ -28,6 +28,8 @@ class Seed(Struct, frozen=True, kw_only=True):
 
     torrent: str
     path: str
+    host: str  # the IP address to listen on
+    is_encrypted: bool  # refuse connections that would show the info hash on the network
     up_bytes_per_second: int = 0
 
 

@@ -17,6 +17,8 @@ from peer.torrent.compact import Address
 from peer.torrent.downloader import SETTINGS
 from peer.torrent.messages import Seed
 
+_FORCED_ENCRYPTION = {"in_enc_policy": 0, "out_enc_policy": 0, "allowed_enc_level": 2}
+
 
 def main() -> None:
     request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Seed)
@@ -32,7 +34,9 @@ def main() -> None:
     # Seed mode hashes each piece when it is first requested. Upload mode never downloads, so it changes no file.
     params.flags = (params.flags | flags.seed_mode | flags.upload_mode) & ~(flags.auto_managed | flags.paused)
     params.upload_limit = min(request.up_bytes_per_second, 2**31 - 1) or -1
-    session = libtorrent.session(SETTINGS | {"listen_interfaces": "0.0.0.0:0"})
+    host = f"[{request.host}]" if ":" in request.host else request.host
+    listen = {"listen_interfaces": "0.0.0.0:0" if host == "[::]" else f"{host}:0"}
+    session = libtorrent.session(SETTINGS | listen | (_FORCED_ENCRYPTION if request.is_encrypted else {}))
     torrent = session.add_torrent(params)
     print(session.listen_port(), flush=True)
     for line in sys.stdin.buffer:

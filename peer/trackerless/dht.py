@@ -12,6 +12,7 @@ import secrets
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
+from ipaddress import ip_address
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -31,6 +32,7 @@ PUBLIC_NODES: Final = (
 )
 CLOSEST: Final = 8  # nodes that store an address; K in BEP 5
 ROUNDS_MAX: Final = 16  # of one lookup, because hostile nodes can always name closer ones
+PEERS_PER_ANSWER_MAX: Final = 16  # so that one node cannot crowd out the peers that other nodes name
 ANSWER_SECONDS: Final = 1.5
 PAUSE_SECONDS: Final = 2.0  # after the first lookup; each later pause is twice as long
 PAUSE_SECONDS_MAX: Final = 300.0
@@ -107,12 +109,12 @@ async def _look_up(
         distances[node] = distance(answer.id)
         if answer.token:
             tokens[node] = answer.token
-        if peers := [peer for packed in answer.values if (peer := unpack_address(packed))]:
-            found([url_of("https", *peer) for peer in peers])
+        peers = map(unpack_address, answer.values[:PEERS_PER_ANSWER_MAX])
+        found([url_of("https", *peer) for peer in peers if peer and _may_name(node, peer)])
         nodes, size = (answer.nodes, 26) if family == socket.AF_INET else (answer.nodes6, 38)
         for at in range(0, len(nodes) - size + 1, size):
             other = unpack_address(nodes[at + _ID_BYTES : at + size])
-            if other is not None and other not in asked:
+            if other is not None and other not in asked and _may_name(node, other):
                 distances[other] = distance(nodes[at : at + _ID_BYTES])
 
     for _ in range(ROUNDS_MAX):
@@ -122,6 +124,11 @@ async def _look_up(
         asked |= unasked
         await asyncio.gather(*map(ask, unasked))
     return {node: tokens[node] for node in sorted(tokens, key=distances.__getitem__)[:CLOSEST]}
+
+
+def _may_name(node: Address, named: Address) -> bool:
+    """A node on the internet must not send this peer to addresses in the local network."""
+    return ip_address(named[0]).is_global or not ip_address(node[0]).is_global
 
 
 class _Answer(msgspec.Struct):

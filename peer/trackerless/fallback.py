@@ -7,7 +7,6 @@ tokens with the secret, and must not reach the files of other groups with them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from msgspec.structs import replace
 
 from peer.api import Exit, State, TrimaranError
 from peer.home.home import Home
-from peer.home.state_db import ShareRecord, StateDatabase
+from peer.home.state_db import StateDatabase
 from peer.swarm.authorization import Authorizer
 from peer.tracker.cache import TrackerCache
 from peer.tracker.saved_rights import SavedRights
@@ -47,12 +46,18 @@ def load_fallback(home: Path, user: str, group: str) -> tuple[LinkHome, KnownSwa
     return home_for_group(home, bytes.fromhex(secret)), known
 
 
-def copy_shares(shares: Sequence[ShareRecord], source: Home, target: Home, user: str) -> None:
+def copy_shares(known: KnownSwarms, source: Home, target: Home, user: str) -> None:
     """Let the peer of `target`, whose user is `user`, offer shares of `source`. The files stay where they are. Blocks."""
     with closing(StateDatabase(source.state_file)) as old, closing(StateDatabase(target.state_file)) as new:
-        for record in shares:
+        current = {file.manifest_id for file in known.files}
+        for (
+            record
+        ) in new.records():  # of an earlier fallback; the files may have been unshared or removed since
+            if record.origin == "share" or record.manifest_id not in current:
+                new.delete(record)
+        for record in known.shares:
             manifest, signatures = source.load_manifest(record.manifest_id), old.signatures(record.path)
             if manifest is not None and signatures is not None:
                 target.save_manifest(manifest)
                 new.put_signatures(record.path, *signatures)
-                new.put(replace(record, user=user, group_id=0, watch=False))
+                new.put(replace(record, user=user, origin="share", group_id=0, watch=False))

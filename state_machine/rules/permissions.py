@@ -62,21 +62,26 @@ def revoke_tokens(
 ) -> None:
     """Void the tokens issued until now: a user's, those for one version of a file, or all of the group.
 
-    The revocation is kept until `expires_ms`, when the last of those tokens has expired. When a user's tokens end, the
-    group's fallback secret changes too, because that user's peers know it.
+    The revocation is kept until `expires_ms`, when the last of those tokens has expired.
     """
     key = revocation_key(user, manifest_id)
     before = state.revocations.get(group, key)
     if before is not None:
         expires_ms = max(expires_ms, before.expires_ms)
     state.revocations.put(group, key, Revocation(user, manifest_id, draft.revision, expires_ms))
+
+
+def change_fallback_secret(state: State, draft: Draft, group: str) -> None:
+    """Give the group a new fallback secret, if it has one, because a peer that knows it has lost its rights."""
     row = state.groups.get(group)
-    if user and row is not None and row.fallback_seed:
+    if row is not None and row.fallback_seed:
         state.put_group(group, replace(row, fallback_seed=hmac.digest(row.fallback_seed, b"next", "sha256")))
         draft.emit("fallback.changed", f"/groups/{group}/fallback", {"allowed": True})
 
 
-def revoke_tokens_of_user(state: State, draft: Draft, user: str, expires_ms: int) -> None:
+def revoke_tokens_of_user(
+    state: State, draft: Draft, user: str, expires_ms: int, *, is_logout: bool = False
+) -> None:
     """Void the tokens that all peers of a user got until now, in every group, because a session of the user ended.
 
     New tokens are valid: they carry the new `tokens_epoch`. Peers whose session goes on get them at once.
@@ -92,6 +97,8 @@ def revoke_tokens_of_user(state: State, draft: Draft, user: str, expires_ms: int
         revoke_tokens(state, draft, group, user=user, expires_ms=expires_ms)
         value = {"user": user, "epoch": draft.revision}
         draft.emit("tokens.revoked", f"/groups/{group}/members/{user}", value)
+        if not is_logout:  # each change leaves the peers behind that are off
+            change_fallback_secret(state, draft, group)
 
 
 def end_group_links(state: State, draft: Draft, group: str, *, made_by: str = "", link_id: str = "") -> int:

@@ -192,7 +192,7 @@ def revoke_session(state: State, command: RevokeSession, draft: Draft) -> Any:
     refused = end_session(state, draft, command.user, command.session_id, command.expires_ms)
     if refused is not None:
         return refused
-    revoke_tokens_of_user(state, draft, command.user, command.token_expiry_ms)
+    revoke_tokens_of_user(state, draft, command.user, command.token_expiry_ms, is_logout=True)
     return None
 
 

@@ -13,6 +13,7 @@ from trimaran import settings
 from trimaran.cli.arguments import command_first
 from trimaran.cli.command_tree import build_app
 from trimaran.common_options import CommonOptions
+from trimaran.other_clusters import home_of_group, new_home, note_groups
 
 
 def parsed(*argv: str) -> dict[str, Any]:
@@ -131,3 +132,10 @@ def test_common_options_may_stand_before_the_subcommand() -> None:
 
 def test_an_argument_may_begin_with_a_dash_after_two_dashes() -> None:
     assert parsed("files", "--json", "--", "-odd")["group"] == "-odd"
+
+
+def test_a_group_of_another_cluster_cannot_claim_further_names(tmp_path: Path) -> None:
+    other = new_home(tmp_path, "pin")
+    note_groups(other, {"fun\nwork"})
+    (other / "config.toml").touch()
+    assert home_of_group(tmp_path, "work") == tmp_path

@@ -61,7 +61,7 @@ def dispatch(arguments: Sequence[str]) -> int:
 def _run(arguments: list[str]) -> int:
     from trimaran.common_options import DEFAULTS, NO_HOME
     from trimaran.errors import usage_error
-    from trimaran.other_clusters import other_homes
+    from trimaran.other_clusters import forget_group, other_homes
     from trimaran.output import Output
     from trimaran.settings import uses_cluster_of_home
 
@@ -94,9 +94,12 @@ def _run(arguments: list[str]) -> int:
     others = other_homes(common.home_folder) if common is not None and uses_cluster_of_home(common) else []
     if common is None or not others:
         return _call(function, bound, words)
-    home = home_for(common.home_folder, words, bound.arguments)
+    home = home_for(common, words, bound.arguments)
     if home != common.home_folder:
-        return _run(in_home(words, home))
+        exit_code = _run(in_home(words, home))
+        if words[:2] in (["group", "leave"], ["group", "delete"]):
+            forget_group(home, bound.arguments["group"])
+        return exit_code
     exit_code = _call(function, bound, words)
     if not common.json and is_for_each_cluster(words, bound.arguments):  # scripts expect one document
         for other in others:

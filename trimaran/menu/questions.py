@@ -93,7 +93,7 @@ class Questions:
         return [group.name for group in groups if group.role]
 
     def waiting_requests(self) -> list[str]:
-        """A line for each person who asks to join a group of the user. None if no tracker answers soon."""
+        """A line for each person who asks to join a group of the user. Empty if no tracker answers soon."""
 
         async def fetch() -> list[str]:
             async with asyncio.timeout(WAITING_SECONDS_MAX), signed_in(default_options()) as account:

@@ -135,10 +135,8 @@ class CertificateRenewal:
 
     async def next_ca(self) -> str:
         async with self._writing:
-            authority = tls.load_cluster_authority(self._config.folder)
-            if authority.certificate == certificates.load_certificate(self._config.folder.ca):
-                authority = authority.successor()
-                await self._use(authority, publish=False)
+            authority = tls.load_cluster_authority(self._config.folder).successor()
+            await self._use(authority, publish=False)
             return authority.key_pem.decode()
 
     async def use_ca(self, key_pem: str, *, publish: bool) -> None:

@@ -303,7 +303,7 @@ class Proposals:
         self.report_results()
 
     def _put_back(self, batch: _Batch) -> None:
-        """Queue the commands of a batch again that certainly was not applied.
+        """Requeue the commands of a batch that was certainly not applied.
 
         They are not proposed at once, because the same leader would refuse them again. The next tick proposes them.
         """

@@ -29,6 +29,7 @@ from state_machine.names import name_fault, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.rules.permissions import (
     RANKS,
+    change_fallback_secret,
     end_group_links,
     require_admin,
     require_member,
@@ -166,6 +167,7 @@ def _remove_member(
     revoke_tokens(state, draft, group, user=user, expires_ms=token_expiry_ms)
     value = {"user": user, "epoch": draft.revision}
     draft.emit("member.removed", _member_path(group, user), value)
+    change_fallback_secret(state, draft, group)
 
 
 def _successor(state: State, group: str, owner: str) -> str:

@@ -24,14 +24,15 @@ def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path:
         ana.start_peer()
         try:
             ana.ok("share", str(tmp_path / "film"), "--group", "crew")
-            nodes.kill("n3")
+            (nodes.folder("n3") / "ca/ca.key").unlink()
+            (nodes.folder("n3") / "ca/ca.key").mkdir()  # so that n3 cannot write the new key
             assert nodes.run("cluster", "ca", "rotate", *operator).code == 7
             begun = (nodes.folder("n1") / "ca/ca.key").read_text()
             assert (nodes.folder("n1") / "ca.pem").read_text() == first_ca, "n3 would be refused"
-            nodes.start("n3")
-            nodes.wait_for_quorum(*IDS)
+            (nodes.folder("n3") / "ca/ca.key").rmdir()
             nodes.ok("cluster", "ca", "rotate", *operator)
-            assert {(nodes.folder(each) / "ca/ca.key").read_text() for each in IDS} == {begun}
+            (key,) = {(nodes.folder(each) / "ca/ca.key").read_text() for each in IDS}
+            assert key != begun, "a node that was lost meanwhile could have that key"
             nodes.ok("cluster", "ca", "rotate", *operator)
             nodes.kill(*IDS)
             nodes.start(*IDS)

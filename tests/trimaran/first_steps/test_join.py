@@ -104,12 +104,18 @@ def test_a_home_belongs_to_two_clusters(
     listed = dan.run("ps").stdout
     assert listed.index("crew") < listed.index("In another cluster") < listed.index("choir")
 
+    ana.answer("group", "links", "choir", "on")
+    dan.answer("unlink", dan.answer("link", "choir/notes")["id"])
+
     # Both clusters have a group crew. The name keeps its meaning.
     said = dan.run("join", ana.answer("invite", "crew")["link"]).stdout
     other_home = said.split("--home ")[1].split()[0]
     assert [file["name"] for file in dan.answer("files", "crew")] == ["notes"]
     assert [file["name"] for file in dan.answer("files", "crew", "--home", other_home)] == ["holiday.mkv"]
     dan.answer("group", "leave", "crew", "--home", other_home)
+    # A group of the first cluster gets a name that leads to the other one.
+    dan.answer("group", "create", "choir", "--config", str(dan.home / "config.toml"))
+    assert "in two clusters" in dan.refusal("share", str(tmp_path / "notes"), "--group", "choir")[1]
     dan.answer("stop")
     assert dan.answer("status", "--home", other_home)["pid"] is None
 

@@ -20,10 +20,10 @@ from trimaran.background.peer import running_peer
 from trimaran.background.tracker import join_as_tracker
 from trimaran.commands.arguments import check_name
 from trimaran.common_options import DEFAULTS, CommonOptions, kept_ca, login_name
-from trimaran.connections import peer_session, signed_in, stored_sign_in, tracker_client
+from trimaran.connections import has_group, peer_session, signed_in, stored_sign_in, tracker_client
 from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_size
-from trimaran.other_clusters import groups_of, home_of_group, new_home, note_groups, other_homes
+from trimaran.other_clusters import forget_group, groups_of, home_of_group, new_home, note_groups, other_homes
 from trimaran.output import Output
 from trimaran.settings import (
     from_environment,
@@ -86,7 +86,7 @@ async def join(
         elif isinstance(parsed, GroupLink):
             asked = await _enter(common, parsed)
     except (TrimaranError, TrackerError):
-        if is_new:  # the next link may be to another cluster
+        if is_new and load_sign_in(common.home_folder) is None:  # the next link may be to another cluster
             kept_ca(common.home_folder).unlink(missing_ok=True)
         raise
     if isinstance(parsed, TrackerLink):
@@ -133,27 +133,16 @@ async def _note_group(first: CommonOptions, joined: CommonOptions, group: str) -
     if present == home:
         return ""
     if home == first.home_folder:
-        note_groups(present, set(groups_of(present)) - {group})
+        forget_group(present, group)
         out.note(
             f"From now on, commands for your other group {group} need: --home {shlex.quote(str(present))}"
         )
-    elif present == first.home_folder and await _is_unused(first, group):
+    elif present == first.home_folder and await has_group(first, group) is False:
         note_groups(home, {*groups_of(home), group})
     else:
         out.note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
         return f" --home {shlex.quote(str(home))}"
     return ""
-
-
-async def _is_unused(common: CommonOptions, group: str) -> bool:
-    """Whether the trackers confirm that the user has no group of this name."""
-    from cluster.client.errors import TrackerError
-
-    with suppress(TrackerError, TrimaranError):
-        async with signed_in(common) as account:
-            own = await account.trackers.within(TRACKER_SECONDS_MAX).list_own_groups()
-            return all(each.name != group for each in own.groups)
-    return False
 
 
 async def _with_cluster_of(common: CommonOptions, link: Link) -> CommonOptions:

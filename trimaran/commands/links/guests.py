@@ -52,18 +52,12 @@ async def link(
     The link ends with its time, when the file is removed from the group or from this peer, when you leave the group, and
     with `trimaran unlink`.
     """
-    from msgspec import to_builtins
     from msgspec.structs import replace
 
     group, name = parse_shared_name(shared)
     valid_seconds = parse_time(valid)
     if seed and not torrent:
         raise usage_error("--seed needs a torrent.", "Add: --torrent FILE")
-    files = {
-        kind: Path(path).expanduser().absolute()
-        for kind, path in (("torrent", torrent), ("metalink", metalink))
-        if path
-    }
     settings = replace(peer_settings(common), guests=guests.address)
     out = Output.of(common)
     async with peer_session(common, settings) as session:
@@ -72,14 +66,13 @@ async def link(
                 group,
                 name,
                 valid_seconds,
-                torrent=files.get("torrent"),
-                metalink=files.get("metalink"),
+                torrent=Path(torrent).expanduser().absolute() if torrent else None,
+                metalink=Path(metalink).expanduser().absolute() if metalink else None,
                 seed=seed,
                 on_progress=display.update,
             )
-        written = {"torrent": None, "metalink": None} | {kind: str(path) for kind, path in files.items()}
-        out.answer(to_builtins(made) | written, lambda: _print_link(out, made))
-        for path in files.values():
+        out.answer(made, lambda: _print_link(out, made))
+        for path in filter(None, (made.torrent, made.metalink)):
             out.note(f"{path} contains the link. You can send that file instead.")
         if session.is_peer_run:
             return

@@ -27,12 +27,13 @@ async def rotate(*, operator: OperatorFolder = "", common: CommonOptions = DEFAU
     async with operator_client(common, operator) as client:
         nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
         try:
+            for node in nodes:
+                await client.status(at=node.address)
             key_pem = (await client.next_ca(nodes[0].address)).key_pem
             for node in nodes:
                 await client.use_ca(node.address, key_pem, publish=False)
                 out.note(f"{node.id} has certificates of the new CA.")
-            # The first node publishes last, so that it continues an interrupted rotation with the same CA.
-            for node in reversed(nodes):
+            for node in nodes:
                 await client.use_ca(node.address, key_pem, publish=True)
         except Unavailable as error:
             raise TrimaranError(

@@ -1,0 +1,37 @@
+"""One of three trackers runs with a wrong clock, by libfaketime. Users ask it first, and notice nothing."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from nodes import three_nodes
+from rig import Process
+
+FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+
+
+@pytest.mark.skipif(FAKETIME is None, reason="libfaketime is not installed (Debian: faketime)")
+def test_sharing_and_getting_go_on(tmp_path: Path) -> None:
+    with three_nodes(tmp_path / "trackers") as nodes:
+        ana, ben = nodes.person("ana"), nodes.person("ben")
+        ana.ok("group", "create", "crew")
+        ben.ok("group", "join", "crew")
+        ana.ok("group", "accept", "crew", "ben")
+        ana.start_peer()
+        try:
+            for offset in ("+5m", "-3h", "+2y", "-2y"):
+                nodes.kill("n1")
+                clock = {"LD_PRELOAD": str(FAKETIME), "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+                nodes.running["n1"] = Process(
+                    ["tracker", "run", "--data-dir", str(nodes.folder("n1"))], clock
+                )
+                file = tmp_path / f"file{offset}"
+                file.write_bytes(os.urandom(100_000))
+                ben.ok("login", "ben")
+                ana.ok("share", str(file), "--group", "crew")
+                ben.ok("get", f"crew/{file.name}", "-o", str(tmp_path / "copy"))
+                assert {row["state"] for row in ana.ok("ps")} == {"complete"}, offset
+        finally:
+            ana.stop_peer()

@@ -1,0 +1,21 @@
+"""What a newcomer trusts after asking for the cluster's CA over a connection that an attacker answers."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from cluster.api.group_links import GroupLink, new_secret, pin_of
+from cluster.client.pinned_ca import fetch_ca
+from cluster.node.certificates.authority import ClusterAuthority
+
+
+async def test_a_second_certificate_behind_the_pinned_one_is_not_trusted() -> None:
+    real, attackers = ClusterAuthority.make("real").pem, ClusterAuthority.make("attacker").pem
+
+    async def answer(request: web.BaseRequest) -> web.Response:
+        return web.Response(text=real + attackers)
+
+    async with RawTestServer(answer) as server:
+        link = GroupLink(f"http://127.0.0.1:{server.port}", "crew", new_secret(), pin_of(real))
+        assert await fetch_ca(link) == real.encode()
