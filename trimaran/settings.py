@@ -1,6 +1,7 @@
 """Options that the command line does not name: read from the environment, then from the settings file.
 
-The parser calls `fill_options` for each command line, and the menu calls `default_options`.
+The parser calls `fill_options` for each command line, and the menu calls `default_options`. Commands that sign in
+write the trackers to the file with `save_trackers`.
 
 The option `--base-port` is `TRIMARAN_BASE_PORT` in the environment, and `base_port` or `base-port` in the file.
 The file is TOML, and is named by `--config` or `TRIMARAN_CONFIG`; otherwise it is `config.toml` in the home.

@@ -1,7 +1,8 @@
 """Keys, certificate requests, the identities in certificates, and the TLS contexts of clients and peers.
 
 Nodes (`cluster/node/`), peers (`peer/home/identity.py`) and the trackers' client load their keys and certificates with
-this module. `cluster/node/certificates/authority.py` issues the certificates and owns the TLS contexts of nodes.
+this module. `cluster/node/certificates/authority.py` issues the certificates of nodes and operators, and owns the TLS
+contexts of nodes. `certificate_authority.py` issues the certificates of peers.
 
 A certificate names its holder by a URI in the subject alternative name: `trimaran:node:<id>`,
 `trimaran:operator:<name>` or `trimaran:peer:<peer_id>`. A `peer_id` is the SHA-256 of the key's SubjectPublicKeyInfo

@@ -1,6 +1,6 @@
 """`open_session`, which opens the peer of a home, and `LocalSession`, the session of the process that runs the peer.
 
-Commands call `open_session` through `trimaran/connections.py`:
+Commands call `open_session` through `trimaran/connections.py`, or for file links through `by_link.py`:
 
     session = await open_session(settings)
     try:
@@ -8,8 +8,8 @@ Commands call `open_session` through `trimaran/connections.py`:
     finally:
         await session.close()
 
-`LocalSession` signs users in and out with `accounts.py`. For sharing and downloads it starts the engine (`engine.py`), whose parts
-do the work.
+`LocalSession` signs users in and out with `accounts.py`. For sharing and downloads it starts the engine
+(`engine.py`), whose parts do the work.
 """
 
 from __future__ import annotations

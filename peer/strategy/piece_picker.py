@@ -1,7 +1,7 @@
 """The piece picker of one download: it knows which pieces are missing, requested and rare, and picks the next one.
 
-The request planner (`request_planner.py`) asks it for each piece to request. The picker applies these rules in this
-order:
+The scheduler (`scheduler.py`) owns it, and its parts keep it up to date. The request planner (`request_planner.py`) asks
+it for each piece to request. The picker applies these rules in this order:
 
 1. Pick only pieces that are missing, that the peer in question has, and that are not requested from any peer yet.
 2. Prefer the piece with the fewest copies among the linked peers. A rare piece is lost most easily, and other

@@ -2,7 +2,7 @@
 
 Sharing and downloads report changes with `announce` and `withdraw`. The announcer sends several changes together in one
 announcement. Without changes it sends an empty announcement from time to time, because the trackers forget a peer that
-is silent for too long (its lease ends).
+is silent for too long (its lease ends). The tracker agent (`agent.py`) runs it; the engine and the relay set its addresses.
 """
 
 from __future__ import annotations

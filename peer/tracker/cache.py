@@ -2,8 +2,8 @@
 answers.
 
 For each file of a group it has the id of the manifest, and some peers of its swarm. These peers can name further peers
-(peer exchange). `group_watch.py` and `download/peer_discovery.py` fill the cache, and downloads read it. It is saved in
-the home.
+(peer exchange). `group_watch.py` and `download/peer_discovery.py` fill the cache, and downloads and followed groups read
+it. The tracker agent (`agent.py`) saves it in the home.
 """
 
 from __future__ import annotations

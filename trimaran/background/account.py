@@ -49,7 +49,8 @@ def forget_account(home: Path) -> None:
 async def sign_in_if_needed(session: PeerSession, home: Path) -> None:
     """Sign in with the kept account if the home was never signed in, or if its session has expired.
 
-    Registers the account if the trackers do not know it yet. A user who signed out stays signed out.
+    Only the first sign-in registers the account, so a deleted user stays deleted.
+    A user who signed out stays signed out.
     """
     from peer.api import TrimaranError
     from peer.home.home import has_signed_in
@@ -66,7 +67,7 @@ async def sign_in_if_needed(session: PeerSession, home: Path) -> None:
     try:
         await session.login(account.user, account.password)
     except TrimaranError as error:
-        if error.code != "bad-credentials":
+        if error.code != "bad-credentials" or sign_in is not None:
             raise
         await session.register(account.user, account.password)
         await session.login(account.user, account.password)

@@ -1,4 +1,4 @@
-"""Questions of the menu: numbers, names, paths, and lists to pick from. The choices (`choices.py`) ask them.
+"""Questions of the menu: numbers, names, paths, and lists to pick from. `main.py` and `choices.py` ask them.
 
 An empty answer to a question without a default goes back to the menu. So does `b` where a list is shown.
 """
@@ -74,7 +74,9 @@ class Questions:
             path = Path(answer).expanduser()
             if path.exists():
                 return str(path)
-            self._console.print(Text(f"There is no {path}. (An empty answer goes back.)", "yellow"))
+            self._console.print(
+                Text(f"There is no {printable(str(path))}. (An empty answer goes back.)", "yellow")
+            )
 
     def folder(self, question: str, default: str) -> str:
         return str(Path(self.text(question, default)).expanduser())

@@ -1,6 +1,6 @@
 """Closing a connection at once, without sending what is still queued.
 
-The handler of event streams, Raft's connections and the piece server of a peer call `abort`.
+A tracker's HTTP server, Raft's connections and the piece server of a peer call `abort`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The leader's part: sending entries to the followers, and committing what a majority has on its disks.
 
-`Raft` (`raft.py`) passes acknowledgements, connections and heartbeats to it; `cluster/raft/proposals/` and
-`cluster/raft/membership/` append entries. The follower's part is `follower.py`.
+`Raft` (`raft.py`) passes acknowledgements and ticks to it, and `RaftCore` (`cluster/raft/core.py`) new connections.
+`elections.py` starts it; `cluster/raft/proposals/` and `cluster/raft/membership/` append entries.
+The follower's part is `follower.py`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The state of one Raft node, which all parts of the algorithm share.
+"""The state of one Raft node, which the algorithm, the membership, proposals and snapshots share.
 
 `RaftState` adds to PySyncObj's state (`syncobj_adapter.py`): the other nodes and their progress, whether the disk is
 full, and the two steps that every part needs: to wait for the disk, and to step down. `RaftHost` is the node around

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,7 +18,7 @@ from testkit.waiting import until
 def move_to_another_network(tracker: Path) -> None:
     """As if the machine had had another address when its tracker was last started."""
     config = load_config(tracker, environment={})
-    change_host(config, "192.0.2.99")
+    change_host(config, "127.0.0.99")
 
 
 def test_a_name_is_enough_and_no_password_is_readable_by_others(ana: Person) -> None:
@@ -71,4 +73,27 @@ async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(
     code, _ = ana.refusal("group", "list")
     assert code == 6  # no tracker runs now
     assert ana.answer("start")["started"]
-    assert "192.0.2.99" not in ana.answer("invite", "choir")["link"]
+    assert "127.0.0.99" not in ana.answer("invite", "choir")["link"]
+
+
+def let_session_expire(home: Path) -> None:
+    file = home / "session.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"expires_at": "2020-01-01T00:00:00Z"}))
+
+
+def test_the_peer_signs_in_after_a_long_absence_but_does_not_bring_back_a_deleted_user(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ben = person("ben")
+    ana.answer("group", "create", "travellers")
+    ben.answer("join", ana.answer("invite", "travellers")["link"], "--name", "ben")
+    ben.answer("stop")
+    let_session_expire(ben.home)
+    assert ben.answer("start")["started"]
+
+    ben.answer("stop")
+    let_session_expire(ben.home)
+    operator = ("--operator", str(ana.home / "tracker"))
+    ana.answer("cluster", "users", "delete", "ben", *operator)
+    assert ben.run("start").returncode != 0
+    assert "ben" not in ana.run("cluster", "users", "list", *operator).stdout
