@@ -419,7 +419,15 @@ class NaiveModel:
         if any(link.secret == x.secret_hash for link in links):
             return "conflict"
         links.append(
-            Record(secret=x.secret_hash, by=x.actor, at=x.at_ms, until=x.expires_ms, uses=x.uses, ask=x.ask)
+            Record(
+                secret=x.secret_hash,
+                by=x.actor,
+                at=x.at_ms,
+                until=x.expires_ms,
+                uses=x.uses,
+                ask=x.ask,
+                used=0,
+            )
         )
         self.log(x, x.actor, "invite", f"link {x.secret_hash[:8]}")
 
@@ -440,6 +448,7 @@ class NaiveModel:
     def use_link(self, x: c.EnterGroup | c.RegisterByLink, link: Record, user: str) -> None:
         row = self.groups[x.group]
         link.uses -= 1
+        link.used += 1
         row.links = [each for each in row.links if each.uses]
         if link.ask:
             if len(row.requests) >= limits.JOIN_REQUESTS_PER_GROUP_MAX:
@@ -759,7 +768,8 @@ class NaiveModel:
             "members": {m.user: (m.role, m.since, m.epoch) for m in row.members},
             "requests": [(r.user, r.at) for r in row.requests],
             "links": [
-                (each.secret[:8], each.by, each.at, each.until, each.uses, each.ask) for each in row.links
+                (each.secret[:8], each.by, each.at, each.until, each.uses, each.ask, each.used)
+                for each in row.links
             ],
             "log": row.log,
             "quarantine": sorted(

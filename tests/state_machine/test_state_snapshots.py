@@ -183,6 +183,7 @@ def test_a_snapshot_holds_the_rows_of_every_table() -> None:
         c.RegisterUser("fay", "h", 9),
         c.RequestJoin("g", "fay", 9),
         c.RejectRequest("g", "fay", "ann", 9),
+        c.SetQuota("users", 100),
     ]
     for command in commands:
         outcome = run(machine, command)

@@ -86,7 +86,18 @@ class Membership:
 
     def _enforce(self) -> None:
         self._state.set_members(self.current.voters, self.current.learners)
-        self._links.update(self.current)
+        self._update_links()
+
+    def _update_links(self) -> None:
+        """Dial the members in force, at the newest addresses that this node has heard of."""
+        members = self.current
+        index, introduced = self._introduced
+        if index > self.current_index:
+            for node in (*introduced.voters, *introduced.learners):
+                known = members.find(node.node_id)
+                if known is not None and known.key_fingerprint == node.key_fingerprint:
+                    members = members.with_address(node)
+        self._links.update(members)
 
     # -- nodes that may connect
 
@@ -103,12 +114,14 @@ class Membership:
         )
 
     def on_introduction(self, node_id: str, m: Introduction) -> None:
-        """Let the members connect that another member knows.
+        """Let the members connect that another member knows, and dial the addresses that it knows.
 
         Without this, a node that was away while members were added would refuse them all, even a new leader.
+        And a node that was away while all nodes moved would never find the leader.
         """
         if self.current.find(node_id) is not None and m.index > max(self.current_index, self._introduced[0]):
             self._introduced = (m.index, decode_configuration(m.configuration))
+            self._update_links()
 
     def _may_connect(self) -> Iterator[NodeInfo]:
         current = self.current

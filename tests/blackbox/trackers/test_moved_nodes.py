@@ -27,7 +27,15 @@ def test_nodes_whose_addresses_change_are_found_again(tmp_path: Path) -> None:
         others = ",".join(f"{node_id}=127.0.0.6:{_raft_port(nodes, node_id)}" for node_id in ("n2", "n3"))
         first = ["tracker", "run", "--data-dir", str(nodes.folder("n1")), "--peers", others]
         nodes.running["n1"] = Process([*first, "--name", "trackers.example"], {})
-        nodes.start("n2", "n3")
+        nodes.start("n2")
+        wait_for(
+            lambda: sum("//127.0.0.6:" in url for url in _addresses(nodes, "127.0.0.6").values()) == 2,
+            "two addresses",
+        )
+        # The last node starts under a leader that was not told its address.
+        operator = ("--operator", str(nodes.folder("n1")))
+        nodes.ok("cluster", "transfer", "n2", *operator, TRIMARAN_TRACKERS=f"https://127.0.0.6:{nodes.port}")
+        nodes.start("n3")
         wait_for(
             lambda: all("//127.0.0.6:" in url for url in _addresses(nodes, "127.0.0.6").values()),
             "all addresses",

@@ -4,7 +4,7 @@ from lone_node import LoneNode, entry, info
 
 from cluster.consensus import NodeInfo
 from cluster.raft.entries import Configuration, encode_configuration
-from cluster.raft.messages import Ack, AppendEntries, Removed
+from cluster.raft.messages import Ack, AppendEntries, Introduction, Removed
 
 REINSTALLED = NodeInfo("n3", "n3:1", "http://n3", "another key")
 
@@ -59,6 +59,15 @@ def test_it_is_dialled_anew_where_the_change_is_learned_in_one_step() -> None:
     node = LoneNode()
     node.links.clear()
     node.core.membership.on_snapshot_installed(1, Configuration((info(1), info(2), REINSTALLED)))
+    assert node.links == [("hang_up", "n3"), ("dial", "n3")]
+
+
+def test_a_node_that_was_away_dials_the_new_addresses_that_another_member_knows() -> None:
+    """All nodes have moved, and the leader does not know where this one is."""
+    node = LoneNode()
+    node.links.clear()
+    moved = NodeInfo("n3", "elsewhere:1", "http://elsewhere", info(3).key_fingerprint)
+    node.hear("n2", Introduction(9, encode_configuration(Configuration((info(1), info(2), moved)))))
     assert node.links == [("hang_up", "n3"), ("dial", "n3")]
 
 

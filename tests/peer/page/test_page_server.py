@@ -13,6 +13,7 @@ import pytest
 
 from peer.session.local import LocalSession
 from testkit.peers.sessions import Peers
+from testkit.ports import free_ports
 
 
 class Client:
@@ -72,7 +73,9 @@ async def test_a_code_is_of_no_use_to_another_user_of_the_machine(
 
 async def test_a_tab_stays_let_in_when_the_peer_restarts(peers: Peers, http: aiohttp.ClientSession) -> None:
     ana = await peers.open("ana")
-    page = Client(http, await ana.open_page())
+    with pytest.MonkeyPatch.context() as patch:  # other tests would take a usual port during the restart
+        patch.setattr("peer.page.server.PORT_FIRST", free_ports(1)[0])
+        page = Client(http, await ana.open_page())
     await page.enter()
     await peers.close(ana)
     ana = await peers.open("ana")

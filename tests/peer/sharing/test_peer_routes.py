@@ -82,7 +82,7 @@ class Party:
         self.peer_id = certificates.peer_id_of_key(key.public_key())
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.tls.check_hostname = False
-        certificates.trust(self.tls, ca)
+        self.tls.load_verify_locations(ca)
         if peers is not None:
             issued = peers.certify(certificates.peer_request(key), self.peer_id)
             write_durably(self.certificate_file, issued.pem.encode())
