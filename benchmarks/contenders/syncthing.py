@@ -56,8 +56,7 @@ class Syncthing(Contender):
             )
             command = ["syncthing", "serve", f"--home={home}", "--no-browser", "--no-upgrade", "--no-restart"]
             self.processes.append(Process(command, home / "log", prefix=host.prefix))
-        for home in self._homes[1:]:
-            self._wait(home, "globalBytes")
+            self._wait(home, "globalBytes")  # devices that all started at once have stalled here
 
     def go(self) -> Run:
         before, begun = self.cpu_seconds(), time.monotonic()
