@@ -207,10 +207,19 @@ def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[
         raise TokenError(TokenFault.KEY_UNKNOWN, "the token is signed with an unknown key")
     if key.valid_until_ms is not None and now_ms >= key.valid_until_ms:
         raise TokenError(TokenFault.KEY_RETIRED, "the token is signed with a retired key")
+    return key_id, _signed_payload(token, key.public_key.public_bytes_raw())
+
+
+@lru_cache(maxsize=4096)
+def _signed_payload(token: str, public_key: bytes) -> dict[str, Any]:
+    """Check the signature of a token, and return its payload. Raises `TokenError`.
+
+    It is cached, because a session comes with every request, and the check costs as much as the rest of a write.
+    """
     try:
         decoded: dict[str, Any] = jwt.decode(
             token,
-            key.public_key,
+            Ed25519PublicKey.from_public_bytes(public_key),
             algorithms=[ALGORITHM],
             # `_check_times` and `_convert` check the payload, with the caller's clock and more precise errors.
             options={
@@ -227,7 +236,7 @@ def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[
         raise TokenError(TokenFault.SIGNATURE, "the token's signature is wrong") from error
     except (jwt.PyJWTError, ValueError, TypeError) as error:
         raise TokenError(TokenFault.MALFORMED, "not a token") from error
-    return key_id, decoded
+    return decoded
 
 
 @lru_cache(maxsize=256)

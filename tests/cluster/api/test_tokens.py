@@ -69,6 +69,13 @@ def test_its_time() -> None:
     assert fault(TOKEN, NOW_MS - 60_001) is TokenFault.NOT_YET
 
 
+def test_a_token_that_was_accepted_is_refused_when_its_key_is_replaced_or_gone() -> None:
+    assert verify_token(TOKEN, KEYS, NOW_MS) == CLAIMS
+    replaced = {"n1-a": VerifyingKey("n1-a", Ed25519PrivateKey.generate().public_key())}
+    assert fault(TOKEN, keys=replaced) is TokenFault.SIGNATURE
+    assert fault(TOKEN, keys={}) is TokenFault.KEY_UNKNOWN
+
+
 def test_another_key_and_an_old_key() -> None:
     assert fault(sign_token(CLAIMS, Ed25519PrivateKey.generate(), "n1-a")) is TokenFault.SIGNATURE
     assert fault(sign_token(CLAIMS, KEY, "n9-z")) is TokenFault.KEY_UNKNOWN
