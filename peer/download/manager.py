@@ -237,10 +237,10 @@ class DownloadManager:
     async def resume(self, group: str, name: str) -> None:
         await self._find_or_raise(group, name).start()
 
-    async def interrupt(self, group: str, name: str) -> None:
-        """Pause the download of an interrupted `get`, unless another `get` waits for it."""
+    async def interrupt(self, group: str, name: str, *, except_version: str = "") -> None:
+        """Pause the downloads of a file that no `get` waits for. `except_version` is the id of a manifest."""
         for download in list(self.unfinished.values()):
-            if download.key[:2] == (group, name):
+            if download.key[:2] == (group, name) and download.key[2] != except_version:
                 await download.pause_if_unwanted()
 
     async def cancel(self, group: str, name: str) -> None:

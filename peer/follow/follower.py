@@ -341,6 +341,8 @@ class GroupFollower:
         followed, name = group.followed, file.name
         folder = Path(followed.folder)
         try:
+            # A restart has resumed the download of an earlier version. Paused, it is deleted when this one is complete.
+            await self._downloads.interrupt(followed.group, name, except_version=file.manifest_id)
             report = await self._downloads.get(
                 followed.group,
                 name,

@@ -9,6 +9,14 @@ from pathlib import Path
 import pytest
 
 from testkit.browser import Browser
+from testkit.ports import free_ports
+
+
+@pytest.fixture(autouse=True)
+def own_page_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tests that run at the same time would take a usual port while a peer restarts."""
+    monkeypatch.setattr("peer.page.server.PORT_FIRST", free_ports(1)[0])
+    monkeypatch.setattr("peer.page.server.PORTS", 1)
 
 
 @pytest.fixture

@@ -73,7 +73,7 @@ async def test_a_code_is_of_no_use_to_another_user_of_the_machine(
 
 async def test_a_tab_stays_let_in_when_the_peer_restarts(peers: Peers, http: aiohttp.ClientSession) -> None:
     ana = await peers.open("ana")
-    with pytest.MonkeyPatch.context() as patch:  # other tests would take a usual port during the restart
+    with pytest.MonkeyPatch.context() as patch:  # not the port that the peer would choose the second time
         patch.setattr("peer.page.server.PORT_FIRST", free_ports(1)[0])
         page = Client(http, await ana.open_page())
     await page.enter()

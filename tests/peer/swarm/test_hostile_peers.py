@@ -41,6 +41,11 @@ async def sends_too_much(transport: asyncio.Transport, length: int) -> None:
     transport.abort()
 
 
+async def sends_wrong_bytes(transport: asyncio.Transport, length: int) -> None:
+    transport.write(head(length) + b"x" * length)
+    transport.close()
+
+
 def misbehave(session: LocalSession, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace how one peer sends pieces."""
     assert session.engine is not None
@@ -75,13 +80,13 @@ async def test_a_download_completes_from_an_honest_seeder_beside_a_hostile_one(
 
 
 async def test_nothing_is_written_when_the_only_seeder_sends_wrong_pieces(
-    peers: Peers, tmp_path: Path
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = tmp_path / "hull.bin"
-    source.write_bytes(os.urandom(3 << 20))
+    source.write_bytes(os.urandom(1000))
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
-    silently_other_bytes(source)
+    misbehave(ada, sends_wrong_bytes, monkeypatch)  # a seeder with a damaged disk would withdraw the file
     getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there"))
     async with asyncio.timeout(10):
         while not (rows := await ben.ps()) or "sent wrong pieces" not in rows[0].reason:

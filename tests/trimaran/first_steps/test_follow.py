@@ -38,13 +38,15 @@ async def test_a_followed_group_survives_what_people_do(
 
     await reported(lambda report: report["here"] == 1)
 
-    # A new version in the middle of the old one, and a restart in the middle of the new one.
-    ben.answer("peer", "limits", "--down", "2M")
+    # A new version in the middle of the old one, and a restart in the middle of the new one, which a third replaces.
+    ben.answer("peer", "limits", "--down", "200K")
     old, new = os.urandom(8 << 20), os.urandom(8 << 20)
     share(film, old)
     await reported(lambda report: report["coming"] == 1)
-    share(film, new)
+    share(film, os.urandom(8 << 20))
+    await reported(lambda report: report["coming"] == 1)
     ben.answer("stop")
+    share(film, new)
     (crew / "notes.txt").write_text("mine")
     share(notes, b"second")
     ben.answer("start")
