@@ -70,9 +70,14 @@ class ShareCatalog:
     def __init__(self, context: SharingContext) -> None:
         self._context = context
         self.records: dict[ShareKey, ShareRecord] = {}
+        self._being_replaced: dict[ShareKey, ShareRecord] = {}  # taken out of `records` by `replacing`
         # One inspection of a share at a time. Weak: a lock exists only while an inspection holds it or waits for it.
         self._locks: WeakValueDictionary[ShareKey, asyncio.Lock] = WeakValueDictionary()
         self._is_stopped = threading.Event()
+
+    def listed(self) -> list[ShareRecord]:
+        """Return the shares that users see. A version that is being replaced is listed until the new one is saved."""
+        return list((self._being_replaced | self.records).values())
 
     def find(self, group: str, name: str) -> list[ShareRecord]:
         """Return all versions of a shared file."""
@@ -328,19 +333,22 @@ class ShareCatalog:
         their records for `save_complete`; if the body raises, offers them again."""
         replaced = self._other_versions_at(new)
         for record in replaced:
-            self.records.pop(record.key, None)
+            self._being_replaced[record.key] = self.records.pop(record.key)
             self.stop_offering(record, "another version replaces it")
-        for record in replaced:
-            swarm = self._context.swarms.get(record.manifest_id)
-            if swarm is not None and swarm.content.path == Path(record.path):
-                await self._serve_from_another_path(swarm)
         try:
+            for record in replaced:
+                swarm = self._context.swarms.get(record.manifest_id)
+                if swarm is not None and swarm.content.path == Path(record.path):
+                    await self._serve_from_another_path(swarm)
             yield replaced
         except (OSError, TrimaranError):
             for record in replaced:
                 self.records[record.key] = record
                 await self.check(record)
             raise
+        finally:
+            for record in replaced:
+                self._being_replaced.pop(record.key, None)
 
     def _other_versions_at(self, new: ShareRecord) -> list[ShareRecord]:
         """Return the other versions of the same shared file that are stored at the path of `new`."""

@@ -13,6 +13,7 @@ import unicodedata
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -37,6 +38,7 @@ class Publisher:
     def __init__(self, context: SharingContext, catalog: ShareCatalog) -> None:
         self._context = context
         self._catalog = catalog
+        self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     async def share(
         self,
@@ -49,9 +51,11 @@ class Publisher:
         exclude: Sequence[str] = (),
         takes_secrets: bool = False,
         watch: bool = False,
+        only_if_shared: bool = False,
         on_progress: OnProgress,
     ) -> ShareReport:
-        """Publish a file or folder to a group; see `PeerSession.share`."""
+        """Publish a file or folder to a group; see `PeerSession.share`. With `only_if_shared`, raise TrimaranError
+        instead if the user has unshared it meanwhile."""
         context = self._context
         await self._ensure_member(group)  # before hashing, which may take long
         source = await asyncio.get_running_loop().run_in_executor(
@@ -74,7 +78,6 @@ class Publisher:
             await asyncio.to_thread(
                 context.database.put_signatures, str(source.path), manifest.id, source.signatures
             )
-        await self.publish(manifest, group, name, replace=replace)
         record = ShareRecord(
             group=group,
             name=name,
@@ -90,9 +93,13 @@ class Publisher:
             watch=watch,
             group_id=context.agent.credentials.group_id(group),
         )
-        async with self._catalog.replacing(record) as replaced:
-            await self._catalog.save_complete(record, source.signatures, replaced)
-        self._catalog.offer(record, manifest, Content(source.path, manifest.layout, source.signatures))
+        async with self._lock(group, name):
+            if only_if_shared:
+                self._find_or_raise(group, name)
+            await self.publish(manifest, group, name, replace=replace)
+            async with self._catalog.replacing(record) as replaced:
+                await self._catalog.save_complete(record, source.signatures, replaced)
+            self._catalog.offer(record, manifest, Content(source.path, manifest.layout, source.signatures))
         await self._flush_announcements()
         return ShareReport(
             group=group,
@@ -107,6 +114,18 @@ class Publisher:
     async def unshare(self, group: str, name: str) -> int:
         """Stop sharing all versions of a file. The files stay on the disk. Return the trackers' revision."""
         await self._ensure_member(group)
+        async with self._lock(group, name):
+            for record in self._find_or_raise(group, name):
+                await self._catalog.delete(record)
+        await self._flush_announcements()
+        return self._context.agent.announcer.revision
+
+    def _lock(self, group: str, name: str) -> asyncio.Lock:
+        """Return the lock under which a file is published or unshared. So the trackers and the catalog see two commands
+        for one file in the same order."""
+        return self._locks.setdefault((group, name), asyncio.Lock())
+
+    def _find_or_raise(self, group: str, name: str) -> list[ShareRecord]:
         records = self._catalog.find(group, name)
         if not records:
             raise TrimaranError(
@@ -115,10 +134,7 @@ class Publisher:
                 code="not-shared",
                 hint="See what it shares with: trimaran ps",
             )
-        for record in records:
-            await self._catalog.delete(record)
-        await self._flush_announcements()
-        return self._context.agent.announcer.revision
+        return records
 
     async def _ensure_member(self, group: str) -> None:
         """Raises TrimaranError if the user may not share in the group."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -62,6 +63,53 @@ async def test_a_watched_folder_is_shared_again_when_it_is_quiet(peers: Peers, t
             await asyncio.sleep(0.02)
     await get(ben, "photos", tmp_path / "there")
     assert names(tmp_path / "there/photos") == {"b.jpg"}
+
+
+async def test_ps_lists_a_share_at_every_moment_of_its_replacement(peers: Peers, tmp_path: Path) -> None:
+    photos = make_folder(tmp_path / "photos")
+    ada = await peers.open("ada")
+    await share(ada, photos)
+    (photos / "b.jpg").write_bytes(b"b")
+    sharing = asyncio.create_task(
+        ada.share(photos, "boats", None, replace=True, algorithm=None, on_progress=ignore)
+    )
+    row_counts = set()
+    while not sharing.done():
+        row_counts.add(len(await ada.ps()))
+        await asyncio.sleep(0)
+    await sharing
+    assert row_counts == {1}
+
+
+@pytest.mark.parametrize("step", ["share", "publish"])
+async def test_unshare_holds_while_a_watched_folder_is_being_shared_again(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    photos = make_folder(tmp_path / "photos")
+    ada = await peers.open("ada")
+    await ada.share(photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    assert ada.engine is not None
+    began = {name: asyncio.Event() for name in ("share", "publish")}
+    ended = {name: asyncio.Event() for name in began}
+
+    def observed(name: str, method: Any) -> Any:
+        async def call(*arguments: Any, **options: Any) -> Any:
+            began[name].set()
+            try:
+                return await method(*arguments, **options)
+            finally:
+                ended[name].set()
+
+        return call
+
+    for name in began:
+        monkeypatch.setattr(ada.engine.publisher, name, observed(name, getattr(ada.engine.publisher, name)))
+    (photos / "b.jpg").write_bytes(b"b")
+    async with asyncio.timeout(20):
+        await began[step].wait()
+        await ada.unshare("boats", "photos")
+        await ended["share"].wait()
+    assert await ada.ps() == []
 
 
 async def test_a_watched_file_is_shared_again_if_it_changed_while_the_peer_was_off(
