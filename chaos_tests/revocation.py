@@ -110,10 +110,7 @@ class Setup:
         )
 
     async def followed(self, seconds: float = 20.0) -> str:
-        """The tracker that the seeder follows: its heartbeats pass the proxy.
-
-        `peer run` has a second stream, for requests to join. If the two use different trackers, they are moved to one.
-        """
+        """The tracker that the seeder follows: its heartbeats pass the proxy."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             before = {n: self.cluster.links.users[n].backward.passed_bytes for n in self.cluster.node_ids}
@@ -121,11 +118,6 @@ class Setup:
             grown = [n for n in before if self.cluster.links.users[n].backward.passed_bytes > before[n]]
             if len(grown) == 1:
                 return grown[0]
-            if grown:
-                for node_id in before.keys() - {grown[0]}:
-                    self.cluster.links.users[node_id].cut()
-                await asyncio.sleep(4.0)  # a stream leaves two silent trackers in this time
-                self.cluster.heal()
         raise TimeoutError("the seeder listens to no tracker")
 
     async def lead_elsewhere(self, number: int) -> str:

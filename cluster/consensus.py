@@ -181,6 +181,9 @@ class Consensus(Protocol):
     def clock_ahead_ms(self) -> int:
         """Return how far this node's wall clock is ahead of the other nodes' clocks; negative if it is behind."""
 
+    def leader_and_term(self) -> tuple[str | None, int]:
+        """Return these two fields of `status`. Every answer has them, and a whole status takes much longer."""
+
     def is_leader(self) -> bool:
         """Whether this node is the leader, and has applied all commands of earlier leaders."""
 

@@ -294,6 +294,8 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     memory_bytes: int = 128 << 20
     algorithm: Literal["sha256", "blake3"] = "sha256"
     map_port: bool = False  # ask the router to forward a port to this peer
+    # Called when the requests to join any group of the user may have changed.
+    on_join_requests: Callable[[], None] = lambda: None
     guests: GuestAddress | None = None  # None: as at the last start
 
 

@@ -252,6 +252,8 @@ def mutual_context(protocol: int, ca: Path, certificate: Path, key: Path) -> ssl
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0  # no client resumes a session, and the tickets take a fifth of a handshake
     load_chain(context, certificate, key)
     trust(context, ca, certificate)
     return context

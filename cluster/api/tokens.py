@@ -57,14 +57,14 @@ class VerifyingKey(Struct, frozen=True):
     """A node's public key. `valid_until_ms` is set for a retired key, whose signatures are valid until then."""
 
     key_id: str
-    public_key: Ed25519PublicKey
+    public_key: bytes  # raw Ed25519
     valid_until_ms: int | None = None
 
     @classmethod
     def from_raw(cls, key_id: str, raw: bytes, valid_until_ms: int | None = None) -> VerifyingKey:
         """Create a key from its 32 raw bytes. Raises `ValueError` when they are no key."""
         try:
-            return cls(key_id, Ed25519PublicKey.from_public_bytes(raw), valid_until_ms)
+            return cls(key_id, Ed25519PublicKey.from_public_bytes(raw).public_bytes_raw(), valid_until_ms)
         except UnsupportedAlgorithm as error:  # pragma: no cover - a build of OpenSSL without Ed25519
             raise ValueError("this machine's OpenSSL has no Ed25519") from error
 
@@ -207,7 +207,7 @@ def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[
         raise TokenError(TokenFault.KEY_UNKNOWN, "the token is signed with an unknown key")
     if key.valid_until_ms is not None and now_ms >= key.valid_until_ms:
         raise TokenError(TokenFault.KEY_RETIRED, "the token is signed with a retired key")
-    return key_id, _signed_payload(token, key.public_key.public_bytes_raw())
+    return key_id, _signed_payload(token, key.public_key)
 
 
 @lru_cache(maxsize=4096)

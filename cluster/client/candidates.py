@@ -1,4 +1,5 @@
-"""The order in which a client asks the trackers. `failover.py` and `watch_stream.py` follow it.
+"""The order in which a client asks the trackers, and how long it waits for each. `failover.py` and `watch_stream.py`
+follow both.
 
 The trackers that the user gave come first, in the user's order, then those learnt from the cluster. A tracker that
 failed is asked last for a while: for `OPEN_SECONDS` after the first failure, and for twice as long after each further
@@ -11,6 +12,7 @@ This module does no I/O: the caller gives the time, in seconds of a monotonic cl
 from __future__ import annotations
 
 import random
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -21,6 +23,9 @@ OPEN_SECONDS_MAX = 30.0
 ROUND_SECONDS = 0.1  # the pause after the first round in which no tracker could answer
 ROUND_SECONDS_MAX = 2.0
 LEARNT_MAX = 16
+PATIENCE_SECONDS_MIN = 0.5
+PATIENCE_SECONDS_MAX = 4.0
+PATIENCE_FACTOR = 4.0  # times the duration of recent attempts
 
 
 @dataclass(slots=True)
@@ -40,6 +45,20 @@ class Candidates:
         self._jitter = jitter
         self._by_url = {url: Candidate(url, is_given=True) for url in urls}
         self.node_count: int | None = None  # of the cluster; None until a tracker has told it
+        self._recent_seconds = deque([0.0, 0.0], maxlen=2)  # the durations of the latest attempts
+
+    def attempt_took(self, seconds: float) -> None:
+        """Record how long an attempt lasted, whether the tracker answered or not."""
+        self._recent_seconds.append(seconds)
+
+    def patience_seconds(self, round_number: int = 1) -> float:
+        """Return how long to wait for a connection. The time doubles with each round over all trackers.
+
+        One slow attempt may mean a dead tracker, which the client must leave soon. Two in a row mean a slow network or a
+        busy cluster. Then the client waits longer, because each new connection costs a tracker another TLS handshake.
+        """
+        first_round = max(PATIENCE_SECONDS_MIN, PATIENCE_FACTOR * min(self._recent_seconds))
+        return backoff_seconds(round_number, first_round, PATIENCE_SECONDS_MAX)
 
     def urls(self) -> list[str]:
         return list(self._by_url)

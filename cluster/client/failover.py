@@ -2,7 +2,7 @@
 
 `TrackerPool` (`tracker_pool.py`) passes each request of the client to `Failover.call`. A call proceeds in rounds. A
 round asks each tracker once, in the order of `candidates.py`. When a tracker cannot be reached or cannot answer now (it
-has no leader, say), the call asks the next one at once. When a tracker is silent for `HEDGE_SECONDS`, the call asks the
+has no leader, say), the call asks the next one at once. When a tracker is silent for too long, the call asks the
 next one as well, and takes the first answer (a hedged request). Between two rounds there is a pause, which grows.
 
 A refusal that depends on the clock or the knowledge of one node, such as that of an expired session, is final only when
@@ -28,10 +28,8 @@ from cluster.client.http_exchange import Answered, End, Exchange, Failed, Refuse
 
 _log = logging.getLogger("trimaran.trackers")
 
-CONNECT_SECONDS = 0.5
-CONNECT_SECONDS_MAX = 5.0
 ATTEMPT_SECONDS = 6.0
-HEDGE_SECONDS = 0.7
+ANSWER_SECONDS = 0.2  # after the time for a connection and this time, the next tracker is asked as well
 
 
 @dataclass(slots=True)
@@ -98,7 +96,7 @@ class Failover:
             while (waiting or running) and self._clock() < call.ends_at:
                 if waiting:
                     url = waiting.popleft()
-                    running[self._start_attempt(call, url)] = url
+                    running[asyncio.create_task(self._attempt(call, url))] = url
                 done, _ = await asyncio.wait(
                     running,
                     timeout=self._wait_seconds(call, has_next=bool(waiting)),
@@ -121,21 +119,23 @@ class Failover:
                 task.cancel()
             await asyncio.gather(*running, return_exceptions=True)
 
-    def _start_attempt(self, call: _Call, url: str) -> asyncio.Task[End]:
-        remaining = call.ends_at - self._clock()
-        # A busy tracker may take long for a TLS handshake, so later rounds wait longer for the connection.
-        connect_seconds = backoff_seconds(call.rounds, CONNECT_SECONDS, CONNECT_SECONDS_MAX)
-        total_seconds = min(ATTEMPT_SECONDS, remaining) if call.request.is_repeatable else remaining
-        return asyncio.create_task(
-            self._exchange.perform(
-                url, call.request, connect_seconds=connect_seconds, total_seconds=total_seconds
-            )
+    async def _attempt(self, call: _Call, url: str) -> End:
+        started_at = self._clock()
+        remaining = max(call.ends_at - started_at, 0.001)  # for aiohttp, 0 means no limit
+        end = await self._exchange.perform(
+            url,
+            call.request,
+            connect_seconds=self._candidates.patience_seconds(call.rounds),
+            total_seconds=min(ATTEMPT_SECONDS, remaining) if call.request.is_repeatable else remaining,
         )
+        self._candidates.attempt_took(self._clock() - started_at)
+        return end
 
     def _wait_seconds(self, call: _Call, *, has_next: bool) -> float:
         """Return how long to wait for the running attempts before the next tracker is asked as well."""
         remaining = max(0.0, call.ends_at - self._clock())
-        return min(remaining, HEDGE_SECONDS) if has_next and call.request.is_repeatable else remaining
+        hedge_seconds = self._candidates.patience_seconds() + ANSWER_SECONDS
+        return min(remaining, hedge_seconds) if has_next and call.request.is_repeatable else remaining
 
     def _handle_end(self, call: _Call, url: str, end: End, *, has_others: bool) -> Answered | None:
         """Return the answer of an attempt, or None after a failure. Raises a refusal, which is final.

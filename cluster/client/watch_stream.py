@@ -36,8 +36,6 @@ from cluster.client.http_exchange import (
 _log = logging.getLogger("trimaran.trackers")
 
 SILENCE_SECONDS = 1.0
-CONNECT_SECONDS = 0.5
-CONNECT_SECONDS_MAX = 4.0
 EVENT_BYTES_MAX = 16 << 20
 
 
@@ -135,7 +133,7 @@ class Follower:
             for url in self._candidates.ranked(self._clock()):
                 self._has_heartbeat = False
                 try:
-                    connect = backoff_seconds(failed_rounds + 1, CONNECT_SECONDS, CONNECT_SECONDS_MAX)
+                    connect = self._candidates.patience_seconds(failed_rounds + 1)
                     async for item in self._follow_one(url, request(self._revision), connect):
                         yield item
                 except (_StreamEndedError, ApiProblem) as error:

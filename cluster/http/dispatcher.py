@@ -76,16 +76,18 @@ _FIELD_NAME = re.compile(r"field `([^`]+)`")
 _LENGTH = re.compile(r"Expected 'str' of length (<=|>=) (\d+)")
 
 
-def build_router(handlers: dict[str, Handler]) -> web.UrlDispatcher:
-    """Return aiohttp's router for the route table. Raises `ValueError` for a route without handler, or the reverse."""
+def build_routers(handlers: dict[str, Handler]) -> dict[tuple[str, int], web.UrlDispatcher]:
+    """Return a router of aiohttp for each method and number of slashes. A single router would try most routes for each
+    request, which takes a tenth of a write. Raises `ValueError` for a route without handler, or the reverse."""
     if wrong := handlers.keys() ^ BY_NAME.keys():
         raise ValueError(
             f"a route without a handler, or a handler without a route: {', '.join(sorted(wrong))}"
         )
-    router = web.UrlDispatcher()
+    routers: dict[tuple[str, int], web.UrlDispatcher] = {}
     for route in ROUTES:
+        router = routers.setdefault((route.method, route.path.count("/")), web.UrlDispatcher())
         router.add_route(route.method, route.path, handlers[route.name])  # type: ignore[arg-type]
-    return router
+    return routers
 
 
 class Dispatcher:
@@ -100,7 +102,7 @@ class Dispatcher:
         self._service = service
         self._handlers = handlers
         self._identified = identified
-        self._router = build_router(handlers)
+        self._routers = build_routers(handlers)
         settings = service.settings
         self._requests = Budget(settings.requests_max, settings.caller_requests_max)
         self._changes = RateLimit(
@@ -142,7 +144,7 @@ class Dispatcher:
                 ProblemError(kinds.INTERNAL, "The tracker met an unexpected error; it is in the node's log.")
             )
         finally:
-            if request is not None:
+            if request is not None and request.body_bytes:
                 self._body_bytes.give_back(request.caller, request.body_bytes)
         service.metrics.request(route_name, response.status, service.monotonic() - started)
         return response
@@ -174,13 +176,21 @@ class Dispatcher:
 
     async def _find_route(self, http_request: web.BaseRequest) -> tuple[Route, dict[str, str]]:
         """Return the route and the parameters in the path. Raises `ProblemError`."""
-        match = await self._router.resolve(http_request)  # type: ignore[arg-type]
-        if isinstance(match.http_exception, web.HTTPMethodNotAllowed):
-            allowed = ", ".join(sorted(match.http_exception.allowed_methods))
-            raise ProblemError(kinds.METHOD_NOT_ALLOWED, f"This resource allows {allowed}.")
-        if match.http_exception is not None:
-            raise ProblemError(kinds.NO_SUCH_ROUTE, "There is nothing at this path.")
-        return BY_NAME[match.handler.__name__], dict(match)
+        router = self._routers.get((http_request.method, http_request.rel_url.raw_path.count("/")))
+        if router is not None:
+            match = await router.resolve(http_request)  # type: ignore[arg-type]
+            if match.http_exception is None:
+                return BY_NAME[match.handler.__name__], dict(match)
+        allowed: set[str] = set()
+        for router in self._routers.values():
+            match = await router.resolve(http_request)  # type: ignore[arg-type]
+            if isinstance(match.http_exception, web.HTTPMethodNotAllowed):
+                allowed |= match.http_exception.allowed_methods
+        if allowed:
+            raise ProblemError(
+                kinds.METHOD_NOT_ALLOWED, f"This resource allows {', '.join(sorted(allowed))}."
+            )
+        raise ProblemError(kinds.NO_SUCH_ROUTE, "There is nothing at this path.")
 
     async def _check(self, request: Request) -> None:
         """Check the caller, then the Idempotency-Key and the body, and store them in `request`. Raises `ProblemError`.

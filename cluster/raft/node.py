@@ -157,6 +157,10 @@ class RaftNode:
     def clock_ahead_ms(self) -> int:
         return self.core.wall_clocks.ahead_ms()
 
+    def leader_and_term(self) -> tuple[str | None, int]:
+        state = self.core.state
+        return state.leader_id, state.term
+
     def is_leader(self) -> bool:
         return self._core is not None and not self._core.state.stopped and self._core.state.is_acting_leader
 

@@ -7,6 +7,8 @@ Names and types follow the conventions of Prometheus: https://prometheus.io/docs
 
 from __future__ import annotations
 
+from functools import cache
+
 from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector, generate_latest
 from prometheus_client.registry import Collector
 
@@ -18,19 +20,23 @@ class Metrics:
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
-        self._requests = Counter(
+        requests = Counter(
             "trimaran_http_requests", "Requests answered", ["route", "status"], registry=self._registry
         )
-        self._seconds = Histogram(
+        seconds = Histogram(
             "trimaran_http_request_seconds",
             "Time from the request's headers to its answer",
             ["route"],
             buckets=_SECONDS,
             registry=self._registry,
         )
-        self._proposals = Counter(
+        proposals = Counter(
             "trimaran_proposals", "Proposals by how they ended", ["end"], registry=self._registry
         )
+        # `labels` checks its arguments under a lock, which takes longer than the counting.
+        self._requests = cache(requests.labels)
+        self._seconds = cache(seconds.labels)
+        self._proposals = cache(proposals.labels)
         self._log_writes = Histogram(
             "trimaran_log_write_seconds",
             "Time until a write to the log was synced to the disk",
@@ -40,11 +46,11 @@ class Metrics:
         ProcessCollector(registry=self._registry)  # memory, descriptors and processor time, on Linux
 
     def request(self, route: str, status: int, seconds: float) -> None:
-        self._requests.labels(route, status).inc()
-        self._seconds.labels(route).observe(seconds)
+        self._requests(route, status).inc()
+        self._seconds(route).observe(seconds)
 
     def proposal(self, end: str) -> None:
-        self._proposals.labels(end).inc()
+        self._proposals(end).inc()
 
     def log_written(self, seconds: float) -> None:
         self._log_writes.observe(seconds)

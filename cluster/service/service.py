@@ -190,9 +190,13 @@ class Service:
 
     def envelope(self) -> dict[str, Any]:
         """Return the fields of every answer: the node, the leader, the term and the revision."""
-        status = self.consensus.status()
-        revision = self.machine.state.revision
-        return {"node": status.node_id, "leader": status.leader, "term": status.term, "revision": revision}
+        leader, term = self.consensus.leader_and_term()
+        return {
+            "node": self.consensus.node_id,
+            "leader": leader,
+            "term": term,
+            "revision": self.machine.state.revision,
+        }
 
     def clock_error(self) -> str:
         """Return how wrong this node's clock is, by the clocks of the other nodes; "" while it is right."""

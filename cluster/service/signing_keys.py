@@ -51,7 +51,7 @@ class KeyRing(Mapping[str, VerifyingKey]):
         row = self._machine.state.signing_keys.get(key_id)
         if row is None:
             raise KeyError(key_id)
-        return VerifyingKey.from_raw(key_id, row.public_key, row.valid_until_ms)
+        return VerifyingKey(key_id, row.public_key, row.valid_until_ms)
 
     def __iter__(self) -> Iterator[str]:
         return (key_id for key_id, _ in self._machine.state.signing_keys.items())

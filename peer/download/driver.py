@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Executor
 from typing import Final, Protocol, TypeVar
@@ -35,6 +36,9 @@ from peer.swarm.swarm import Swarm
 log = logging.getLogger("trimaran.peer.download")
 
 SYNC_SECONDS: Final = 2.0
+SPARE_BYTES_MAX: Final = (
+    8 << 20
+)  # in buffers that are used again, because new memory costs a page fault for each page
 FAILURES_SHOWN_MAX: Final = 3  # of links, in one message
 NOBODY_RUNS: Final = "no peer that has this file is running"
 ONLY_WRONG_PIECES: Final = "the peers that have this file sent wrong pieces, and are not asked again"
@@ -104,6 +108,7 @@ class DownloadDriver:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._part = part
         self._synced_bytes = 0
+        self._spare_buffers: deque[memoryview] = deque(maxlen=SPARE_BYTES_MAX // layout.piece_bytes)
         self._must_sync = asyncio.Event()
         self._peer_client = peer_client
         self._executor = executor
@@ -143,6 +148,7 @@ class DownloadDriver:
             self._syncer.cancel()
             await asyncio.gather(self._syncer, return_exceptions=True)
         await asyncio.gather(*self._requests.values(), *self._writes, return_exceptions=True)
+        self._spare_buffers.clear()
 
     # --- events and actions ---------------------------------------------------------------------
 
@@ -217,7 +223,7 @@ class DownloadDriver:
                 if (request := self._requests.get(action.request)) is not None:
                     request.cancel()
             case ev.PushHave():
-                self._links.push_have(self.swarm, action.pieces)
+                self._links.push_have(self.swarm)
                 self._announce(self.swarm)
             case ev.Connect():
                 self._links.open(self.swarm, self.group, Endpoint(action.peer_id, action.addresses))
@@ -264,7 +270,8 @@ class DownloadDriver:
             if answer.piece < 0 or not want >> answer.piece & 1:
                 raise FetchError(Failure.MALFORMED, "a piece that was not asked for")
             self.feed(ev.PieceStarted(action.request, answer.piece))
-            return piece_buffer(layout.piece_length(answer.piece))
+            length, spare = layout.piece_length(answer.piece), self._spare_buffers
+            return spare.pop() if spare and len(spare[-1]) == length else piece_buffer(length)
 
         def received(count: int) -> None:
             self.feed(ev.BytesArrived(action.request, count))
@@ -287,6 +294,7 @@ class DownloadDriver:
             self.feed(ev.PieceFailed(action.request, Failure.LOCAL))
             self._fail(error)
             return
+        self._spare_buffers.append(piece)
         if not is_right:
             log.warning("peer %s sent a wrong piece %d of %s", action.peer_id, index, self.swarm.manifest_id)
             if await self._is_damaged_at_sender(action.peer_id, index):

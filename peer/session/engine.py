@@ -319,6 +319,9 @@ class Engine:
         self.downloads.rights_changed()
         self.guest_links.check()
 
+    def join_requests_changed(self) -> None:
+        self.settings.on_join_requests()
+
     def guest_links_allowed(self, group: str, allowed: bool) -> None:
         self.guest_links.set_allowed(group, allowed)
 

@@ -227,7 +227,7 @@ class ShareCatalog:
             swarm.remove_pieces(lost)
             links.reopen(swarm)
         elif new:
-            links.push_have(swarm, new)
+            links.push_have(swarm)
 
     def stop_offering(self, record: ShareRecord, reason: str) -> None:
         """Stop offering a share to its group under its name. The same content may still be offered to other groups, or

@@ -135,11 +135,12 @@ class Uploads:
                     left = memoryview(block)  # not bytes, which asyncio would copy again and again
                     while left:
                         data, left = left[:WRITE_BYTES], left[WRITE_BYTES:]
+                        length -= len(data)
                         async with asyncio.timeout(WRITE_SECONDS_MAX):
                             await response.write(data)
+                            if not length:
+                                await response.write_eof()
                         self._slots.add_bytes(len(data), self._loop.time())
-            async with asyncio.timeout(WRITE_SECONDS_MAX):
-                await response.write_eof()
         except BaseException:
             # The answer has begun, so only the end of the connection can report the error.
             if response.prepared:

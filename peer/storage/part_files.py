@@ -43,6 +43,8 @@ _WRONG_TYPE: Final = (errno.ELOOP, errno.EISDIR, errno.ENOTDIR, errno.EPERM)
 # macOS has neither of the two. There, pieces are written through the page cache.
 _DIRECT: Final = getattr(os, "O_DIRECT", 0)
 _HUGE_PAGES: Final = getattr(mmap, "MADV_HUGEPAGE", 0)
+# Smaller pieces go through the page cache: their files are small, and uploads then need not read them from the disk.
+_DIRECT_PIECE_BYTES_MIN: Final = 1 << 20
 # The file mode mask of this process. Reading it means setting it for all threads, so it is read only once.
 PROCESS_UMASK: Final = os.umask(0o077)
 os.umask(PROCESS_UMASK)
@@ -69,7 +71,7 @@ class PartFile:
         self._mode = _mode(layout.files[0], umask)
         self._file = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
         self._direct = -1
-        if _DIRECT:
+        if _DIRECT and layout.piece_bytes >= _DIRECT_PIECE_BYTES_MIN:
             with suppress(OSError):  # some file systems cannot
                 self._direct = os.open(path, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC | _DIRECT)
 

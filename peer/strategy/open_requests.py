@@ -128,7 +128,8 @@ class OpenRequests:
             last_received_at=now,
             wanted=wanted,
             peer_bytes_before=source.delivery.total_bytes,
-            is_latency_probe=is_first,
+            is_latency_probe=is_first
+            and source.has_sent_piece,  # the very first request waits for a handshake
         )
         self._next_number += 1
         self._by_number[request.number] = request

@@ -23,6 +23,9 @@ LEECHER_LINKS_MAX: Final = 6
 # A leecher with this many links to leechers refuses more. A newcomer knows only the peers that came earlier. Without this
 # limit all newcomers would link to the first few peers, which would then do all the uploading.
 LEECHER_LINKS_ACCEPTED_MAX: Final = 12
+# A download with so many links opens further ones one at a time: it may end before it needs them.
+FIRST_LINKS: Final = 8
+FURTHER_LINK_SECONDS: Final = 0.25
 CONNECTING_MAX: Final = 16
 REPORT_AFTER_LINK_FAILURES: Final = 2
 DROPPED_PEER_FAILURES: Final = 4  # a dropped peer is treated like one with this many link failures
@@ -50,6 +53,7 @@ class PeerList:
         self.link_count = 0
         self.open_links_at: float | None = 0.0  # when to call `open_links`; None: not before the next event
         self._connecting = 0
+        self._further_link_at = 0.0
         self._banned: set[str] = set()
         # Peers that only other peers named: no tracker did, and no link reached them.
         self._unverified: set[str] = set()
@@ -212,6 +216,11 @@ class PeerList:
         room = min(LINKS_MAX - self.link_count, CONNECTING_MAX) - self._connecting
         if room <= 0:
             return  # the end of any link or attempt sets `open_links_at` again
+        if self.link_count >= FIRST_LINKS:
+            if now < self._further_link_at:
+                self._open_links_by(self._further_link_at)
+                return
+            room, self._further_link_at = 1, now + FURTHER_LINK_SECONDS
         seeders: list[SourcePeer] = []
         leechers: list[SourcePeer] = []
         for source in self.sources.values():

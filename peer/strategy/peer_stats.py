@@ -16,6 +16,7 @@ from peer.strategy.request import Request
 
 PIPELINE_DEPTH_MAX: Final = 64
 MANY_LINKS: Final = 6  # with this many links, a leecher always has other downloaders to send to
+BYTES_PER_CONNECTION_MIN: Final = 4 << 20  # in a crowd, a peer must send so much for each further connection
 ASSUMED_BYTES_PER_SECOND: Final = 64 * 1024.0  # of a peer that has not sent anything yet
 STALL_SECONDS_MIN: Final = 3.0
 QUEUED_SECONDS_MIN: Final = 12.0  # before the first byte: the request may wait for an upload slot
@@ -105,12 +106,18 @@ class SourcePeer:
         The second extra request waits while the peer sends the first one. A leecher in a crowd does not get it: it sends
         to other downloaders in between, and another peer may have the piece sooner. A peer that has not sent anything yet
         gets one request.
+
+        Each open request has its own connection. In a crowd most peers send only a few pieces, and further TLS handshakes
+        would cost more than these pieces. So there the depth grows with what the peer has sent.
         """
         if not self.has_sent_piece:
             return 1
-        path_bytes = 2.0 * self.latency.seconds * self.delivery.bytes_per_second
-        extra = 2 if self.is_complete or link_count < MANY_LINKS else 1
-        return min(extra + int(path_bytes / piece_bytes), self.pipeline_depth_max, PIPELINE_DEPTH_MAX)
+        on_path = int(2.0 * self.latency.seconds * self.delivery.bytes_per_second / piece_bytes)
+        is_crowd = link_count >= MANY_LINKS
+        if is_crowd:
+            on_path = min(on_path, self.received_bytes // BYTES_PER_CONNECTION_MIN)
+        extra = 1 if is_crowd and not self.is_complete else 2
+        return min(on_path + extra, self.pipeline_depth_max)
 
     def bytes_per_second(self, now: float) -> float:
         """Return the measured rate, or a low assumption that falls with each failure."""

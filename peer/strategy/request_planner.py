@@ -23,6 +23,10 @@ from peer.strategy.piece_picker import PiecePicker
 from peer.strategy.request import Request, Stage
 
 COPIES_REQUESTED_MAX: Final = 3  # of one piece, during the endgame
+# A further copy is requested when the idle peer could have sent the piece so many times while the download waited for it.
+# Copies are not free: each cancelled request closes a connection, and the next request needs a new TLS handshake.
+OVERDUE_FACTOR: Final = 3.0
+OVERDUE_SECONDS_MAX: Final = 2.0  # also for an idle peer whose rate is not known
 REQUEST_AHEAD_SECONDS: Final = 0.25  # of the rate of all peers together
 REQUEST_AHEAD_PIECES_MIN: Final = 16
 LIMITED_AHEAD_SECONDS: Final = 2.0  # of our own download limit
@@ -141,19 +145,23 @@ class RequestPlanner:
         return True
 
     def _request_second_copies(self, now: float) -> None:
-        """Endgame: request from each idle peer a piece that another peer has not finished sending."""
+        """Endgame: request from each idle peer a piece that is overdue at another peer."""
         for source in self._peers.sources.values():
             if not source.is_available(now) or source.in_flight:
                 continue
-            for request in self._requests:
-                if request.index >= 0 and self._may_send_copy(source, request.index):
+            seconds = min(OVERDUE_FACTOR * source.finish_seconds(now, self._piece_bytes), OVERDUE_SECONDS_MAX)
+            for request in self._requests:  # the oldest first
+                if request.requested_at > now - seconds:
+                    break
+                if request.index >= 0 and self._may_send_copy(source, request.index, now - seconds):
                     self._requests.request_piece(source, request.index, now)
                     break
 
-    def _may_send_copy(self, source: SourcePeer, index: int) -> bool:
+    def _may_send_copy(self, source: SourcePeer, index: int, requested_before: float) -> bool:
         copies = self._requests.for_piece(index)
         return (
             bool(source.have >> index & 1)
             and len(copies) < COPIES_REQUESTED_MAX
+            and all(copy.requested_at <= requested_before for copy in copies)
             and all(copy.peer_id != source.peer_id and copy.stage is not Stage.CHECKING for copy in copies)
         )

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from peer.bitfield import PieceSet
 from peer.strategy import events as ev
+from peer.strategy.bandwidth import RateMeter
 from peer.strategy.events import Action, Event, Failure, Fault, WaitReason
 from peer.strategy.open_requests import OpenRequests
 from peer.strategy.peer_list import PeerList
@@ -42,6 +43,8 @@ LOCAL_FAILURE_SECONDS: Final = 0.5
 # A download that ends sooner opens no links. In a crowd, each peer that completes the file would otherwise get many links
 # from downloads that are about to end.
 LINK_SECONDS_MIN: Final = 2.0
+# Linked peers may have no missing piece for so long before other peers replace them. In a new crowd, all have none.
+USELESS_SECONDS_MAX: Final = 2.0
 # These events alone rarely allow a new request. The driver need not call `actions` after each of them.
 MINOR_EVENTS: Final = frozenset({ev.BytesArrived, ev.PieceStarted, ev.Have})
 
@@ -76,6 +79,9 @@ class PieceScheduler:
         self._find_peers_at = 0.0
         self._find_peers_seconds = FIND_PEERS_SECONDS
         self._paused_until = 0.0  # after a failure of our own disk or memory
+        self._progress = RateMeter()  # of verified pieces
+        self._progress_at = 0.0  # when the latest piece was verified
+        self._replace_links_at: float | None = None  # while no linked peer has a missing piece
         self._has_valid_token = True
         self._has_tracker = True
         self._wait_reason: WaitReason | None = None
@@ -108,10 +114,9 @@ class PieceScheduler:
         """Handle one event. Return True if `actions` should be called now; otherwise `wake_at` is soon enough."""
         candidates = len(self.peers.candidates)
         self._handlers[type(event)](event, now)
-        if type(event) not in MINOR_EVENTS or self._actions or len(self.peers.candidates) > candidates:
-            return True
-        # During the endgame, any progress may change which peer should send a second copy.
-        return not self.picker.free_count and not self.picker.is_complete
+        return (
+            type(event) not in MINOR_EVENTS or bool(self._actions) or len(self.peers.candidates) > candidates
+        )
 
     def actions(self, now: float) -> list[Action]:
         """Return what to do now, in this order, and set `wake_at`."""
@@ -245,6 +250,9 @@ class PieceScheduler:
         self.requests.end(request, now)
         if is_new:
             self.received_bytes += request.length_bytes
+            self._progress.busy(request.requested_at)
+            self._progress.add(request.length_bytes, now)
+            self._progress_at = now
             self.peers[request.peer_id].piece_verified(request.length_bytes)
         else:
             self.duplicate_pieces += 1
@@ -359,8 +367,9 @@ class PieceScheduler:
     def _open_links(self, now: float) -> None:
         if self.peers.open_links_at is None or self.peers.open_links_at > now:
             return
+        is_moving = self.peers.link_count and now - self._progress_at < LINK_SECONDS_MIN
         missing_bytes = self.picker.missing * self._piece_bytes
-        if missing_bytes < self.bytes_per_second(now) * LINK_SECONDS_MIN:
+        if is_moving and missing_bytes < self._progress.bytes_per_second(now) * LINK_SECONDS_MIN:
             self.peers.open_links_at = now + CHECK_SECONDS  # the download may become slower
         else:
             self.peers.open_links(now)
@@ -374,7 +383,11 @@ class PieceScheduler:
     def _find_peers_if_needed(self, now: float) -> None:
         """Find out why no request is open. Look for more peers while there is a reason, or while only one peer is linked."""
         self._wait_reason = None if len(self.requests) else self._find_wait_reason()
-        if self._wait_reason is WaitReason.PIECES_MISSING:
+        if self._wait_reason is not WaitReason.PIECES_MISSING:
+            self._replace_links_at = None
+        elif self._replace_links_at is None:
+            self._replace_links_at = now + USELESS_SECONDS_MAX
+        elif now >= self._replace_links_at:
             self.peers.replace_useless_link(now)
         needs_peers = self._wait_reason is not None or self.peers.link_count < 2
         if needs_peers and now >= self._find_peers_at and self._has_valid_token:
@@ -401,6 +414,8 @@ class PieceScheduler:
         if self._has_valid_token:
             if self._paused_until > now:
                 times.append(self._paused_until)
+            if self._replace_links_at is not None and self._replace_links_at > now:
+                times.append(self._replace_links_at)
             if self.peers.open_links_at is not None:
                 times.append(self.peers.open_links_at)
             if not len(self.requests) or self.peers.link_count < 2:

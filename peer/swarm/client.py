@@ -101,7 +101,8 @@ class Connection(asyncio.BufferedProtocol):
             raise FetchError(Failure.DISCONNECTED, "the connection ended")
         self._request, self._answer = request, None
         self._complete: asyncio.Future[None] = self._loop.create_future()
-        self._silence_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self._fail, Failure.STALLED)
+        self._stalled_at = self._loop.time() + SILENCE_SECONDS_MAX
+        self._check_silence()
         self.transport.write(request.encoded())
         try:
             await self._complete
@@ -140,8 +141,7 @@ class Connection(asyncio.BufferedProtocol):
                 return
         self._request.on_received(count)
         pause = take_all(self._request.limiters, count, self._loop.time())
-        self._silence_timer.cancel()
-        self._silence_timer = self._loop.call_later(pause + SILENCE_SECONDS_MAX, self._fail, Failure.STALLED)
+        self._stalled_at = self._loop.time() + pause + SILENCE_SECONDS_MAX
         if pause:
             self.transport.pause_reading()
             self._loop.call_later(pause, self._continue)
@@ -177,6 +177,15 @@ class Connection(asyncio.BufferedProtocol):
             self._request, self._space = None, self._head
             if not self._complete.done():
                 self._complete.set_result(None)
+
+    def _check_silence(self) -> None:
+        """Fail the request if nothing has arrived for too long. Otherwise check again when that could be so."""
+        if self._loop.time() >= self._stalled_at:
+            self._fail(Failure.STALLED)
+        else:
+            self._silence_timer: asyncio.TimerHandle = self._loop.call_at(
+                self._stalled_at, self._check_silence
+            )
 
     def _fail(self, failure: Failure, message: str = "") -> None:
         if self._request is not None and not self._complete.done():

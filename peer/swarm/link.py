@@ -41,6 +41,7 @@ class Link:
         self.claims = claims
         self.addresses = tuple(hello.addresses)
         self.have = have
+        self.announced: PieceSet = 0  # the pieces of this peer that the other peer has been told of
         self.is_outgoing = is_outgoing  # this peer opened the link
         self.is_leaving = False  # one of the two peers ends the link on purpose
         self.is_introduced = False  # other peers of the swarm have been told of this one

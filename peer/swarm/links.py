@@ -25,6 +25,7 @@ from aiohttp import web
 from cluster.api.network.addresses import host_and_port
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
+from peer.strategy.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
 from peer.swarm.authorization import AccessRefusedError, Authorizer
 from peer.swarm.client import Endpoint
 from peer.swarm.connection_errors import connection_failure
@@ -55,7 +56,6 @@ HELLO_SECONDS: Final = 5.0
 GOODBYE_SECONDS: Final = 0.1  # between the `gone` frame and the end of the link
 STOP_SECONDS: Final = 0.3  # for all links to end when this peer stops
 PING_SECONDS: Final = 20.0  # aiohttp closes a link if the answer to a ping takes half as long
-ANNOUNCE_SECONDS: Final = 0.02  # pieces that are verified within this time are announced together
 MAINTENANCE_SECONDS: Final = 10.0
 SEEDER_LINKS_MAX: Final = 64  # links between two seeders, in all swarms together
 
@@ -97,7 +97,7 @@ class Links:
         self._peer_exchange = PeerExchange()
         self._opening: dict[tuple[Swarm, str], asyncio.Task[None]] = {}
         self._readers: set[asyncio.Task[None]] = set()  # of the links that this peer opened
-        self._unannounced: dict[Swarm, PieceSet] = {}
+        self._planned_news: set[tuple[Swarm, float]] = set()  # each with its delay in seconds
         self._http: aiohttp.ClientSession | None = None
         self._maintenance: asyncio.Task[None] | None = None
 
@@ -236,8 +236,8 @@ class Links:
             raise
         link = Link(socket, claims, hello, have, is_outgoing=is_outgoing)
         self._add(swarm, link)
-        if new := without(swarm.have, announced):  # pieces that were verified during the greeting
-            link.send(encode(have_frame(new, swarm.manifest.pieces)))
+        link.announced = announced
+        _send_have(swarm, link)  # pieces that were verified during the greeting
         self._events.link_up(swarm, link)
         return link
 
@@ -314,16 +314,22 @@ class Links:
 
     # --- sending --------------------------------------------------------------------------------
 
-    def push_have(self, swarm: Swarm, pieces: PieceSet) -> None:
-        """Announce new pieces to every linked peer of the swarm."""
-        if swarm not in self._unannounced:
-            asyncio.get_running_loop().call_later(ANNOUNCE_SECONDS, self._announce, swarm)
-        self._unannounced[swarm] = self._unannounced.get(swarm, 0) | pieces
+    def push_have(self, swarm: Swarm) -> None:
+        """Announce the new pieces of a swarm: to some linked peers at once, to all others later."""
+        for delay in (URGENT_SECONDS, LATER_SECONDS):
+            if (swarm, delay) not in self._planned_news:
+                self._planned_news.add((swarm, delay))
+                asyncio.get_running_loop().call_later(delay, self._announce, swarm, delay)
 
-    def _announce(self, swarm: Swarm) -> None:
-        frame = encode(have_frame(self._unannounced.pop(swarm), swarm.manifest.pieces))
+    def _announce(self, swarm: Swarm, delay: float) -> None:
+        self._planned_news.remove((swarm, delay))
         for link in list(swarm.links.values()):
-            link.send(frame)
+            if (
+                delay == LATER_SECONDS
+                or swarm.is_complete
+                or is_urgent(swarm.have, link.announced, link.have)
+            ):
+                _send_have(swarm, link)
 
     def push_token(self, group: str) -> None:
         """Send the renewed token of this peer on every link of the group."""
@@ -393,6 +399,12 @@ class Links:
             self._close_seeder_links()
             for swarm in self._swarms:
                 self._peer_exchange.introduce_newcomers(swarm)
+
+
+def _send_have(swarm: Swarm, link: Link) -> None:
+    if new := without(swarm.have, link.announced):
+        link.announced |= new
+        link.send(encode(have_frame(new, swarm.manifest.pieces)))
 
 
 async def _refuse_redirects(

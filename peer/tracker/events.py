@@ -38,6 +38,9 @@ class TrackerEvents(Protocol):
     def group_regained(self, group: str) -> None:
         """This user is a member again of a group that was lost."""
 
+    def join_requests_changed(self) -> None:
+        """The open requests to join any group of this user may have changed."""
+
     def guest_links_allowed(self, group: str, allowed: bool) -> None:
         """The owner of the group lets its members make guest links, or does not."""
 

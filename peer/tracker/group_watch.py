@@ -14,7 +14,6 @@ import random
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import aclosing, suppress
 from typing import Any, Final
-from urllib.parse import quote
 
 import msgspec
 from msgspec import Struct
@@ -41,8 +40,6 @@ LISTED_SECONDS: Final = 86_400.0
 KEYS_SECONDS_MIN: Final = 1.0
 SWARMS_LISTED_MAX: Final = 32  # swarms of each group whose peers are listed for the cache
 SWARM_LISTED_SECONDS: Final = 0.05  # between these requests
-# For the groups named in the URL of a watch. Trackers accept URLs of 8,190 characters, with 256 prefixes.
-GROUPS_NAMED_CHARS_MAX: Final = 4_000
 
 
 class GroupEvent(Struct, frozen=True):
@@ -122,6 +119,7 @@ class GroupWatch:
             try:
                 revision = await self._list_rights(groups)
                 failures = 0
+                self._events.join_requests_changed()  # the stream will not repeat earlier ones
                 await self._follow_until_groups_change(groups, revision)
             except HistoryGone:
                 self._credentials.renew_all_tokens()
@@ -180,12 +178,8 @@ class GroupWatch:
             await asyncio.gather(following, changed, return_exceptions=True)
 
     async def _follow(self, groups: list[str], revision: int) -> None:
-        prefixes = [f"/groups/{group}" for group in groups]
-        if sum(len(quote(f"&prefix={prefix}", safe="")) for prefix in prefixes) > GROUPS_NAMED_CHARS_MAX:
-            # Watch all groups of this user; `_handle` ignores the other groups.
-            prefixes = ["/groups"]
         watched = frozenset(groups)
-        stream = self._client.watch([*prefixes, "/keys"], revision)
+        stream = self._client.watch(["/groups", "/keys"], revision)  # of all groups of this user
         async with aclosing(stream) as messages:  # type: ignore[type-var]
             async for message in messages:
                 self._on_answer()
@@ -199,6 +193,8 @@ class GroupWatch:
             self._keys_wanted.set()
             if event.type == "key.retired":
                 self._credentials.renew_session_soon()
+        elif event.type.startswith("request."):
+            self._events.join_requests_changed()
         elif path and path[0] in groups and (handler := _HANDLERS.get(event.type)) is not None:
             value = event.value if isinstance(event.value, dict) else {}
             try:

@@ -194,6 +194,10 @@ class MemoryConsensus:
     def clock_ahead_ms(self) -> int:
         return self.ahead_ms
 
+    def leader_and_term(self) -> tuple[str | None, int]:
+        status = self.status()
+        return status.leader, status.term
+
     def is_leader(self) -> bool:
         return self._cluster.leader == self._node_id and not self.cut_off
 

@@ -6,10 +6,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from trimaran.common_options import CommonOptions
-from trimaran.connections import signed_in
+from peer.api import TrimaranError
 from trimaran.output import Output
 
 if TYPE_CHECKING:
@@ -37,21 +37,22 @@ async def waiting_requests(account: Account) -> list[JoinRequest]:
     ]
 
 
-async def note_requests(common: CommonOptions, out: Output) -> None:
-    """Print a note for each request, as soon as it is made, until cancelled."""
+async def note_requests(
+    account: Callable[[], Awaitable[Account]], out: Output, changed: asyncio.Event
+) -> None:
+    """Print a note for each new request whenever the peer sets `changed`, until cancelled."""
     from cluster.client.errors import TrackerError
 
     noted: set[JoinRequest] = set()
     while True:
+        await changed.wait()
+        changed.clear()
         try:
-            async with signed_in(common) as account:
-                revision = (await account.trackers.list_own_groups()).revision
-                waiting = set(await waiting_requests(account))
-                for request in sorted(waiting - noted):
-                    out.note(str(request))
-                noted = waiting
-                async for message in account.trackers.watch(["/groups"], revision):
-                    if any(event.type.startswith("request.") for event in getattr(message, "events", ())):
-                        break
-        except TrackerError:  # no tracker answers, or the stream was too slow
+            waiting = set(await waiting_requests(await account()))
+        except (TrackerError, TrimaranError):  # no tracker answers, or the user has signed out
             await asyncio.sleep(RETRY_SECONDS)
+            changed.set()
+            continue
+        for request in sorted(waiting - noted):
+            out.note(str(request))
+        noted = waiting

@@ -46,17 +46,21 @@ async def run(
     It prints one line when it is ready. While it runs, other commands in the same home use it. If `trimaran start` has
     created a tracker in this home, the tracker runs too.
     """
+    from peer.session.local import LocalSession
+
     out = Output.of(common)
     if await running_peer(common.home_folder) is not None:
         raise _home_in_use(common.home_folder)
     common = with_present_address(common)
+    requests_changed = asyncio.Event()
     settings = replace(
         peer_settings(common, listen=listen, advertise=advertise, up=up, down=down),
         guests=guests.address,
         map_port=map_port,
+        on_join_requests=requests_changed.set,
     )
     async with running_tracker(settings.home), peer_session(common, settings) as session:
-        if session.is_remote:
+        if not isinstance(session, LocalSession):
             raise _home_in_use(settings.home)
         await sign_in_if_needed(session, settings.home)
         peer_id = (await session.whoami()).peer_id
@@ -67,7 +71,7 @@ async def run(
                 f"The peer {peer_id} serves at {session.listen_address} (process {os.getpid()}).",
             )
 
-        notes = asyncio.create_task(note_requests(common, out))
+        notes = asyncio.create_task(note_requests(session.account, out, requests_changed))
         try:
             await serve_until_stopped(session, report_ready, is_peer_run=True)
         finally:

@@ -37,7 +37,7 @@ CLAIMS = Claims(
     expires_at_ms=NOW_MS + 1_800_000,
     key_id="n1-a",
 )
-KEYS = {"n1-a": VerifyingKey("n1-a", KEY.public_key())}
+KEYS = {"n1-a": VerifyingKey("n1-a", KEY.public_key().public_bytes_raw())}
 TOKEN = sign_token(CLAIMS, KEY, "n1-a")
 
 
@@ -71,7 +71,7 @@ def test_its_time() -> None:
 
 def test_a_token_that_was_accepted_is_refused_when_its_key_is_replaced_or_gone() -> None:
     assert verify_token(TOKEN, KEYS, NOW_MS) == CLAIMS
-    replaced = {"n1-a": VerifyingKey("n1-a", Ed25519PrivateKey.generate().public_key())}
+    replaced = {"n1-a": VerifyingKey("n1-a", Ed25519PrivateKey.generate().public_key().public_bytes_raw())}
     assert fault(TOKEN, keys=replaced) is TokenFault.SIGNATURE
     assert fault(TOKEN, keys={}) is TokenFault.KEY_UNKNOWN
 
@@ -79,7 +79,7 @@ def test_a_token_that_was_accepted_is_refused_when_its_key_is_replaced_or_gone()
 def test_another_key_and_an_old_key() -> None:
     assert fault(sign_token(CLAIMS, Ed25519PrivateKey.generate(), "n1-a")) is TokenFault.SIGNATURE
     assert fault(sign_token(CLAIMS, KEY, "n9-z")) is TokenFault.KEY_UNKNOWN
-    retired = {"n1-a": VerifyingKey("n1-a", KEY.public_key(), NOW_MS)}
+    retired = {"n1-a": VerifyingKey("n1-a", KEY.public_key().public_bytes_raw(), NOW_MS)}
     assert fault(TOKEN, NOW_MS, retired) is TokenFault.KEY_RETIRED
     assert verify_token(TOKEN, retired, NOW_MS - 1) == CLAIMS, "what it signed counts until it is retired"
 

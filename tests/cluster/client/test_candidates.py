@@ -65,3 +65,12 @@ def test_keys_are_version_7_and_carry_the_time(milliseconds: int) -> None:
 
 def test_each_route_has_its_method() -> None:
     assert [route.name for route in ROUTES if not hasattr(TrackerClient, route.name)] == []
+
+
+def test_patience_grows_after_two_slow_attempts_and_ends_with_a_quick_one() -> None:
+    candidates = Candidates(["a"], random.Random(1))
+    patience = []
+    for seconds in (6.0, 0.5, 6.0, 6.0, 0.01):
+        candidates.attempt_took(seconds)
+        patience.append(candidates.patience_seconds())
+    assert patience == [0.5, 2.0, 2.0, 4.0, 0.5]

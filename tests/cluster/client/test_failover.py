@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import time
 import uuid
@@ -237,3 +238,19 @@ async def test_other_programs_are_recognised(tracker: StartTracker, client: Make
     with pytest.raises(Unavailable) as caught:
         await client(await tracker(page)).within(0.5).whoami()
     assert "not as a tracker does" in caught.value.message
+
+
+async def test_a_busy_cluster_does_not_get_every_request_twice(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    async def slow(request: web.Request, body: bytes) -> web.StreamResponse:
+        await asyncio.sleep(1.0)
+        return await done(request, body)
+
+    nodes = [await tracker(slow) for _ in range(3)]
+    trackers = client(*nodes)
+    for _ in range(3):  # the client's own request for the status comes in between, and is answered at once
+        await trackers.health()
+    before = sum(len(node.seen) for node in nodes)
+    await asyncio.gather(*(trackers.health() for _ in range(5)))
+    assert sum(len(node.seen) for node in nodes) - before == 5

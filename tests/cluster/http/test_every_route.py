@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.routes import BY_NAME, ROUTES, Access, Route
 from cluster.api.tokens import Claims, SessionClaims, sign_session
-from cluster.http.dispatcher import build_router
+from cluster.http.dispatcher import build_routers
 from state_machine.commands import RetireSigningKey
 from state_machine.levels import LEVEL
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, peer_id, running
@@ -182,9 +182,9 @@ def test_a_route_without_a_handler_does_not_start() -> None:
     from cluster.http.dispatcher import HANDLERS
 
     with pytest.raises(ValueError, match="announce"):
-        build_router({name: handler for name, handler in HANDLERS.items() if name != "announce"})
+        build_routers({name: handler for name, handler in HANDLERS.items() if name != "announce"})
     with pytest.raises(ValueError, match="stray"):
-        build_router({**HANDLERS, "stray": HANDLERS["status"]})
+        build_routers({**HANDLERS, "stray": HANDLERS["status"]})
 
 
 async def _try(trackers: Trackers, route: Route, session: str | None, **more: Any) -> Reply:

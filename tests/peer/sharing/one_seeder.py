@@ -108,7 +108,7 @@ async def seeding(tmp_path: Path, *, file_bytes: int = 0) -> AsyncIterator[Seede
     swarm.offers["boats"] = {"hull.bin"}
     swarms, access, key = Swarms(), Authorizer(), Ed25519PrivateKey.generate()
     swarms.add(swarm)
-    access.set_keys([VerifyingKey("k", key.public_key())])
+    access.set_keys([VerifyingKey("k", key.public_key().public_bytes_raw())])
     withdrawn: list[str] = []
 
     def source_changed(swarm: Swarm, change: SourceChangedError) -> None:

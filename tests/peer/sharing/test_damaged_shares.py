@@ -123,7 +123,8 @@ async def test_pieces_that_are_withdrawn_while_a_link_opens_can_return(
     receive, is_first = links._receive_hello, True
 
     def offer_again() -> None:
-        engine.links.push_have(swarm, swarm.add_pieces(swarm.all_pieces))
+        swarm.add_pieces(swarm.all_pieces)
+        engine.links.push_have(swarm)
 
     async def received(socket: object) -> object:
         nonlocal is_first

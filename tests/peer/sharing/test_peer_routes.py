@@ -156,8 +156,8 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
     }
     access.set_keys(
         [
-            VerifyingKey("n1-now", keys["n1-now"].public_key()),
-            VerifyingKey("n1-old", keys["n1-old"].public_key(), now_ms() - 1),
+            VerifyingKey("n1-now", keys["n1-now"].public_key().public_bytes_raw()),
+            VerifyingKey("n1-old", keys["n1-old"].public_key().public_bytes_raw(), now_ms() - 1),
         ]
     )
     swarm = Swarm(
@@ -323,7 +323,7 @@ async def test_a_revocation_counts_on_open_connections(here: Here) -> None:
     again = here.token("ben", epoch=EPOCH + 2)
     assert (await here.ask(asked, tls, again))[0] == 200
     # After a key is retired, its tokens are refused, even if they were accepted before.
-    here.access.set_keys([VerifyingKey("n1-old", here.keys["n1-old"].public_key())])
+    here.access.set_keys([VerifyingKey("n1-old", here.keys["n1-old"].public_key().public_bytes_raw())])
     assert (await here.ask(asked, tls, again))[0] == 401
 
 

@@ -22,10 +22,10 @@ from peer.manifest import piece_bytes_for
 from peer.strategy import events as ev
 from peer.strategy.events import Failure
 from peer.strategy.peer_list import accepts_link
+from peer.strategy.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
 from peer.strategy.scheduler import PieceScheduler
 from peer.strategy.seed_picker import SeedPicker
 from peer.strategy.upload_slots import Busy, UploadSlots
-from peer.swarm.links import ANNOUNCE_SECONDS
 
 UNLIMITED = 1e12
 HASH_BYTES_PER_SECOND = 1.5e9
@@ -81,7 +81,8 @@ class SimPeer:
     drive_planned: bool = False
     wake_version: int = 0
     token_until: float = float("inf")
-    unannounced: int = 0
+    planned_news: set[float] = field(default_factory=set)  # the delays
+    announced: dict[str, int] = field(default_factory=dict)  # by linked peer
     frames: int = 0  # sent `have` frames
 
     def __post_init__(self) -> None:
@@ -291,9 +292,9 @@ class Swarm:
                 case ev.PushHave():
                     peer.choice.add_own_pieces(action.pieces)
                     if peer.confirms:
-                        if not peer.unannounced:
-                            self.at(self.now + ANNOUNCE_SECONDS, self._announce_pieces, peer)
-                        peer.unannounced |= action.pieces
+                        for delay in {URGENT_SECONDS, LATER_SECONDS} - peer.planned_news:
+                            peer.planned_news.add(delay)
+                            self.at(self.now + delay, self._announce_pieces, peer, delay)
                 case ev.Connect():
                     other = self.peers[action.peer_id]
                     self.at(self.now + 2 * self._one_way(peer, other), self._connected, peer, other)
@@ -333,6 +334,7 @@ class Swarm:
             return
         for one, two in ((peer, other), (other, peer)):
             one.links.add(two.name)
+            one.announced[two.name] = one.download.have
             one.choice.peer_linked(two.name, two.download.have)
             self._feed(one, ev.LinkUp(two.name, two.download.have))
         for one, two in ((peer, other), (other, peer)):  # peer exchange
@@ -353,12 +355,17 @@ class Swarm:
             peer.choice.peer_has(sender.name, pieces)
             self._feed(peer, ev.Have(sender.name, pieces))
 
-    def _announce_pieces(self, peer: SimPeer) -> None:
-        pieces, peer.unannounced = peer.unannounced, 0
-        for name in peer.links:
-            peer.frames += 1
-            other = self.peers[name]
-            self.at(self.now + self._one_way(peer, other), self._have_arrives, peer, other, pieces)
+    def _announce_pieces(self, peer: SimPeer, delay: float) -> None:
+        peer.planned_news.remove(delay)
+        have, to_all = peer.download.have, delay == LATER_SECONDS or peer.download.is_complete
+        for name in sorted(peer.links):
+            other, announced = self.peers[name], peer.announced[name]
+            if have != announced and (to_all or is_urgent(have, announced, other.announced[peer.name])):
+                peer.announced[name] = have
+                peer.frames += 1
+                self.at(
+                    self.now + self._one_way(peer, other), self._have_arrives, peer, other, have & ~announced
+                )
 
     # ---- requests and transfers -----------------------------------------------------------------------------------------
 

@@ -527,3 +527,31 @@ def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> No
     download.feed(ev.PieceFailed(asked.request, failure), 0.1)
     actions = download.actions(0.1)
     assert [a.peer_id for a in actions if isinstance(a, ev.RequestPiece | ev.RequestNext)] == ["b"]
+
+
+def test_no_second_copy_is_requested_before_the_first_is_overdue() -> None:
+    download = scheduler(1)
+    for peer in "ab":
+        download.feed(ev.LinkUp(peer, 1), 0.0)
+    assert [len(of(ev.RequestPiece, download.actions(now))) for now in (0.0, 0.5, 2.5)] == [1, 0, 1]
+
+
+def test_links_without_missing_pieces_are_replaced_only_after_a_while() -> None:
+    download = scheduler()
+    for peer in "abcdef":
+        download.feed(ev.LinkUp(peer, 0), 0.0)
+    download.feed(ev.PeerJoined("other", ("https://other:1",), False), 0.0)
+    now = 0.0
+    while not of(ev.DropPeer, download.actions(now)):
+        assert download.wake_at is not None
+        assert now < download.wake_at < 3.0
+        now = download.wake_at
+    assert now >= 1.0
+
+
+def test_a_download_with_many_links_opens_further_ones_one_at_a_time() -> None:
+    download = scheduler(1000)
+    for number in range(8):
+        download.feed(ev.LinkUp(f"linked{number}", full_mask(1000)), 0.0)
+        download.feed(ev.PeerJoined(f"further{number}", ("https://further:1",), True), 0.0)
+    assert [len(of(ev.Connect, download.actions(now))) for now in (0.0, 0.1, 0.3, 0.6)] == [1, 0, 1, 1]
