@@ -212,9 +212,7 @@ def replace_trackers(common: CommonOptions) -> None:
     line = f"trackers = [{', '.join(_quoted(url) for url in common.tracker_urls)}]"
     if path.exists():
         text = path.read_text(encoding="utf-8")
-        path.write_text(
-            re.sub(r"^trackers = .*$", lambda _: line, text, flags=re.MULTILINE), encoding="utf-8"
-        )
+        _write(path, re.sub(r"^trackers = .*$", lambda _: line, text, flags=re.MULTILINE))
 
 
 def save_listen(common: CommonOptions, listen: str) -> None:
@@ -236,8 +234,15 @@ def _add_lines(common: CommonOptions, lines: list[str]) -> Path:
         before = path.read_text(encoding="utf-8")
     else:
         before = "# Written by Trimaran. Options and environment variables override this file."
-    path.write_text("\n".join([before.removesuffix("\n"), *lines, ""]), encoding="utf-8")
+    _write(path, "\n".join([before.removesuffix("\n"), *lines, ""]))
     return path
+
+
+def _write(path: Path, text: str) -> None:
+    """Replace the settings file at once, so that neither a crash nor another command finds it empty."""
+    from cluster.api.durable_files import write_durably
+
+    write_durably(path.resolve(), text.encode(), mode=0o600)
 
 
 def _variable(option: str) -> str:

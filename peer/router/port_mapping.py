@@ -1,7 +1,8 @@
 """`PortMapping`: the port that the router forwards to this peer while the peer runs.
 
 The engine (`peer/session/engine.py`) makes one only if the user asks for it with `--map-port`, because it opens the peer
-to the internet. After a kill, the router ends the forwarding by itself within `LEASE_SECONDS`.
+to the internet. `trimaran/background/tracker.py` makes another for the home's tracker.
+After a kill, the router ends the forwarding by itself within `LEASE_SECONDS`.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ RENEW_SECONDS_MIN: Final = 5.0
 
 
 class PortMapping:
-    """`on_address` gets the address outside as `HOST:PORT` after each attempt; "" if there is none."""
+    """`on_address` gets the address outside as `HOST:PORT` after each attempt; "" if there is none.
+    `target` names the owner of the port in reports."""
 
-    def __init__(self, port: int, on_address: Callable[[str], None]) -> None:
+    def __init__(self, port: int, on_address: Callable[[str], None], target: str = "this peer") -> None:
+        self._target = target
         self._port = port
         self._on_address = on_address
         self._mapping: Mapping | None = None
@@ -42,7 +45,7 @@ class PortMapping:
             else:
                 self._protocol = protocol
                 address = f"{self._mapping.host}:{self._mapping.port}"
-                self._tell(address, f"The router forwards {address} to this peer.")
+                self._tell(address, f"The router forwards {address} to {self._target}.")
                 return
         self._tell("", f"The router opened no port: {'; '.join(reasons)}.")
 

@@ -25,7 +25,6 @@ from aiohttp import web
 from cluster.api.network.addresses import host_and_port
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
-from peer.strategy.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
 from peer.swarm.authorization import AccessRefusedError, Authorizer
 from peer.swarm.client import Endpoint
 from peer.swarm.connection_errors import connection_failure
@@ -47,6 +46,7 @@ from peer.swarm.messages import (
     swarm_path,
 )
 from peer.swarm.peer_exchange import PeerExchange
+from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
 from peer.swarm.swarm import Swarm, Swarms
 
 log = logging.getLogger("trimaran.peer.links")

@@ -61,7 +61,7 @@ class Announcer:
         self._on_answer = on_answer
         self.own_addresses: list[str] = []  # URLs from the settings, or of this machine
         self._mapped_address = ""  # URL of the port that the router forwards to this peer
-        self.relayed_address = ""  # URL of a tracker that passes connections on to this peer
+        self.relayed_addresses: list[str] = []  # URLs of the tracker that passes connections on to this peer
         self._local_addresses: LocalAddresses | None = None  # None if the settings name the addresses
         self.revision = 0  # of the last announcement
         self._offered: dict[ShareKey, HeldPieces] = {}
@@ -94,9 +94,12 @@ class Announcer:
     @property
     def addresses(self) -> list[str]:
         """The URLs under which other peers reach this one. They try them in this order."""
-        if not self.relayed_address:
-            return self.direct_addresses
-        return [*self.direct_addresses[: limits.ADDRESSES_PER_PEER_MAX - 1], self.relayed_address]
+        room = limits.ADDRESSES_PER_PEER_MAX - len(self.relayed_addresses)
+        return (
+            [*self.direct_addresses[:room], *self.relayed_addresses]
+            if self.relayed_addresses
+            else self.direct_addresses
+        )
 
     @property
     def direct_addresses(self) -> list[str]:
@@ -112,10 +115,10 @@ class Announcer:
             self._mapped_address = address
             self._due.set()
 
-    def set_relayed_address(self, address: str) -> None:
-        """Announce the address of a relay at once, or with "" that there is none any more."""
-        if address != self.relayed_address:
-            self.relayed_address = address
+    def set_relayed_addresses(self, addresses: list[str]) -> None:
+        """Announce the addresses of a relay at once, or that there is none any more."""
+        if addresses != self.relayed_addresses:
+            self.relayed_addresses = addresses
             self._due.set()
 
     async def follow_addresses(self, local_addresses: LocalAddresses) -> None:

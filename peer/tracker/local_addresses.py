@@ -46,7 +46,7 @@ class LocalAddresses:
         if versions is None:
             return [url_of(self._scheme, self._host, self._port)]
         hosts = dict.fromkeys(urlsplit(url).hostname or "" for url in self._trackers())
-        if hosts and all(_is_loopback(host) for host in hosts):
+        if hosts and all(is_loopback(host) for host in hosts):
             # The trackers serve this machine alone, so the other peers run on this machine, too.
             found = list(_LOOPBACK)
         else:
@@ -87,7 +87,7 @@ def _local_address_towards(target: IpAddress) -> IpAddress | None:
         return None
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
     """Whether the name or address always means the machine itself. The machine's own name does not: on other machines,
     it means this one."""
     try:

@@ -12,6 +12,7 @@ import logging
 import random
 import socket
 from typing import Final
+from urllib.parse import urlsplit
 
 from cluster.api import types as t
 from cluster.api.network.addresses import host_and_port
@@ -19,6 +20,7 @@ from cluster.api.network.backoff import backoff_seconds
 from cluster.client.errors import TrackerError
 from peer.tracker.announcer import Announcer
 from peer.tracker.events import TrackerEvents
+from peer.tracker.local_addresses import is_loopback
 from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -43,7 +45,7 @@ class RelayedAddress:
     @property
     def url(self) -> str:
         """The address, or "" while there is none."""
-        return self._announcer.relayed_address
+        return next(iter(self._announcer.relayed_addresses), "")
 
     def want(self, is_wanted: bool) -> None:
         """Get an address and keep it, or give it up."""
@@ -52,7 +54,7 @@ class RelayedAddress:
         elif not is_wanted and self._keeping is not None:
             self._keeping.cancel()
             self._keeping = None
-            self._announcer.set_relayed_address("")
+            self._announcer.set_relayed_addresses([])
             self._events.relay_ended()
 
     async def stop(self) -> None:
@@ -73,7 +75,7 @@ class RelayedAddress:
                     failures, last = 0, tracker
                     break
             else:
-                self._announcer.set_relayed_address("")
+                self._announcer.set_relayed_addresses([])
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX))
 
@@ -85,9 +87,11 @@ class RelayedAddress:
                 if message.address:
                     is_used, self.error = True, ""
                     log.info("%s passes the connections of other peers on to this one", message.address)
-                    self._announcer.set_relayed_address(message.address)
+                    # A tracker behind a router has one address outside, and another in its own network.
+                    dialled = [] if is_loopback(urlsplit(tracker).hostname or "") else [tracker]
+                    self._announcer.set_relayed_addresses(list(dict.fromkeys([*dialled, message.address])))
                 if message.ticket:
-                    answering = asyncio.create_task(self._answer(message))
+                    answering = asyncio.create_task(self._answer(tracker, message))
                     self._answering.add(answering)
                     answering.add_done_callback(self._answering.discard)
         except TrackerError as error:
@@ -95,14 +99,14 @@ class RelayedAddress:
             log.info("a tracker passes no connections on: %s", error.message)
         return is_used
 
-    async def _answer(self, message: t.RelayMessage) -> None:
+    async def _answer(self, tracker: str, message: t.RelayMessage) -> None:
         """Open a connection for one that the tracker has reported, and serve it."""
         try:
-            host, port = host_and_port(self.url)
+            host, port = host_and_port(tracker)
             opened = await asyncio.to_thread(socket.create_connection, (host, port), CONNECT_SECONDS)
             opened.sendall(message.ticket.encode())  # fits into the buffer of a new connection
         except (OSError, ValueError) as error:
-            log.info("a connection from the relay %s failed: %s", self.url, error)
+            log.info("a connection from the relay %s failed: %s", tracker, error)
             return
         opened.setblocking(False)
         self._events.relayed(opened, message.caller)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
+import sys
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -74,9 +76,10 @@ async def ensure_running(common: CommonOptions) -> None:
 
 
 async def stop_peer(home: Path) -> bool:
-    """Stop the background peer, and wait until it has ended. Returns whether one ran."""
-    from peer.home.home import lock_holder
+    """Stop the background peer, and wait until it has ended. Returns whether one ran.
 
+    The process unlocks the home first, and then stops the home's tracker. A new start must wait for both.
+    """
     (home / _MARK).unlink(missing_ok=True)
     peer = await running_peer(home)
     if peer is None:
@@ -84,12 +87,18 @@ async def stop_peer(home: Path) -> bool:
     deadline = time.monotonic() + STOP_SECONDS_MAX
     with suppress(ProcessLookupError):
         os.kill(peer.pid, signal.SIGTERM)
-        while _holds(lock_holder(home), peer.pid):
+        while _is_running(peer.pid):
             if time.monotonic() >= deadline:
                 os.kill(peer.pid, signal.SIGKILL)
             await asyncio.sleep(POLL_SECONDS)
     return True
 
 
-def _holds(holder: tuple[int, float] | None, pid: int) -> bool:
-    return holder is not None and holder[0] == pid
+def _is_running(pid: int) -> bool:
+    """Whether a process runs. A process that has ended keeps its id until its parent collects it (a zombie)."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    if sys.platform == "darwin":
+        state = subprocess.run(["/bin/ps", "-o", "stat=", "-p", str(pid)], capture_output=True, check=False)  # noqa: S603
+        return state.stdout.strip()[:1] not in (b"", b"Z")
+    return False

@@ -4,7 +4,8 @@
 `trimaran invite --tracker`, `trimaran join` creates it as a further node. `trimaran peer run` runs it in a child process
 for as long as the peer runs.
 
-The node has the machine's own address, not only the loopback address, so that other machines can use it.
+The node has the machine's own address, not only the loopback address, so that other machines can use it. With
+`--map-port` it also has an outside address: a port that the router forwards to it.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import logging
 import re
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -34,6 +35,7 @@ log = logging.getLogger("trimaran.background")
 FIRST_PORT = 7000
 RESTART_SECONDS = 1.0
 _NODE_ID = "n1"
+_IPV4 = re.compile(r"[\d.]+")
 # An address for documentation (RFC 5737), to which the route to unknown networks leads.
 _FAR_AWAY = "192.0.2.1"
 
@@ -101,23 +103,35 @@ def _urls(http: str) -> list[str]:
     return list(dict.fromkeys([http, f"https://127.0.0.1:{http.rpartition(':')[2]}"]))
 
 
-def with_present_address(common: CommonOptions) -> CommonOptions:
-    """Give the home's tracker the address that this machine has now: a laptop gets another one in each network.
+def outside_url(common: CommonOptions) -> str:
+    """Return the URL at which the router forwards to the home's tracker; "" if there is none."""
+    from cluster.node.config import http_address, load_config
 
-    Returns the options with that address, which are also saved. Call it while the tracker does not run.
+    names = load_config(tracker_folder(common.home_folder), environment={}).names
+    hosts = [name for name in names if _IPV4.fullmatch(name)]
+    return next((url for url in common.tracker_urls if http_address(url).host in hosts), "")
+
+
+def _with_present_addresses(common: CommonOptions, outside: str) -> CommonOptions:
+    """Give the home's tracker the addresses that it has now: a laptop gets other ones in each network. `outside` is the
+    router's `HOST:PORT`, or "".
+
+    Returns the options with these addresses, which are also saved. Call it while the tracker does not run.
     """
     from cluster.node.certificates.renewal import change_host
     from cluster.node.config import http_address, load_config
 
-    if not has_tracker(common.home_folder):
-        return common
     config = load_config(tracker_folder(common.home_folder), environment={})
-    host = own_address()
-    if http_address(config.http).host == host:
+    host, before, now = own_address(), outside_url(common), outside and f"https://{outside}"
+    if (http_address(config.http).host, before) == (host, now):
         return common
-    changed = change_host(config, host)
-    others = [url for url in common.tracker_urls if url != config.http]
-    common = replace(common, trackers=",".join(dict.fromkeys([*_urls(changed.http), *others])))
+    names = [name for name in config.names if not before or name != http_address(before).host]
+    own = _urls(change_host(config, host, [*names, http_address(now).host] if now else names).http)
+    if now:
+        # Commands ask the first URL. Links name the first one that is not the loopback address.
+        own = [own[-1], now, *own]
+    others = [url for url in common.tracker_urls if url not in (config.http, before)]
+    common = replace(common, trackers=",".join(dict.fromkeys([*own, *others])))
     replace_trackers(common)
     return common
 
@@ -154,11 +168,49 @@ async def _start(home: Path) -> LocalCluster:
 
 
 @asynccontextmanager
-async def running_tracker(home: Path) -> AsyncIterator[None]:
-    """Run the home's tracker, if it has one, inside the `async with` block. A tracker that dies is started again."""
+async def running_tracker(common: CommonOptions, *, map_port: bool) -> AsyncIterator[CommonOptions]:
+    """Run the home's tracker, if it has one, inside the `async with` block. Yields the options with its addresses."""
+    home = common.home_folder
     if not has_tracker(home):
-        yield
+        yield common
         return
+    async with _forwarded_port(home) if map_port else nullcontext("") as outside:
+        common = _with_present_addresses(common, outside)
+        async with _kept_running(home):
+            yield common
+
+
+@asynccontextmanager
+async def _forwarded_port(home: Path) -> AsyncIterator[str]:
+    """Have the router forward a port to the home's tracker. Yields the router's `HOST:PORT`; "" if it refuses."""
+    from cluster.node.config import load_config
+    from peer.router.port_mapping import PortMapping
+
+    addresses: list[str] = []
+
+    def note(address: str) -> None:
+        if addresses and address and address not in addresses:
+            log.warning(
+                "the tracker has a new outside address: stop and start Trimaran, and send members a new link"
+            )
+        if address not in addresses:
+            addresses.append(address)
+
+    mapping = PortMapping(
+        load_config(tracker_folder(home), environment={}).http_listen.port, note, "the tracker"
+    )
+    await mapping.renew()
+    renewing = asyncio.create_task(mapping.keep_renewing())
+    try:
+        yield addresses[0]
+    finally:
+        renewing.cancel()
+        await mapping.close()
+
+
+@asynccontextmanager
+async def _kept_running(home: Path) -> AsyncIterator[None]:
+    """Run the home's tracker, and start it again when it dies."""
     from cluster.node.errors import NodeError
 
     cluster = await _start(home)

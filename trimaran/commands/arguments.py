@@ -36,7 +36,7 @@ Advertise = Annotated[
 ]
 MapPort = Annotated[
     bool,
-    Parameter(help="Ask the router to pass connections from the internet to this peer (NAT-PMP or UPnP)."),
+    Parameter(help="Ask the router to pass connections from the internet to Trimaran (NAT-PMP or UPnP)."),
 ]
 UploadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Send at most this much per second, like 20M; 0 is unlimited.")

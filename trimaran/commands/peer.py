@@ -13,11 +13,11 @@ from typing import Annotated
 from cyclopts import App, Parameter
 from msgspec.structs import replace
 
-from peer.api import Exit, LimitsChange, TrimaranError
+from peer.api import Exit, LimitsChange, PeerSettings, TrimaranError
 from trimaran.background.account import sign_in_if_needed
 from trimaran.background.join_requests import note_requests
 from trimaran.background.peer import running_peer
-from trimaran.background.tracker import running_tracker, with_present_address
+from trimaran.background.tracker import running_tracker
 from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import peer_session, serve_until_stopped, signed_in
 from trimaran.formatting import format_rate
@@ -46,20 +46,19 @@ async def run(
     It prints one line when it is ready. While it runs, other commands in the same home use it. If `trimaran start` has
     created a tracker in this home, the tracker runs too.
     """
-    from peer.session.local import LocalSession
-
-    out = Output.of(common)
     if await running_peer(common.home_folder) is not None:
         raise _home_in_use(common.home_folder)
-    common = with_present_address(common)
-    requests_changed = asyncio.Event()
-    settings = replace(
-        peer_settings(common, listen=listen, advertise=advertise, up=up, down=down),
-        guests=guests.address,
-        map_port=map_port,
-        on_join_requests=requests_changed.set,
-    )
-    async with running_tracker(settings.home), peer_session(common, settings) as session:
+    settings = peer_settings(common, listen=listen, advertise=advertise, up=up, down=down)
+    settings = replace(settings, guests=guests.address, map_port=map_port)
+    async with running_tracker(common, map_port=map_port) as present:
+        await _serve(present, replace(settings, trackers=peer_settings(present).trackers))
+
+
+async def _serve(common: CommonOptions, settings: PeerSettings) -> None:
+    from peer.session.local import LocalSession
+
+    out, requests_changed = Output.of(common), asyncio.Event()
+    async with peer_session(common, replace(settings, on_join_requests=requests_changed.set)) as session:
         if not isinstance(session, LocalSession):
             raise _home_in_use(settings.home)
         await sign_in_if_needed(session, settings.home)

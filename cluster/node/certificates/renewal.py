@@ -11,6 +11,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import datetime
 
 from cluster.api import certificates
@@ -60,13 +61,16 @@ def _renew_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority,
     write_durably(folder.certificate, pem.encode())
 
 
-def change_host(config: NodeConfig, host: str) -> NodeConfig:
-    """Give a node that does not run another host in both of its addresses, and a certificate that names it.
+def change_host(config: NodeConfig, host: str, names: Sequence[str] = ()) -> NodeConfig:
+    """Give a node that does not run another host in both of its addresses, and a certificate that names it. `names`
+    replace the further hosts in the certificate.
 
     Returns the new settings. Raises `ConfigError`, and `AuthorityError` without the CA's key.
     """
     flags = {"http": f"{host}:{http_address(config.http).port}", "raft": f"{host}:{config.raft.port}"}
-    changed = load_config(config.data_dir, flags=flags, environment={})
+    changed = replace(
+        load_config(config.data_dir, flags=flags, environment={}), names=tuple(dict.fromkeys(names))
+    )
     _renew_node_certificate(changed, tls.load_cluster_authority(changed.folder), utc_now())
     write_durably(changed.folder.settings, render(changed).encode(), mode=0o600)
     return changed

@@ -88,3 +88,26 @@ def test_send_opens_a_port_by_upnp_and_closes_it(stack: ExitStack, tmp_path: Pat
     assert ben.answer("get", link, "-o", str(tmp_path / "copy"))["verified"]
     assert sender.stop() == 0
     assert not forwards_a_port(router)
+
+
+def test_two_homes_need_no_server_if_one_router_opens_ports(stack: ExitStack, tmp_path: Path) -> None:
+    _, router, ana, ben = two_homes(stack, "natpmp", tmp_path)
+    for person, name in ((ana, "anas"), (ben, "bens")):
+        stack.callback(person.run, "stop")
+        (tmp_path / name).write_bytes(os.urandom(500_000))
+    said = ana.run("start", "--name", "ana", "--map-port").stdout
+    assert f"reach the tracker at https://{router.address}:" in said
+    ana.answer(*said.partition("make an account: trimaran ")[2].splitlines()[0].split())
+    ana.answer("share", str(tmp_path / "anas"), "--group", "crew")
+    ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+    assert ben.answer("get", "crew/anas", "-o", str(tmp_path / "at-ben"))["verified"]
+
+    # Ben's router opens no port, so Ana's tracker is his relay.
+    ben.answer("share", str(tmp_path / "bens"), "--group", "crew")
+    wait_until(lambda: "by relay" in ben.answer("status")["reachability"], 40, "Ben has a relay")
+    assert ana.answer("get", "crew/bens", "-o", str(tmp_path / "at-ana"))["verified"]
+
+    ana.answer("stop")
+    assert not forwards_a_port(router)
+    ana.answer("start")
+    assert len(ben.answer("files", "crew")) == 2

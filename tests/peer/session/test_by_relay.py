@@ -63,12 +63,12 @@ async def test_a_file_travels_by_relay_until_there_is_a_direct_way(
         await share(ada, source)
         assert ada.engine is not None
         announcer = ada.engine.agent.announcer
-        await until(lambda: announcer.relayed_address)
+        await until(lambda: announcer.relayed_addresses)
         (row,) = await ada.ps()
-        assert f"by relay: {announcer.relayed_address} passes" in row.reachability
+        assert f"by relay: {announcer.relayed_addresses[0]} passes" in row.reachability
 
         # The relay dies in the middle of the download, and another tracker takes its place.
-        first = announcer.relayed_address
+        first = announcer.relayed_addresses[0]
         (relay,) = (node for node in trackers.nodes.values() if node.url == first)
         getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=8 << 20))
         server = ada.engine.server
@@ -76,11 +76,11 @@ async def test_a_file_travels_by_relay_until_there_is_a_direct_way(
         relay.kill()
         await getting
         assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
-        assert announcer.relayed_address not in ("", first)
+        assert announcer.relayed_addresses[0] != first
 
         # A way in is open now: the relay is given up.
         announcer.own_addresses = [f"https://{ada.listen_address}"]
-        await until(lambda: not announcer.relayed_address)
+        await until(lambda: not announcer.relayed_addresses)
         (row,) = await ada.ps()
         assert "can reach this one at" in row.reachability
         await until(lambda: not [each for each in server.connections if _is_relayed(each.transport, first)])

@@ -22,10 +22,10 @@ from peer.manifest import piece_bytes_for
 from peer.strategy import events as ev
 from peer.strategy.events import Failure
 from peer.strategy.peer_list import accepts_link
-from peer.strategy.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
 from peer.strategy.scheduler import PieceScheduler
 from peer.strategy.seed_picker import SeedPicker
 from peer.strategy.upload_slots import Busy, UploadSlots
+from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
 
 UNLIMITED = 1e12
 HASH_BYTES_PER_SECOND = 1.5e9

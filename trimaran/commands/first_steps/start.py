@@ -16,7 +16,7 @@ from state_machine.names import name_fault
 from trimaran.background.account import keep_new_account, kept_account
 from trimaran.background.at_login import do_not_start_at_login, start_at_login
 from trimaran.background.peer import running_peer, start_peer, stop_peer
-from trimaran.background.tracker import create_tracker, has_tracker
+from trimaran.background.tracker import create_tracker, has_tracker, outside_url
 from trimaran.commands.arguments import Listen, MapPort, check_name
 from trimaran.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran.errors import usage_error
@@ -101,6 +101,13 @@ async def start(
     ]
     if has_tracker(home):
         lines.append("It also has the tracker, which others need to find the files.")
+        if url := outside_url(options_of_home(home, common)):
+            lines.append(f"Everyone on the internet can reach the tracker at {url}.")
+            lines.append("To let only invited people make an account: trimaran cluster policy invitation")
+        elif map_port:
+            lines.append(
+                "The router opened no port, so only this network reaches it. For the reason: trimaran status"
+            )
     lines.append("To see it in a browser: trimaran open")
     lines.append("Next:  trimaran share FILE --group GROUP     then     trimaran invite GROUP")
     out.answer(document | {"started": True}, lambda: out.lines(*lines))

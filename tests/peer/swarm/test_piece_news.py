@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.bitfield import mask_of
-from peer.strategy.piece_news import CHOICE_PIECES, is_urgent
+from peer.swarm.piece_news import CHOICE_PIECES, is_urgent
 
 PIECES = st.sets(st.integers(0, 11))
 
