@@ -18,6 +18,7 @@ from msgspec import Struct
 from cluster.api.network.addresses import host_and_port
 from peer.strategy.bandwidth import RateLimiter, take_all
 from peer.strategy.events import Failure
+from peer.swarm.address_order import answering_first
 from peer.swarm.connection_errors import connection_failure
 
 CONNECT_SECONDS: Final = 5.0
@@ -224,7 +225,10 @@ class PeerClient:
         """Connect to the first address at which the right peer answers. Try the last good address first."""
         failures: list[str] = []
         last_address = self._last_address.get(endpoint.peer_id)
-        for address in sorted(endpoint.addresses, key=lambda each: each != last_address):
+        addresses = sorted(endpoint.addresses, key=lambda each: each != last_address)
+        if last_address not in addresses:
+            addresses = await answering_first(addresses, is_encrypted=self._tls is not None)
+        for address in addresses:
             try:
                 host, port = host_and_port(address, is_encrypted=self._tls is not None)
                 async with asyncio.timeout(CONNECT_SECONDS):

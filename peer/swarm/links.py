@@ -25,6 +25,7 @@ from aiohttp import web
 from cluster.api.network.addresses import host_and_port
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
+from peer.swarm.address_order import answering_first
 from peer.swarm.authorization import AccessRefusedError, Authorizer
 from peer.swarm.client import Endpoint
 from peer.swarm.connection_errors import connection_failure
@@ -146,7 +147,7 @@ class Links:
         reached = False
         failures = swarm.link_failures
         failures.pop(endpoint.peer_id, None)
-        for address in endpoint.addresses:
+        for address in await answering_first(endpoint.addresses, is_encrypted=self._tls is not None):
             try:
                 async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
                     link = await self._connect(swarm, group, endpoint.peer_id, address)

@@ -214,7 +214,7 @@ def _forgeries(trackers: Trackers) -> dict[str, str]:
     own = Ed25519PrivateKey.generate()
     payload = {"aud": "session", "sub": "anna", "sid": "s", "epoch": 1, "iat": 0, "exp": 1 << 40}
     key_id = service.keys.key_id
-    public = service.key_ring[key_id].public_key.public_bytes_raw()
+    public = service.key_ring[key_id].public_key
     token = service.keys.sign_token(
         Claims(
             user="anna",

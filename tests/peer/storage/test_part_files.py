@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.api import TrimaranError
+from peer.manifest import FileEntry, Layout
 from peer.storage import part_files as parts
 from peer.storage.completion import move_to_target
 from peer.storage.part_store import PartStore
@@ -205,3 +206,18 @@ def test_what_another_program_puts_under_the_final_name_is_not_called_complete(
         move_to_target(store)
     assert refused.value.code == "target-replaced"
     store.close()
+
+
+def test_large_pieces_are_written_from_aligned_and_other_memory(tmp_path: Path) -> None:
+    piece_bytes = 2 << 20
+    data = os.urandom(2 * piece_bytes + 77)
+    layout = Layout("file", "sha256", piece_bytes, (FileEntry("", len(data), False),), ())
+    parts.make_part(tmp_path / "part", layout, 0, 0o022)
+    part = parts.PartFile(tmp_path / "part", layout, 0o022)
+    aligned = parts.piece_buffer(piece_bytes)
+    aligned[:] = data[:piece_bytes]
+    part.write(2, memoryview(data)[2 * piece_bytes :])
+    part.write(0, aligned)
+    part.write(1, memoryview(data)[piece_bytes : 2 * piece_bytes])
+    part.close()
+    assert (tmp_path / "part").read_bytes() == data

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
+import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -106,3 +108,16 @@ async def test_unrequested_bytes_close_the_connection(
     await asyncio.wait_for(server.ended.wait(), 1.0)
     await client.request(endpoint, request_into(bytearray(len(BODY))))
     assert server.opened == 2
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="relies on the length of Linux's queue")
+async def test_a_silent_address_does_not_delay_the_next_one(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+    _, client, endpoint = peer
+    # With a full queue, the kernel drops further attempts to connect, as a router does.
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as full,
+        socket.create_connection(full.getsockname()),
+    ):
+        both = Endpoint("p", (f"http://127.0.0.1:{full.getsockname()[1]}", *endpoint.addresses))
+        async with asyncio.timeout(4):
+            assert (await client.request(both, request_into(bytearray(len(BODY))))).status == 200

@@ -73,7 +73,8 @@ async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(
     code, _ = ana.refusal("group", "list")
     assert code == 6  # no tracker runs now
     assert ana.answer("start")["started"]
-    assert "127.0.0.99" not in ana.answer("invite", "choir")["link"]
+    ana.answer("group", "create", "movers")
+    assert "127.0.0.99" not in ana.answer("invite", "movers")["link"]
 
 
 def let_session_expire(home: Path) -> None:
