@@ -117,7 +117,7 @@ COMMANDS: tuple[tuple[str, str, Group, str], ...] = (
     ("cancel", "downloads:cancel", _FILES, "Cancel a download, and delete its unfinished file."),
     ("verify", "downloads:verify", _FILES, "Read a share or download again, and check every piece."),
     ("group", "groups:app", _GROUPS, "Create, join and manage groups."),
-    ("peer", "peer:app", _RUNNING, "Run a peer, and limit its bandwidth."),
+    ("peer", "peer:app", _RUNNING, "Run a peer, limit its bandwidth, and remove your other peers."),
     ("tracker", "operating.tracker:app", _RUNNING, "Create a cluster of trackers, and run its nodes."),
     (
         "cluster",

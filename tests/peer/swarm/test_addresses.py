@@ -106,8 +106,7 @@ async def test_links_go_to_no_url_that_a_member_invents(
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
     engine.links.open(swarm, "boats", Endpoint("a" * 52, invented))
-    await until(lambda: redirecting.requests, 5)
-    await until(lambda: not engine.links._opening, 5)
-    assert redirecting.requests[0].startswith(b"GET /v1/swarms/")
+    await until(lambda: any(each.startswith(b"GET /v1/swarms/") for each in redirecting.requests), 5)
+    await until(lambda: swarm.link_failures, 5)
     assert victim.requests == []
     await get(await peers.open("ben"), "hull.bin", tmp_path / "there")

@@ -44,12 +44,17 @@ def test_the_status_names_who_waits_and_what_to_type(ana: Person) -> None:
     assert (status["user"], status["trackers"], status["requests"]) == ("ana", {"answering": 1, "all": 1}, [])
 
 
-def test_a_chosen_password_takes_the_place_of_the_random_one(ana: Person) -> None:
-    done = ana.run("passwd", "--password-stdin", stdin="correct horse battery staple\n")
+def test_a_chosen_password_takes_the_place_of_the_random_one(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    cho = person("cho")
+    ana.answer("group", "create", "locksmiths")
+    cho.answer("join", ana.answer("invite", "locksmiths")["link"], "--name", "cho")
+    done = cho.run("passwd", "--password-stdin", stdin="correct horse battery staple\n")
     assert done.returncode == 0, done.stderr
-    assert not (ana.home / "account.json").exists()
-    ana.answer("logout")
-    done = ana.run("login", "ana", "--password-stdin", stdin="correct horse battery staple\n")
+    assert not (cho.home / "account.json").exists()
+    cho.answer("logout")
+    done = cho.run("login", "cho", "--password-stdin", stdin="correct horse battery staple\n")
     assert done.returncode == 0, done.stderr
 
 
@@ -98,3 +103,14 @@ def test_the_peer_signs_in_after_a_long_absence_but_does_not_bring_back_a_delete
     ana.answer("cluster", "users", "delete", "ben", *operator)
     assert ben.run("start").returncode != 0
     assert "ben" not in ana.run("cluster", "users", "list", *operator).stdout
+
+
+def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ana.answer("group", "create", "neighbours")
+    dev, eva = person("dev"), person("eva")
+    dev.answer("join", ana.answer("invite", "neighbours")["link"], "--name", "dev")
+    dev.answer("stop")
+    eva.answer("join", ana.answer("invite", "neighbours")["link"], "--name", "eva")
+    assert dev.answer("start")["started"]

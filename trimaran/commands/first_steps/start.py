@@ -5,6 +5,9 @@
 
 from __future__ import annotations
 
+import zlib
+from contextlib import suppress
+from pathlib import Path
 from typing import Annotated, Any
 
 from cyclopts import Parameter
@@ -18,7 +21,7 @@ from trimaran.background.at_login import do_not_start_at_login, start_at_login
 from trimaran.background.peer import running_peer, start_peer, stop_peer
 from trimaran.background.tracker import create_tracker, has_tracker, outside_url
 from trimaran.commands.arguments import Listen, MapPort, check_name
-from trimaran.common_options import DEFAULTS, CommonOptions, login_name
+from trimaran.common_options import DEFAULTS, CommonOptions, home_folder, login_name
 from trimaran.errors import usage_error
 from trimaran.other_clusters import other_homes
 from trimaran.output import Output
@@ -36,6 +39,7 @@ from .questions import ask_name
 from .status import read_status
 
 FIRST_PEER_PORT = 7300
+OTHER_HOMES_PORTS = range(7400, 9900)
 
 
 async def start(
@@ -116,9 +120,17 @@ async def start(
 async def start_with_own_port(common: CommonOptions, listen: str = "") -> dict[str, Any]:
     """Start the background peer. At the first start it gets a port, which it keeps, so that firewalls can allow it."""
     if not read_file(common.config, common.home).get("listen"):
-        listen = listen or f"0.0.0.0:{free_port(FIRST_PEER_PORT)}"
+        listen = listen or f"0.0.0.0:{free_port(_first_port(common.home_folder))}"
         save_listen(common, listen)
     return await start_peer(common, listen)
+
+
+def _first_port(home: Path) -> int:
+    """Return where a home looks for a free port. Homes begin at different ports, because that of a stopped home looks free."""
+    with suppress(TrimaranError):  # the user has no default home
+        if home == home_folder(""):
+            return FIRST_PEER_PORT
+    return OTHER_HOMES_PORTS[zlib.crc32(bytes(home)) % len(OTHER_HOMES_PORTS)]
 
 
 async def stop(*, common: CommonOptions = DEFAULTS) -> None:
