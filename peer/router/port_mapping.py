@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final
 
 from peer.router.protocols import Mapping, nat_pmp, upnp
@@ -44,6 +45,12 @@ class PortMapping:
                 reasons.append(str(error))
             else:
                 self._protocol = protocol
+                if not ip_address(self._mapping.host).is_global:
+                    self._tell(
+                        "",
+                        f"The router's own address {self._mapping.host} is private: another router is in the way.",
+                    )
+                    return
                 address = f"{self._mapping.host}:{self._mapping.port}"
                 self._tell(address, f"The router forwards {address} to {self._target}.")
                 return

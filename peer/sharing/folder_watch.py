@@ -115,7 +115,7 @@ class FolderWatch:
                 exclude=record.exclude,
                 takes_secrets=record.takes_secrets,
                 watch=True,
-                only_if_shared=True,
+                renews=record,
                 on_progress=lambda _: None,
             )
             log.info("shared again: %s/%s", record.group, record.name)

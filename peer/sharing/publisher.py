@@ -51,11 +51,11 @@ class Publisher:
         exclude: Sequence[str] = (),
         takes_secrets: bool = False,
         watch: bool = False,
-        only_if_shared: bool = False,
+        renews: ShareRecord | None = None,
         on_progress: OnProgress,
     ) -> ShareReport:
-        """Publish a file or folder to a group; see `PeerSession.share`. With `only_if_shared`, raise TrimaranError
-        instead if the user has unshared it meanwhile."""
+        """Publish a file or folder to a group; see `PeerSession.share`. The folder watch names the record that it `renews`.
+        If the user has unshared or changed that share meanwhile, this raises TrimaranError."""
         context = self._context
         await self._ensure_member(group)  # before hashing, which may take long
         source = await asyncio.get_running_loop().run_in_executor(
@@ -94,8 +94,8 @@ class Publisher:
             group_id=context.agent.credentials.group_id(group),
         )
         async with self._lock(group, name):
-            if only_if_shared:
-                self._find_or_raise(group, name)
+            if renews is not None and _choices(renews) not in map(_choices, self._catalog.find(group, name)):
+                raise _changed_since_shared(group, name)
             await self.publish(manifest, group, name, replace=replace)
             async with self._catalog.replacing(record) as replaced:
                 await self._catalog.save_complete(record, source.signatures, replaced)
@@ -240,6 +240,11 @@ class Publisher:
         with contextlib.suppress(TrackerError):
             return (await self._context.client.show_file(group, name)).file.shared_by == self._context.user
         return False
+
+
+def _choices(record: ShareRecord) -> tuple[object, ...]:
+    """Return what the user chose for a share."""
+    return record.manifest_id, record.path, record.exclude, record.takes_secrets, record.watch
 
 
 def _changed_since_shared(group: str, name: str) -> TrimaranError:

@@ -23,7 +23,7 @@ from peer.strategy.piece_picker import PiecePicker
 from peer.strategy.request import Request, Stage
 
 COPIES_REQUESTED_MAX: Final = 3  # of one piece, during the endgame
-# A further copy is requested when the idle peer could have sent the piece so many times while the download waited for it.
+# A piece is overdue after this multiple of the time that an idle peer would need for it.
 # Copies are not free: each cancelled request closes a connection, and the next request needs a new TLS handshake.
 OVERDUE_FACTOR: Final = 3.0
 OVERDUE_SECONDS_MAX: Final = 2.0  # also for an idle peer whose rate is not known

@@ -23,6 +23,7 @@ from peer.swarm.connection_errors import connection_failure
 
 CONNECT_SECONDS: Final = 5.0
 SILENCE_SECONDS_MAX: Final = 15.0  # a busy peer answers 429 sooner
+REMEMBERED_SECONDS: Final = 60.0  # then a better address than the last one gets another chance
 HEAD_BYTES_MAX: Final = 16 << 10
 ERROR_BODY_BYTES_MAX: Final = 8 << 10
 READ_SECONDS: Final = 0.25  # of the rate limit, in one read
@@ -212,7 +213,7 @@ class PeerClient:
 
     def __init__(self, *, tls: Callable[[], ssl.SSLContext] | None = None) -> None:
         self._tls = tls
-        self._last_address: dict[str, str] = {}  # by peer_id: where the peer answered last
+        self._last_address: dict[str, tuple[str, float]] = {}  # by peer_id: where it answers, and since when
         self._idle: defaultdict[str, list[Connection]] = defaultdict(list)  # by peer_id
 
     async def request(self, endpoint: Endpoint, request: Request) -> Response:
@@ -224,10 +225,13 @@ class PeerClient:
     async def _connect(self, endpoint: Endpoint) -> Connection:
         """Connect to the first address at which the right peer answers. Try the last good address first."""
         failures: list[str] = []
-        last_address = self._last_address.get(endpoint.peer_id)
-        addresses = sorted(endpoint.addresses, key=lambda each: each != last_address)
-        if last_address not in addresses:
-            addresses = await answering_first(addresses, is_encrypted=self._tls is not None)
+        now = asyncio.get_running_loop().time()
+        last_address, found_at = self._last_address.get(endpoint.peer_id, ("", now))
+        if last_address in endpoint.addresses and now < found_at + REMEMBERED_SECONDS:
+            addresses = sorted(endpoint.addresses, key=lambda each: each != last_address)
+        else:
+            addresses = await answering_first(endpoint.addresses, is_encrypted=self._tls is not None)
+            found_at = now
         for address in addresses:
             try:
                 host, port = host_and_port(address, is_encrypted=self._tls is not None)
@@ -242,7 +246,7 @@ class PeerClient:
             except (OSError, ValueError) as error:
                 failures.append(f"{address}: {connection_failure(error)}")
                 continue
-            self._last_address[endpoint.peer_id] = address
+            self._last_address[endpoint.peer_id] = address, found_at
             return connection
         raise FetchError(Failure.DISCONNECTED, "; ".join(failures) or "its address is not known")
 

@@ -125,8 +125,10 @@ def _with_present_addresses(common: CommonOptions, outside: str) -> CommonOption
     host, before, now = own_address(), outside_url(common), outside and f"https://{outside}"
     if (http_address(config.http).host, before) == (host, now):
         return common
-    names = [name for name in config.names if not before or name != http_address(before).host]
-    own = _urls(change_host(config, host, [*names, http_address(now).host] if now else names).http)
+    names = config.names  # the last outside address stays in the certificate: the router may answer later
+    if now:
+        names = (*(name for name in names if not _IPV4.fullmatch(name)), http_address(now).host)
+    own = _urls(change_host(config, host, names).http)
     if now:
         # Commands ask the first URL. Links name the first one that is not the loopback address.
         own = [own[-1], now, *own]
@@ -191,7 +193,8 @@ async def _forwarded_port(home: Path) -> AsyncIterator[str]:
     def note(address: str) -> None:
         if addresses and address and address not in addresses:
             log.warning(
-                "the tracker has a new outside address: stop and start Trimaran, and send members a new link"
+                "links do not name the tracker's outside address %s until you stop and start Trimaran",
+                address,
             )
         if address not in addresses:
             addresses.append(address)

@@ -163,3 +163,28 @@ async def test_the_old_version_is_shared_until_the_new_one_is_published(
     assert (await ada.engine.catalog.check(record)).state is State.COMPLETE
     await get(ben, "photos", tmp_path / "there")
     assert names(tmp_path / "there/photos") == {"a.jpg"}
+
+
+async def test_the_watch_does_not_undo_what_the_user_excluded_meanwhile(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    photos = make_folder(tmp_path / "photos")
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await ada.share(photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    assert ada.engine is not None
+    publish, ended = ada.engine.publisher.share, asyncio.Event()
+
+    async def after_the_user(*arguments: Any, **options: Any) -> Any:
+        await publish(
+            photos, "boats", None, replace=True, algorithm="sha256", exclude=["b.jpg"], on_progress=ignore
+        )
+        try:
+            return await publish(*arguments, **options)
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(ada.engine.publisher, "share", after_the_user)
+    (photos / "b.jpg").write_bytes(b"private")
+    await asyncio.wait_for(ended.wait(), 20)
+    await get(ben, "photos", tmp_path / "there")
+    assert names(tmp_path / "there/photos") == {"a.jpg"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 from collections.abc import Callable
 from contextlib import suppress
@@ -114,3 +115,16 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
     dev.answer("stop")
     eva.answer("join", ana.answer("invite", "neighbours")["link"], "--name", "eva")
     assert dev.answer("start")["started"]
+
+
+def test_a_link_with_a_new_address_reaches_the_running_peer(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ana.answer("group", "create", "nomads")
+    fay = person("fay")
+    fay.answer("join", ana.answer("invite", "nomads")["link"], "--name", "fay")
+    before = fay.answer("start")["pid"]
+    fay.answer("join", re.sub(r"//[^:]+", "//localhost", ana.answer("invite", "nomads")["link"], count=1))
+    after = fay.answer("start")
+    assert not after["started"]
+    assert after["pid"] != before

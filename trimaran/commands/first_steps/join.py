@@ -16,7 +16,7 @@ from cyclopts import Parameter
 from peer.api import Exit, TrimaranError
 from peer.home.identity import load_sign_in
 from trimaran.background.account import forget_account, keep_new_account
-from trimaran.background.peer import running_peer
+from trimaran.background.peer import is_kept_running, running_peer, stop_peer
 from trimaran.background.tracker import join_as_tracker
 from trimaran.commands.arguments import check_name
 from trimaran.common_options import DEFAULTS, CommonOptions, kept_ca, login_name
@@ -77,6 +77,7 @@ async def join(
     if isinstance(parsed, TrackerLink):
         check_has_no_tracker(common.home_folder)
     is_new = not common.tracker_urls
+    has_new_address = parsed.tracker not in common.tracker_urls
     common = await _with_cluster_of(common, parsed)
     try:
         if isinstance(parsed, TrackerLink):
@@ -92,6 +93,8 @@ async def join(
     if isinstance(parsed, TrackerLink):
         await run_new_tracker(common)
         return
+    if has_new_address and is_kept_running(common.home_folder):
+        await stop_peer(common.home_folder)  # it may know only addresses that the tracker has left
     if await running_peer(common.home_folder) is None:
         await start_with_own_port(common)
     option = await _note_group(first, common, parsed.group)

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import zlib
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,7 +17,7 @@ from peer.home.identity import load_sign_in
 from state_machine.names import name_fault
 from trimaran.background.account import keep_new_account, kept_account
 from trimaran.background.at_login import do_not_start_at_login, start_at_login
-from trimaran.background.peer import running_peer, start_peer, stop_peer
+from trimaran.background.peer import LOG, running_peer, start_peer, stop_peer
 from trimaran.background.tracker import create_tracker, has_tracker, outside_url
 from trimaran.commands.arguments import Listen, MapPort, check_name
 from trimaran.common_options import DEFAULTS, CommonOptions, home_folder, login_name
@@ -110,7 +109,7 @@ async def start(
             lines.append("To let only invited people make an account: trimaran cluster policy invitation")
         elif map_port:
             lines.append(
-                "The router opened no port, so only this network reaches it. For the reason: trimaran status"
+                f"The router opened no port, so only this network reaches it. The reason is in {home / LOG}"
             )
     lines.append("To see it in a browser: trimaran open")
     lines.append("Next:  trimaran share FILE --group GROUP     then     trimaran invite GROUP")
@@ -127,9 +126,8 @@ async def start_with_own_port(common: CommonOptions, listen: str = "") -> dict[s
 
 def _first_port(home: Path) -> int:
     """Return where a home looks for a free port. Homes begin at different ports, because that of a stopped home looks free."""
-    with suppress(TrimaranError):  # the user has no default home
-        if home == home_folder(""):
-            return FIRST_PEER_PORT
+    if home == home_folder(""):
+        return FIRST_PEER_PORT
     return OTHER_HOMES_PORTS[zlib.crc32(bytes(home)) % len(OTHER_HOMES_PORTS)]
 
 

@@ -1,0 +1,21 @@
+"""Which answers of a router count as an address outside."""
+
+from __future__ import annotations
+
+import pytest
+
+from peer.router.port_mapping import PortMapping
+from peer.router.protocols import Mapping
+
+
+@pytest.mark.parametrize(
+    ("host", "outside"),
+    [("11.1.1.1", "11.1.1.1:9"), ("192.168.1.2", ""), ("100.64.0.9", ""), ("0.0.0.0", "")],
+)
+async def test_a_private_address_of_the_router_is_not_announced(
+    monkeypatch: pytest.MonkeyPatch, host: str, outside: str
+) -> None:
+    monkeypatch.setattr("peer.router.port_mapping.nat_pmp", lambda *_: Mapping(host, 9, 60))
+    told: list[str] = []
+    await PortMapping(7300, told.append).renew()
+    assert told == [outside]
