@@ -47,7 +47,7 @@ from peer.swarm.messages import (
     swarm_path,
 )
 from peer.swarm.peer_exchange import PeerExchange
-from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
+from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.swarm import Swarm, Swarms
 
 log = logging.getLogger("trimaran.peer.links")
@@ -324,13 +324,9 @@ class Links:
 
     def _announce(self, swarm: Swarm, delay: float) -> None:
         self._planned_news.remove((swarm, delay))
-        for link in list(swarm.links.values()):
-            if (
-                delay == LATER_SECONDS
-                or swarm.is_complete
-                or is_urgent(swarm.have, link.announced, link.have)
-            ):
-                _send_have(swarm, link)
+        links = list(swarm.links.values())
+        for link in links if delay == LATER_SECONDS else urgent_peers(swarm.have, swarm.all_pieces, links):
+            _send_have(swarm, link)
 
     def push_token(self, group: str) -> None:
         """Send the renewed token of this peer on every link of the group."""

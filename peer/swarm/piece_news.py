@@ -6,21 +6,46 @@ the processor time. So only a peer that can use the news gets it at once. All ot
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, Protocol, TypeVar
 
 from peer.bitfield import PieceSet, without
 
 URGENT_SECONDS: Final = 0.02  # pieces that are verified within this time are announced together
-LATER_SECONDS: Final = (
-    0.5  # less than a seeder waits for the news of a piece that it sent (`strategy/seed_picker.py`)
-)
+LATER_SECONDS: Final = 0.25  # the last pieces of a download may wait this long
 CHOICE_PIECES: Final = 2  # a peer that can request so many pieces here does not need more yet
 
 
-def is_urgent(ours: PieceSet, announced: PieceSet, theirs: PieceSet) -> bool:
-    """Return whether a linked peer needs the news now: it lacks a new piece, and knows of few others to request here.
+class LinkedPeer(Protocol):
+    """The other end of a link."""
 
-    `announced` are those of our pieces that the peer has been told of.
+    @property
+    def have(self) -> PieceSet:
+        """Its pieces."""
+
+    @property
+    def announced(self) -> PieceSet:
+        """Those of our pieces that it has been told of."""
+
+
+_Peer = TypeVar("_Peer", bound=LinkedPeer)
+
+
+def urgent_peers(ours: PieceSet, all_pieces: PieceSet, peers: Sequence[_Peer]) -> list[_Peer]:
+    """Return the linked peers that need the news of our new pieces now.
+
+    - A leecher needs it if it lacks a new piece, and knows of few others to request here.
+    - A seeder needs it if there is another seeder. Otherwise both would send the same pieces into the swarm.
+    - Every peer needs to know that our download is complete.
     """
-    lacking = without(ours, theirs)
-    return bool(without(lacking, announced)) and (lacking & announced).bit_count() < CHOICE_PIECES
+    several_seeders = sum(peer.have == all_pieces for peer in peers) > 1
+
+    def is_urgent(peer: LinkedPeer) -> bool:
+        if peer.have == all_pieces:
+            return several_seeders
+        lacking = without(ours, peer.have)
+        return (
+            bool(without(lacking, peer.announced)) and (lacking & peer.announced).bit_count() < CHOICE_PIECES
+        )
+
+    return [peer for peer in peers if ours == all_pieces or is_urgent(peer)]

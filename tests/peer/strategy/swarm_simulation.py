@@ -7,7 +7,7 @@ Each peer has a real `PieceScheduler`, `SeedPicker` and `UploadSlots`. The simul
 - the check of hashes, which takes a fixed time;
 - faults: peers may fail, never answer, or send wrong pieces.
 
-No data is sent. A piece is only a number.
+No data is sent. A piece is only a number. The same seed gives the same run, so nothing here may depend on the order of a set.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import heapq
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from peer.bitfield import full_mask, without
 from peer.manifest import piece_bytes_for
@@ -25,13 +26,21 @@ from peer.strategy.peer_list import accepts_link
 from peer.strategy.scheduler import PieceScheduler
 from peer.strategy.seed_picker import SeedPicker
 from peer.strategy.upload_slots import Busy, UploadSlots
-from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, is_urgent
+from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 
 UNLIMITED = 1e12
 HASH_BYTES_PER_SECOND = 1.5e9
 PROGRESS_SECONDS = 0.2
 HEADER_BYTES = 300
 TOKEN_RETRY_SECONDS = 10.0  # while no tracker answers
+
+
+class LinkedPeer(NamedTuple):
+    """What a peer knows of the other end of a link."""
+
+    name: str
+    announced: int
+    have: int
 
 
 @dataclass(eq=False)
@@ -70,8 +79,8 @@ class SimPeer:
     joined_at: float = 0.0
     done_at: float | None = None
     links: set[str] = field(default_factory=set)
-    sending: set[Flow] = field(default_factory=set)
-    receiving: set[Flow] = field(default_factory=set)
+    sending: list[Flow] = field(default_factory=list)
+    receiving: list[Flow] = field(default_factory=list)
     asked: dict[int, Flow] = field(default_factory=dict)
     sent: list[int] = field(default_factory=list)  # pieces whose sending began
     sent_bytes: float = 0.0
@@ -96,7 +105,7 @@ class SimPeer:
             budget_pieces=max(2, sim.memory_bytes // sim.piece_bytes),
             rng=random.Random(f"{sim.seed}/{self.name}"),
         )
-        self.choice = SeedPicker(self.name, "m", sim.pieces, self.have)
+        self.choice = SeedPicker(self.name, f"manifest{sim.seed}", sim.pieces, self.have)
 
 
 class Swarm:
@@ -130,6 +139,7 @@ class Swarm:
         self._heap: list[tuple[float, int, Callable[..., None], tuple[object, ...]]] = []
         self._sequence = 0
         self._tickets = 0
+        self._flows_by_ticket: dict[int, Flow] = {}
 
     # ---- the clock ---------------------------------------------------------------------------------------------
 
@@ -231,7 +241,7 @@ class Swarm:
         """Stop a peer. Its links and transfers end at once."""
         self.unfinished -= peer.done_at is None
         peer.alive = False
-        for name in list(peer.links):
+        for name in sorted(peer.links):
             other = self.peers[name]
             other.links.discard(peer.name)
             other.choice.peer_unlinked(peer.name)
@@ -292,7 +302,7 @@ class Swarm:
                 case ev.PushHave():
                     peer.choice.add_own_pieces(action.pieces)
                     if peer.confirms:
-                        for delay in {URGENT_SECONDS, LATER_SECONDS} - peer.planned_news:
+                        for delay in sorted({URGENT_SECONDS, LATER_SECONDS} - peer.planned_news):
                             peer.planned_news.add(delay)
                             self.at(self.now + delay, self._announce_pieces, peer, delay)
                 case ev.Connect():
@@ -357,10 +367,16 @@ class Swarm:
 
     def _announce_pieces(self, peer: SimPeer, delay: float) -> None:
         peer.planned_news.remove(delay)
-        have, to_all = peer.download.have, delay == LATER_SECONDS or peer.download.is_complete
-        for name in sorted(peer.links):
-            other, announced = self.peers[name], peer.announced[name]
-            if have != announced and (to_all or is_urgent(have, announced, other.announced[peer.name])):
+        have = peer.download.have
+        linked = [
+            LinkedPeer(name, peer.announced[name], self.peers[name].announced[peer.name])
+            for name in sorted(peer.links)
+        ]
+        for name, announced, _ in (
+            linked if delay == LATER_SECONDS else urgent_peers(have, full_mask(self.pieces), linked)
+        ):
+            other = self.peers[name]
+            if have != announced:
                 peer.announced[name] = have
                 peer.frames += 1
                 self.at(
@@ -428,8 +444,8 @@ class Swarm:
         flow.remaining = length + HEADER_BYTES
         flow.updated_at = self.now
         flow.state = "moving"
-        server.sending.add(flow)
-        asker.receiving.add(flow)
+        server.sending.append(flow)
+        asker.receiving.append(flow)
         self._answer(flow, ev.PieceStarted(flow.request, flow.index))
         self._share(flow)
         if flow.rate and flow.remaining / flow.rate > PROGRESS_SECONDS:
@@ -437,9 +453,9 @@ class Swarm:
 
     def _share(self, changed: Flow) -> None:
         """Divide the rates of both peers again after a transfer began, ended or changed."""
-        touched = set(changed.server.sending)
+        touched = list(changed.server.sending)
         if changed.asker.down < UNLIMITED:
-            touched |= changed.asker.receiving
+            touched += [flow for flow in changed.asker.receiving if flow.server is not changed.server]
         for flow in touched:
             server, asker = flow.server, flow.asker
             self._move(flow)
@@ -484,8 +500,8 @@ class Swarm:
 
     def _leave(self, flow: Flow) -> None:
         flow.state = "over"
-        flow.server.sending.discard(flow)
-        flow.asker.receiving.discard(flow)
+        flow.server.sending.remove(flow)
+        flow.asker.receiving.remove(flow)
         if flow.server.sending or flow.asker.receiving:
             for other in (next(iter(flow.server.sending), None), next(iter(flow.asker.receiving), None)):
                 if other is not None:
@@ -514,10 +530,6 @@ class Swarm:
         flow.state = "over"
         if flow.ticket:
             self._slot_free(flow)
-
-    @property
-    def _flows_by_ticket(self) -> dict[int, Flow]:
-        return self.__dict__.setdefault("_tickets_open", {})  # type: ignore[no-any-return]
 
     # ---- results ----------------------------------------------------------------------------------------
 

@@ -101,8 +101,18 @@ def test_equal_seeders_send_similar_amounts() -> None:
     assert min(one.sent_bytes, two.sent_bytes) >= 0.3 * swarm.size_bytes
 
 
-def test_two_seeders_send_different_pieces_first() -> None:
-    swarm = Swarm(64 * MIB)
+def test_the_same_seed_gives_the_same_run() -> None:
+    swarms = [Swarm(16 * MIB), Swarm(16 * MIB)]
+    for swarm in swarms:
+        crowd(swarm, 8, 5e6)
+        assert swarm.run_until_done(60)
+    first, second = ([peer.sent for peer in swarm.peers.values()] for swarm in swarms)
+    assert first == second
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_two_seeders_send_different_pieces_first(seed: int) -> None:
+    swarm = Swarm(64 * MIB, seed=seed)
     one, two = (swarm.add_seeder(name, up=10e6) for name in ("one", "two"))
     for number in range(8):
         swarm.add(f"leecher{number}", up=10e6)
