@@ -130,6 +130,7 @@ class PsRow(Struct, frozen=True, kw_only=True):
     path: str = ""
     reason: str = ""
     uploaded_bytes: int = 0
+    upload_bytes_per_second: int = 0
     # Whether other peers can reach this peer, in words; the same in all rows. "" while that is not known.
     reachability: str = ""
     # Of an unfinished download: a digit for each part of the file, from 0 (nothing of it is complete) to 9 (all of it).
@@ -296,6 +297,8 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     map_port: bool = False  # ask the router to forward a port to this peer
     # Called when the requests to join any group of the user may have changed.
     on_join_requests: Callable[[], None] = lambda: None
+    # Returns what `status` says of the home's own tracker.
+    tracker_report: Callable[[], str] = lambda: ""
     guests: GuestAddress | None = None  # None: as at the last start
 
 

@@ -123,7 +123,10 @@ async def source_damaged(swarm: Swarm, chance: random.Random, peer: ChaosPeer, r
         await _done(swarm, seeder, name, "uploaded_bytes"),
         await _done(swarm, peer, name, "done_bytes"),
     )
-    running.bit = bool(sent) and got == 0 and not fetching.done()
+    is_withdrawn = (
+        await _done(swarm, seeder, name, "done_bytes") == 0
+    )  # a trial fetch may find the damage first
+    running.bit = (bool(sent) or is_withdrawn) and got == 0 and not fetching.done()
     running.detail = f"{sent} bytes sent from the rotten copy, {got} accepted"
     named = good.parent / "good" / name
     named.parent.mkdir(exist_ok=True)

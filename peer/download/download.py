@@ -50,6 +50,8 @@ class DownloadContext(SharingContext, Protocol):
     piece_threads: ThreadPoolExecutor
     download_limiter: RateLimiter
 
+    def serving_report(self) -> str: ...
+
 
 class Verification:
     """A running verification. Other commands set its fields to influence it."""

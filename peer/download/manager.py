@@ -306,7 +306,7 @@ class DownloadManager:
     def rows(self) -> list[PsRow]:
         rows = [row_of_download(download) for download in self.unfinished.values()]
         rows += [self._row_of_share(record) for record in self._context.catalog.listed()]
-        reachability = self._context.agent.reachability.report
+        reachability = self._context.serving_report()
         rows = [msgspec.structs.replace(row, reachability=reachability) for row in rows]
         return sorted(rows, key=lambda row: (row.group, row.name))
 

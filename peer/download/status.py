@@ -6,6 +6,7 @@ rows from the home alone, while no peer runs in it.
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -85,7 +86,7 @@ def reading_target(file: t.FileView) -> Progress:
 
 def row_of_download(download: Download) -> PsRow:
     progress = progress_of(download)
-    return PsRow(
+    row = PsRow(
         group=progress.group,
         name=progress.name,
         state=progress.state,
@@ -96,20 +97,23 @@ def row_of_download(download: Download) -> PsRow:
         manifest_id=download.record.manifest_id,
         path=download.record.path,
         reason=progress.message,
-        uploaded_bytes=download.driver.swarm.uploaded_bytes if download.driver is not None else 0,
         piece_map=density_map(download.complete_pieces(), download.manifest.pieces, MAP_PARTS_MAX),
     )
+    return row if download.driver is None else _with_uploads(row, download.driver.swarm)
 
 
 def row_of_share(record: ShareRecord, swarm: Swarm | None) -> PsRow:
     row = _row_of_record(record)
-    if record.state is State.CHANGED and swarm is not None and swarm.content.path == Path(record.path):
+    if swarm is None:
+        return row
+    if record.state is State.CHANGED and swarm.content.path == Path(record.path):
         row = msgspec.structs.replace(row, done_bytes=swarm.manifest.layout.size_of(swarm.have))
-    return msgspec.structs.replace(
-        row,
-        peers=len(swarm.links) if swarm is not None else 0,
-        uploaded_bytes=swarm.uploaded_bytes if swarm is not None else 0,
-    )
+    return _with_uploads(msgspec.structs.replace(row, peers=len(swarm.links)), swarm)
+
+
+def _with_uploads(row: PsRow, swarm: Swarm) -> PsRow:
+    rate = swarm.upload_rate.bytes_per_second(asyncio.get_running_loop().time())
+    return msgspec.structs.replace(row, uploaded_bytes=swarm.uploaded_bytes, upload_bytes_per_second=rate)
 
 
 def saved_rows(home: Home, database: StateDatabase) -> list[PsRow]:

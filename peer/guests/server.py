@@ -278,6 +278,7 @@ class GuestServer:
             start += count
             link.fetched_bytes += count
             swarm.uploaded_bytes += count
+            swarm.upload_rate.add(count, loop.time())
         if not response.prepared:  # an empty file
             await response.prepare(request)
         async with asyncio.timeout(WRITE_SECONDS_MAX):

@@ -1,6 +1,6 @@
 """The documents of the page about this peer: its downloads and shares, its speeds and its limits.
 
-    transfer/GROUP/NAME/VERSION   a row of `ps`, with `upload_bytes_per_second`
+    transfer/GROUP/NAME/VERSION   a row of `ps`
     speed                         the sums of all transfers
     limits                        the answer of `peer limits`
 
@@ -28,30 +28,24 @@ class TransferDocuments:
         self._board = board
         self._session = session
         self._rows: dict[str, PsRow] = {}
-        self._read_at = 0.0
 
     async def keep_reading(self) -> None:
         while True:
             begun = time.monotonic()
-            await self._read(begun)
+            await self._read()
             seconds = time.monotonic() - begun
             await asyncio.sleep(max(READ_SECONDS - seconds, seconds / LOAD_MAX))
 
-    async def _read(self, now: float) -> None:
+    async def _read(self) -> None:
         rows = {f"transfer/{row.group}/{row.name}/{row.manifest_id}": row for row in await self._session.ps()}
-        seconds = max(now - self._read_at, 0.001)
-        sent = {}  # bytes by version: several groups may share the same one
         for key, row in rows.items():
-            before = self._rows.get(key)
-            new_bytes = max(0, row.uploaded_bytes - before.uploaded_bytes) if before is not None else 0
-            sent[row.manifest_id] = new_bytes
-            if row != before or self._board[key]["upload_bytes_per_second"] != new_bytes:
-                self._board.put(
-                    key, msgspec.to_builtins(row) | {"upload_bytes_per_second": round(new_bytes / seconds)}
-                )
+            if row != self._rows.get(key):
+                self._board.put(key, msgspec.to_builtins(row))
         for key in self._rows.keys() - rows.keys():
             self._board.remove(key)
-        self._rows, self._read_at = rows, now
+        self._rows = rows
+        # By version, because several groups may share the same one.
+        up = {row.manifest_id: row.upload_bytes_per_second for row in rows.values()}
         down = sum(row.rate_bytes_per_second for row in rows.values())
-        self._board.put("speed", {"down": round(down), "up": round(sum(sent.values()) / seconds)})
+        self._board.put("speed", {"down": round(down), "up": sum(up.values())})
         self._board.put("limits", msgspec.to_builtins(await self._session.limits(None)))

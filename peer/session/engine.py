@@ -44,6 +44,7 @@ from peer.sharing.folder_watch import FolderWatch
 from peer.sharing.publisher import Publisher
 from peer.sharing.server import PieceServer
 from peer.sharing.source_watch import SourceWatch
+from peer.sharing.trial_fetch import TrialFetch
 from peer.storage.content import SourceChangedError
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
@@ -106,6 +107,7 @@ class Engine:
         self.publisher = Publisher(self, self.catalog)
         self.source_watch = SourceWatch(self, self.catalog)
         self.folder_watch = FolderWatch(self, self.catalog, self.publisher)
+        self._trial_fetch = TrialFetch(self, self.catalog, tls)
         self.downloads = DownloadManager(self)
         self.follower = GroupFollower(self, self.downloads)
         self.server = PieceServer(
@@ -152,6 +154,7 @@ class Engine:
         await self.source_watch.restore()
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
+        self.run_in_background(self._trial_fetch.run(self.listen_address))
         await self.agent.start()
         await self.downloads.restore(resume=resume)
         if resume:
@@ -248,6 +251,10 @@ class Engine:
                 self.agent.announcer.announce(
                     (group, name, swarm.manifest_id), swarm.have_count, complete=swarm.is_complete
                 )
+
+    def serving_report(self) -> str:
+        """Return what is known of whether other peers can download from this one, as sentences for the user."""
+        return f"{self.agent.reachability.report} {self._trial_fetch.report}".strip()
 
     # --- for the piece server -------------------------------------------------------------------
 

@@ -271,12 +271,17 @@ class LocalSession(AccountSession):
     async def status(self) -> StatusReport:
         if self.engine is None:
             return StatusReport(peer_id=self.identity.peer_id)
-        reachability, mapping = self.engine.agent.reachability, self.engine.port_mapping
+        mapping = self.engine.port_mapping
+        reports = (
+            self.engine.serving_report(),
+            mapping.report if mapping else "",
+            self.engine.settings.tracker_report(),
+        )
         return StatusReport(
             peer_id=self.identity.peer_id,
             listen=self.listen_address,
-            reachable=reachability.is_reachable,
-            reachability=f"{reachability.report} {mapping.report if mapping else ''}".strip(),
+            reachable=self.engine.agent.reachability.is_reachable,
+            reachability=" ".join(filter(None, reports)),
         )
 
     async def limits(self, change: LimitsChange | None) -> Limits:

@@ -21,7 +21,7 @@ from aiohttp import web
 from cluster.api.network.abort import abort
 from cluster.api.tokens import Claims
 from peer.storage.content import SourceChangedError
-from peer.strategy.bandwidth import RateLimiter
+from peer.strategy.bandwidth import RateLimiter, ShownRate
 from peer.strategy.upload_slots import UploadSlots
 from peer.swarm.swarm import Swarm
 
@@ -88,14 +88,17 @@ class Uploads:
         swarm.seed_picker.send_started(claims.peer_id, index, now, length / rate)
         response = web.StreamResponse(status=status, headers={"Trimaran-Piece": str(index)})
         blocks = self._read_piece(swarm, index * swarm.manifest.layout.piece_bytes + start, length)
+        is_trial = claims.peer_id == swarm.own_peer_id  # `trial_fetch.py`; it is not shown as an upload
+        shown = None if is_trial else swarm.upload_rate
         try:
-            await self._send(request, response, claims, swarm.manifest_id, length, blocks)
+            await self._send(request, response, claims, swarm.manifest_id, length, blocks, shown)
         except BaseException as error:
             swarm.seed_picker.send_failed(claims.peer_id, index)
             if isinstance(error, SourceChangedError):
                 self._source_changed(swarm, error)
             raise
-        swarm.uploaded_bytes += length
+        if not is_trial:
+            swarm.uploaded_bytes += length
         return response
 
     async def send_manifest(
@@ -120,6 +123,7 @@ class Uploads:
         manifest_id: str,
         length: int,
         blocks: AsyncIterator[bytes | bytearray],
+        shown: ShownRate | None = None,
     ) -> None:
         transport = request.transport
         if transport is None or transport.is_closing():
@@ -136,6 +140,8 @@ class Uploads:
                     while left:
                         data, left = left[:WRITE_BYTES], left[WRITE_BYTES:]
                         length -= len(data)
+                        if shown is not None:
+                            shown.add(len(data), self._loop.time())
                         async with asyncio.timeout(WRITE_SECONDS_MAX):
                             await response.write(data)
                             if not length:

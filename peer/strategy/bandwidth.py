@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 RATE_MEMORY_SECONDS: Final = 2.0
+SILENCE_SECONDS_MAX: Final = 4.0  # then the rate that users see is 0
 LATENCY_MEMORY_SECONDS: Final = 10.0
 BURST_SECONDS: Final = 0.05
 BURST_BYTES_MIN: Final = 64 * 1024
@@ -110,6 +111,24 @@ class Delivery:
     def bytes_per_second(self) -> float:
         """The rate; 0 before the first measurement."""
         return self._highest
+
+
+class ShownRate:
+    """The rate of uploads that `ps` and the page show. It begins anew after a pause."""
+
+    def __init__(self) -> None:
+        self._meter = RateMeter()
+        self._silent_at = -math.inf
+
+    def add(self, count: int, now: float) -> None:
+        if now >= self._silent_at:
+            self._meter = RateMeter()
+            self._meter.busy(now)
+        self._meter.add(count, now)
+        self._silent_at = now + SILENCE_SECONDS_MAX
+
+    def bytes_per_second(self, now: float) -> int:
+        return round(self._meter.bytes_per_second(now)) if now < self._silent_at else 0
 
 
 class RateLimiter:

@@ -13,6 +13,7 @@ from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet, full_mask, without
 from peer.manifest import Manifest
 from peer.storage.content import Content
+from peer.strategy.bandwidth import ShownRate
 from peer.strategy.events import Event
 from peer.strategy.peer_list import accepts_link
 from peer.strategy.seed_picker import SeedPicker
@@ -35,6 +36,7 @@ class Swarm:
     it with `offer`."""
 
     def __init__(self, peer_id: str, manifest: Manifest, content: Content, have: PieceSet) -> None:
+        self.own_peer_id = peer_id
         self.manifest = manifest
         self.manifest_id = manifest.id
         self.content = content
@@ -50,6 +52,7 @@ class Swarm:
         # Peers that sent wrong pieces or a flood of messages. They get no link and no pieces.
         self.banned: set[str] = set()
         self.uploaded_bytes = 0
+        self.upload_rate = ShownRate()
         self.driver: SwarmDownload | None = None  # while this peer downloads the file
 
     def has(self, index: int) -> bool:

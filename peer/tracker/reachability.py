@@ -11,7 +11,9 @@ import asyncio
 import logging
 import random
 import time
+from ipaddress import ip_address
 from typing import Final
+from urllib.parse import urlsplit
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
@@ -106,10 +108,18 @@ class Reachability:
         return is_reached
 
 
+def _is_private(url: str) -> bool:
+    try:
+        return not ip_address(urlsplit(url).hostname or "").is_global
+    except ValueError:  # a host name
+        return False
+
+
 def _describe(checks: list[t.AddressCheck], relay: RelayedAddress) -> str:
     reached = [check.address for check in checks if check.result == "reached"]
     if reached:
-        return f"Other peers can reach this one at {', '.join(reached)}."
+        where = " in the same network" if all(map(_is_private, reached)) else ""
+        return f"Other peers{where} can reach this one at {', '.join(reached)}."
     reasons = "; ".join(f"{check.address}: {check.reason}" for check in checks)
     reasons = reasons or "this machine has no address in a network"
     if relay.url:

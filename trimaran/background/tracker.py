@@ -170,42 +170,59 @@ async def _start(home: Path) -> LocalCluster:
 
 
 @asynccontextmanager
-async def running_tracker(common: CommonOptions, *, map_port: bool) -> AsyncIterator[CommonOptions]:
-    """Run the home's tracker, if it has one, inside the `async with` block. Yields the options with its addresses."""
-    home = common.home_folder
+async def running_tracker(
+    common: CommonOptions, *, map_port: bool
+) -> AsyncIterator[tuple[CommonOptions, OutsideAddress]]:
+    """Run the home's tracker, if it has one, inside the `async with` block. Yields the options with its addresses, and
+    its address outside."""
+    home, outside = common.home_folder, OutsideAddress()
     if not has_tracker(home):
-        yield common
+        yield common, outside
         return
-    async with _forwarded_port(home) if map_port else nullcontext("") as outside:
-        common = _with_present_addresses(common, outside)
+    async with _forwarded_port(home, outside) if map_port else nullcontext():
+        common = _with_present_addresses(common, outside.in_links)
         async with _kept_running(home):
-            yield common
+            yield common, outside
+
+
+class OutsideAddress:
+    """The `HOST:PORT` at which the router forwards to the home's tracker; "" if there is none."""
+
+    def __init__(self) -> None:
+        self.in_links = ""  # the address at the tracker's start, which its certificate names
+        self._present: str | None = None  # None until the router was asked
+
+    def update(self, address: str) -> None:
+        before, self._present = self._present, address
+        if before is None:
+            self.in_links = address
+        if address != before and (report := self.report()):
+            log.warning("%s", report)
+
+    def report(self) -> str:
+        """Return why members in other networks cannot reach the tracker; "" if they can, or if nobody asked for that."""
+        if self._present == "":
+            return "The router forwards no port to the tracker, so links work only in this network."
+        if self._present in (None, self.in_links):
+            return ""
+        return (
+            f"The tracker has the new outside address {self._present}. "
+            "Run `trimaran stop` and `trimaran start`, and send a new link to the members in other networks."
+        )
 
 
 @asynccontextmanager
-async def _forwarded_port(home: Path) -> AsyncIterator[str]:
-    """Have the router forward a port to the home's tracker. Yields the router's `HOST:PORT`; "" if it refuses."""
+async def _forwarded_port(home: Path, outside: OutsideAddress) -> AsyncIterator[None]:
+    """Have the router forward a port to the home's tracker, and keep `outside` up to date."""
     from cluster.node.config import load_config
     from peer.router.port_mapping import PortMapping
 
-    addresses: list[str] = []
-
-    def note(address: str) -> None:
-        if addresses and address and address not in addresses:
-            log.warning(
-                "links do not name the tracker's outside address %s until you stop and start Trimaran",
-                address,
-            )
-        if address not in addresses:
-            addresses.append(address)
-
-    mapping = PortMapping(
-        load_config(tracker_folder(home), environment={}).http_listen.port, note, "the tracker"
-    )
+    port = load_config(tracker_folder(home), environment={}).http_listen.port
+    mapping = PortMapping(port, outside.update, "the tracker")
     await mapping.renew()
     renewing = asyncio.create_task(mapping.keep_renewing())
     try:
-        yield addresses[0]
+        yield
     finally:
         renewing.cancel()
         await mapping.close()

@@ -118,7 +118,7 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
         return f"{row.group}/{row.name}" + (f" ({row.manifest_id[:8]})" if row in repeated else "")
 
     out.table(
-        ("STATE", "NAME", "DONE", "SIZE", "DOWN", "SENT", "PEERS"),
+        ("STATE", "NAME", "DONE", "SIZE", "DOWN", "UP", "SENT", "PEERS"),
         [
             (
                 _state_label(row.state),
@@ -126,6 +126,7 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
                 f"{100 * row.done_bytes // row.size_bytes if row.size_bytes else 100}%",
                 format_size(row.size_bytes),
                 format_rate(row.rate_bytes_per_second),
+                format_rate(row.upload_bytes_per_second),
                 format_size(row.uploaded_bytes),
                 row.peers,
             )

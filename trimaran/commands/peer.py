@@ -50,8 +50,9 @@ async def run(
         raise _home_in_use(common.home_folder)
     settings = peer_settings(common, listen=listen, advertise=advertise, up=up, down=down)
     settings = replace(settings, guests=guests.address, map_port=map_port)
-    async with running_tracker(common, map_port=map_port) as present:
-        await _serve(present, replace(settings, trackers=peer_settings(present).trackers))
+    async with running_tracker(common, map_port=map_port) as (present, outside):
+        trackers = peer_settings(present).trackers
+        await _serve(present, replace(settings, trackers=trackers, tracker_report=outside.report))
 
 
 async def _serve(common: CommonOptions, settings: PeerSettings) -> None:

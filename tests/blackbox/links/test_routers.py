@@ -90,6 +90,13 @@ def test_send_opens_a_port_by_upnp_and_closes_it(stack: ExitStack, tmp_path: Pat
     assert not forwards_a_port(router)
 
 
+def test_status_says_that_the_router_opens_no_port_for_the_tracker(stack: ExitStack, tmp_path: Path) -> None:
+    *_, ben = two_homes(stack, "natpmp", tmp_path)
+    stack.callback(ben.run, "stop")
+    ben.answer("start", "--name", "ben", "--map-port")
+    assert "forwards no port to the tracker" in ben.answer("status")["reachability"]
+
+
 def test_two_homes_need_no_server_if_one_router_opens_ports(stack: ExitStack, tmp_path: Path) -> None:
     _, router, ana, ben = two_homes(stack, "natpmp", tmp_path)
     for person, name in ((ana, "anas"), (ben, "bens")):

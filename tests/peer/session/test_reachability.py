@@ -1,13 +1,17 @@
-"""`ps` says whether other peers can reach this one, as a tracker has tried."""
+"""`ps` says whether other peers can reach this one, whether it can send a piece, and how fast it sends."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
 
-from testkit.peers.sessions import Peers, share
+from peer.api import PeerSession, PsRow, State
+from peer.swarm.authorization import AccessRefusedError, Authorizer
+from testkit.peers.sessions import Peers, get, share, silently_other_bytes
 from testkit.ports import free_ports
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
@@ -37,7 +41,11 @@ async def test_ps_says_whether_other_peers_can_reach_this_one(
         return row.reachability
 
     await until(report)
-    expected = "can reach this one at http://127.0.0.1" if is_open else f"cannot download from it ({blocked}"
+    expected = (
+        "in the same network can reach this one at http://127.0.0.1"
+        if is_open
+        else f"cannot download from it ({blocked}"
+    )
     assert expected in await report()
 
 
@@ -50,3 +58,56 @@ async def test_ps_says_that_this_peer_is_in_quarantine(peers: Peers, tmp_path: P
     (row,) = await ada.ps()
     assert "quarantine" in row.reason
     assert "--lift" in row.reason
+
+
+async def test_a_trial_fetch_finds_a_damaged_file_before_a_member_does(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.05)
+    monkeypatch.setattr("peer.sharing.trial_fetch.AGAIN_SECONDS", 0.05)
+    ada = await peers.open("ada")
+    (tmp_path / "hull.bin").write_bytes(os.urandom(1000))
+    await share(ada, tmp_path / "hull.bin")
+    row = await until_row(ada, lambda row: "one piece of boats/hull.bin succeeded" in row.reachability)
+    assert row.uploaded_bytes == 0, "no member has got anything"
+
+    silently_other_bytes(tmp_path / "hull.bin")
+    await until_row(ada, lambda row: row.state is State.CHANGED)
+    await until(lambda: "one piece of boats/hull.bin failed: " in caplog.text)
+
+
+async def test_a_trial_fetch_says_why_the_piece_server_refuses(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.05)
+    ada = await peers.open("ada")
+
+    def refuse(*_: object) -> None:
+        raise AccessRefusedError(401, "token-expired", "The token has expired.")
+
+    (tmp_path / "hull.bin").write_bytes(b"hull")
+    with monkeypatch.context() as patch:
+        patch.setattr(Authorizer, "check", refuse)
+        await share(ada, tmp_path / "hull.bin")
+        await until_row(ada, lambda row: "failed: The token has expired." in row.reachability)
+    await until_row(ada, lambda row: "succeeded" in row.reachability)
+
+
+async def test_ps_shows_the_rate_of_uploads(peers: Peers, tmp_path: Path) -> None:
+    ada, ben = await peers.open("ada", up_bytes_per_second=500_000), await peers.open("ben")
+    (tmp_path / "hull.bin").write_bytes(os.urandom(1_000_000))
+    await share(ada, tmp_path / "hull.bin")
+    await asyncio.gather(
+        get(ben, "hull.bin", tmp_path / "there"),
+        until_row(ada, lambda row: 100_000 < row.upload_bytes_per_second < 1_000_000),
+    )
+
+
+async def until_row(session: PeerSession, is_expected: Callable[[PsRow], bool]) -> PsRow:
+    """Wait until the only row of `ps` is as expected, and return it."""
+
+    async def is_so() -> bool:
+        return any(map(is_expected, await session.ps()))
+
+    await until(is_so)
+    return (await session.ps())[0]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.strategy.bandwidth import Delivery, Latency, RateLimiter, RateMeter, take_all
+from peer.strategy.bandwidth import Delivery, Latency, RateLimiter, RateMeter, ShownRate, take_all
 
 
 def test_a_limiter_keeps_its_rate_and_divides_it_evenly() -> None:
@@ -55,3 +55,13 @@ def test_latency_is_the_recent_minimum_and_delivery_the_recent_maximum() -> None
     assert delivery.bytes_per_second == 1e6
     delivery.sample(0, 0.0, 4.0)
     assert delivery.bytes_per_second == 0.25e6
+
+
+def test_the_rate_of_sent_bytes_falls_to_zero_and_a_pause_does_not_lower_the_next_one() -> None:
+    sent = ShownRate()
+    assert sent.bytes_per_second(0) == 0
+    for start in (0, 100):
+        for step in range(1, 101):
+            sent.add(1000, start + step / 100)
+        assert 98_000 < sent.bytes_per_second(start + 1) < 102_000
+        assert sent.bytes_per_second(start + 10) == 0

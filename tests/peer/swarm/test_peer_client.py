@@ -8,7 +8,7 @@ import socket
 import sys
 import time
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 
@@ -121,3 +121,19 @@ async def test_a_silent_address_does_not_delay_the_next_one(peer: tuple[Peer, Pe
         both = Endpoint("p", (f"http://127.0.0.1:{full.getsockname()[1]}", *endpoint.addresses))
         async with asyncio.timeout(4):
             assert (await client.request(both, request_into(bytearray(len(BODY))))).status == 200
+
+
+@pytest.mark.parametrize("is_remembered", [True, False])
+async def test_a_better_address_gets_a_chance_when_the_last_one_is_forgotten(
+    peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch, is_remembered: bool
+) -> None:
+    monkeypatch.setattr("peer.swarm.client.REMEMBERED_SECONDS", 60 if is_remembered else 0)
+    monkeypatch.setattr("peer.swarm.address_order.HEAD_START_SECONDS", 10)
+    relay, client, endpoint = peer
+    await client.request(endpoint, request_into(bytearray(len(BODY))))
+    await client.close()
+    await relay.ended.wait()
+    with closing(await asyncio.start_server(Peer().talk, "127.0.0.1", 0)) as server:
+        direct = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        await client.request(Endpoint("p", (direct, *endpoint.addresses)), request_into(bytearray(len(BODY))))
+    assert relay.opened == (2 if is_remembered else 1)
