@@ -1,7 +1,7 @@
 """Events: what changed with each revision of the state. The rules emit them, and event streams send them to users.
 
 `path` is a resource path without `/v1`, and `value` describes the resource as in the API. Who may see an event
-follows from its path (`cluster/service/watch_hub.py`).
+follows from its path (`cluster/service/watch/hub.py`).
 
 | type | path | value |
 |---|---|---|

@@ -26,7 +26,11 @@ async def fetch_ca(link: Link) -> bytes:
     """Return the CA's certificate in PEM. Raises `Unavailable` and `WrongClusterError`."""
     try:
         async with (
-            aiohttp.ClientSession(timeout=exact_timeout(SECONDS_MAX)) as http,
+            aiohttp.ClientSession(
+                timeout=exact_timeout(SECONDS_MAX),
+                auto_decompress=False,
+                skip_auto_headers=["Accept-Encoding"],
+            ) as http,
             http.get(f"{link.tracker}/v1/ca", ssl=False, allow_redirects=False) as response,
         ):
             pem = b""

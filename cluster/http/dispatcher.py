@@ -25,7 +25,7 @@ from cluster.api.routes import BY_NAME, ROUTES, Access, Route
 from cluster.api.types import Answer
 from cluster.http import files, group_links, groups, health, nodes, swarms, tokens, users, watch
 from cluster.http.operating import ca_rotation, operators, people
-from cluster.service.budget import Budget, RateLimit
+from cluster.service.budget import SLICE_BYTES, Budget, RateLimit
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
@@ -58,6 +58,7 @@ log = logging.getLogger("cluster.http")
 JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+_ANSWER_HEADERS = _HEADERS | {"Content-Type": JSON}
 # These routes end the caller's session, so a repeated request arrives with an ended session. Their handlers check it.
 _ENDING_SESSIONS = frozenset({"logout", "change_password"})
 _SIGNING = frozenset({"register", "login"})  # these routes need no session, and sign one
@@ -118,6 +119,7 @@ class Dispatcher:
             service.monotonic,
         )
         self._body_bytes = Budget(settings.bodies_bytes_max, settings.bodies_bytes_max // 4)
+        self._answer_bytes = Budget(settings.answers_bytes_max, settings.answers_bytes_max // 4)
 
     async def handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
         service = self._service
@@ -156,9 +158,8 @@ class Dispatcher:
         counts until the caller has read it.
         """
         handler = self._handlers[request.route.name]
-        if (
-            request.route.answer is None
-        ):  # event streams have limits of their own, and monitoring must always work
+        # Event streams have limits of their own, and monitoring must always work.
+        if request.route.answer is None:
             answer = await handler(self._service, request)
             assert isinstance(answer, web.StreamResponse)
             return answer
@@ -167,12 +168,30 @@ class Dispatcher:
             raise _overloaded()
         try:
             answer = await handler(self._service, request)
-            response = answer if isinstance(answer, web.StreamResponse) else self._answer(answer)
+            if isinstance(answer, web.StreamResponse):
+                return answer
+            body = self._encode(answer)
+            del answer  # it may be large, and the caller may read slowly
+            return await (self._send_long if len(body) > SLICE_BYTES else _send_short)(request, body)
+        finally:
+            self._requests.give_back(caller, 1)
+
+    async def _send_long(self, request: Request, body: bytes) -> web.StreamResponse:
+        """Send an answer in slices, as fast as the caller reads. Raises `ProblemError` and ConnectionError."""
+        size = min(len(body), self._answer_bytes.caller_max)
+        if not self._answer_bytes.take(request.caller, size):
+            # A change has taken effect already, so the node must not answer that nothing was done.
+            raise _overloaded() if request.route.method == "GET" else ConnectionAbortedError()
+        try:
+            response = web.StreamResponse(headers=_ANSWER_HEADERS)
+            response.content_length = len(body)
             await response.prepare(request.http_request)
+            for start in range(0, len(body), SLICE_BYTES):
+                await response.write(body[start : start + SLICE_BYTES])
             await response.write_eof()
             return response
         finally:
-            self._requests.give_back(caller, 1)
+            self._answer_bytes.give_back(request.caller, size)
 
     async def _find_route(self, http_request: web.BaseRequest) -> tuple[Route, dict[str, str]]:
         """Return the route and the parameters in the path. Raises `ProblemError`."""
@@ -272,12 +291,12 @@ class Dispatcher:
             ) from None
         return b"".join(parts)
 
-    def _answer(self, answer: Answer) -> web.Response:
+    def _encode(self, answer: Answer) -> bytes:
         document = msgspec.to_builtins(answer)
         document.update(self._service.envelope())
         if answer.revision:  # set by the handler of a write
             document["revision"] = answer.revision
-        return web.Response(body=orjson.dumps(document), content_type=JSON, headers=_HEADERS)
+        return orjson.dumps(document)
 
     def _problem(self, problem: ProblemError) -> web.Response:
         headers = dict(_HEADERS)
@@ -293,6 +312,13 @@ class Dispatcher:
             content_type=PROBLEM_JSON,
             headers=headers,
         )
+
+
+async def _send_short(request: Request, body: bytes) -> web.StreamResponse:
+    response = web.Response(body=body, headers=_ANSWER_HEADERS)
+    await response.prepare(request.http_request)
+    await response.write_eof()
+    return response
 
 
 def convert_body(raw: Any, body: type) -> Any:

@@ -42,6 +42,7 @@ def file_view(info: FileInfo) -> t.FileView:
 
 async def list_files(service: Service, request: Request) -> t.FilesAnswer:
     await require_member(service, request)
+    service.row_rate.take(request.user, len(service.machine.state.files.rows(request.group)))
     return t.FilesAnswer(
         files=[file_view(info) for info in queries.list_files(service.machine.state, request.group)]
     )

@@ -26,6 +26,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakePace, network_of, shake_hands
 from cluster.http.dispatcher import HANDLERS, Dispatcher
+from cluster.service.budget import SLICE_BYTES
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 
@@ -136,6 +137,7 @@ class _Server(web.Server):
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
+        transport.set_write_buffer_limits(SLICE_BYTES)  # the default for TLS is eight times as much
         self._silent[handler] = self._service.monotonic()
         address = transport.get_extra_info("peername")
         self._close(self._strangers.take(handler, network_of(str(address[0])) if address else ""))

@@ -187,6 +187,7 @@ async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
     peer_id = peer_id_of(request)
     service.check_session(request)  # again, because the session may have ended while the body arrived
     addresses = checked_addresses(service, request.body.addresses)
+    service.row_rate.take(request.user, len(request.body.facts))
     value = await service.announcer.announce(announcement_of(peer_id, request.user, request.body, addresses))
     if not value.known:
         raise not_your_peer(peer_id)

@@ -1,7 +1,7 @@
 """The handler of `GET /v1/watch`, which streams events to the caller (server-sent events).
 
-`dispatcher.py` calls the handler, which opens and closes the stream. In between, `cluster/service/watch_hub.py` writes
-each event directly to the connection, without waking a task for each watcher.
+`dispatcher.py` calls the handler, which opens and closes the stream. In between, `cluster/service/watch/hub.py` writes
+the events to a `StreamSink`.
 """
 
 from __future__ import annotations
@@ -13,55 +13,68 @@ from aiohttp import web
 
 from cluster.api import problems as kinds
 from cluster.api.network.abort import abort
+from cluster.service.budget import SLICE_BYTES
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from cluster.service.watch_hub import HistoryGoneError, normal_prefix
+from cluster.service.watch.history import HistoryGoneError
+from cluster.service.watch.hub import normal_prefix
 
 PREFIXES_MAX: Final = 256
 _LINGER_SECONDS: Final = 5.0  # for a slow caller to read the last event, which says why the stream ends
 
 
 class StreamSink:
-    """Writes HTTP/1.1 chunks (RFC 9112, 7.1) to a connection. Until `open` is called, it keeps them.
+    """The connection of one stream.
 
-    The future `done` ends when the hub ends the stream.
+    A short event for a caller that keeps up is written at once, without waking a task. Everything else waits in a
+    queue, which `send_until_end` sends in slices.
     """
 
-    def __init__(self) -> None:
-        self._transport: asyncio.Transport | None = None
-        self._kept: list[bytes] = []
-        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def open(self, transport: asyncio.Transport) -> None:
+    def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
-        kept, self._kept = self._kept, []
-        for data in kept:
-            self.write(data)
+        self._queue = bytearray(
+            b"retry: 500\n\n"
+        )  # not empty, so that no event is written before the headers
+        self._is_due = asyncio.Event()
+        self._has_ended = False
+
+    async def send_until_end(self, response: web.StreamResponse) -> None:
+        """Send the queue until the hub ends the stream. Raises ConnectionError."""
+        while self._queue or not self._has_ended:
+            if self._queue:
+                data = self._queue[:SLICE_BYTES]
+                del self._queue[:SLICE_BYTES]
+                await response.write(data)
+            else:
+                self._is_due.clear()
+                await self._is_due.wait()
 
     def write(self, data: bytes) -> None:
-        if self._transport is None:
-            self._kept.append(data)
-        elif not self._transport.is_closing():
-            self._transport.write(b"%x\r\n%b\r\n" % (len(data), data))
+        if self.is_closed():
+            return
+        if self.queued_bytes() or len(data) > SLICE_BYTES:
+            self._queue += data
+            self._is_due.set()
+        else:
+            self._transport.write(b"%x\r\n%b\r\n" % (len(data), data))  # a chunk (RFC 9112, 7.1)
 
     def queued_bytes(self) -> int:
-        if self._transport is None:
-            return sum(map(len, self._kept))
         # A closed TLS transport raises when it is asked for the size of its buffer.
-        return 0 if self._transport.is_closing() else self._transport.get_write_buffer_size()
+        return 0 if self.is_closed() else len(self._queue) + self._transport.get_write_buffer_size()
 
     def is_closed(self) -> bool:
-        return self._transport is not None and self._transport.is_closing()
+        return self._transport.is_closing()
 
     def end(self) -> None:
-        if not self.done.done():
-            self.done.set_result(None)
+        if not self._has_ended:
+            self._has_ended = True
+            self._is_due.set()
+            asyncio.get_running_loop().call_later(_LINGER_SECONDS, self.abort)
 
     def abort(self) -> None:
-        self._kept.clear()
-        if self._transport is not None:
-            abort(self._transport)
+        self._queue.clear()
+        abort(self._transport)
 
 
 async def watch(service: Service, request: Request) -> web.StreamResponse:
@@ -72,9 +85,13 @@ async def watch(service: Service, request: Request) -> web.StreamResponse:
     if since is not None:
         await _wait_for_revision(service, since)
     _check_number(service, request)  # again, because many requests can wait at the same time
-    sink = StreamSink()
+    if request.http_request.transport is None:
+        raise ConnectionResetError("the caller has left")
+    sink = StreamSink(request.http_request.transport)
     try:
         service.check_session(request)
+        if since is not None:
+            _count_history(service, request.user, since)
         watcher = service.hub.add(request.session, prefixes, sink, since)
     except HistoryGoneError:
         raise _history_gone(service, since or 0) from None
@@ -82,6 +99,14 @@ async def watch(service: Service, request: Request) -> web.StreamResponse:
         return await _stream(request, sink)
     finally:
         service.hub.remove(watcher)
+
+
+def _count_history(service: Service, user: str, since: int) -> None:
+    """Count the history against the user's rate. Raises `HistoryGoneError`: a peer must not wait for revocations."""
+    try:
+        service.row_rate.take(user, service.hub.count_events_after(since))
+    except ProblemError:
+        raise HistoryGoneError from None
 
 
 def _check_number(service: Service, request: Request) -> None:
@@ -106,14 +131,7 @@ async def _stream(request: Request, sink: StreamSink) -> web.StreamResponse:
     response.enable_chunked_encoding()
     response.force_close()
     await response.prepare(request.http_request)
-    await response.write(b"retry: 500\n\n")  # sends the headers too
-    transport = request.http_request.transport
-    if transport is not None:
-        sink.open(transport)
-        try:
-            await sink.done
-        finally:
-            asyncio.get_running_loop().call_later(_LINGER_SECONDS, abort, transport)
+    await sink.send_until_end(response)
     return response
 
 

@@ -13,7 +13,12 @@ from typing import Final
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
 
+# The largest write to a caller's connection. Over TLS, asyncio encrypts a write of any size at once, keeps several
+# copies of it, and reports an empty buffer. So no budget would notice a large write that the caller never reads.
+SLICE_BYTES: Final = 64 << 10
 _CALLERS_MAX: Final = 100_000
+_FREE_ROWS_MAX: Final = 200  # in one request; they take no longer than the rest of it
+_ROWS_SAVED_SECONDS: Final = 10
 
 
 class RateLimit:
@@ -29,14 +34,15 @@ class RateLimit:
         self._monotonic = monotonic
         self._used_until: OrderedDict[str, float] = OrderedDict()  # when the caller has the whole burst again
 
-    def take(self, caller: str) -> None:
-        """Count one time. Raises `ProblemError` when it is too many."""
+    def take(self, caller: str, times: int = 1, kind: kinds.Kind = kinds.RATE_LIMITED) -> None:
+        """Count `times`, but at most one burst. Raises `ProblemError` when that is too many."""
         now = self._monotonic()
-        used_until = max(now, self._used_until.get(caller, now)) + self._seconds_each
+        seconds = min(times * self._seconds_each, self._burst_seconds)
+        used_until = max(now, self._used_until.get(caller, now)) + seconds
         wait_seconds = used_until - now - self._burst_seconds
         if wait_seconds > 1e-6:
             raise ProblemError(
-                kinds.RATE_LIMITED,
+                kind,
                 f"Too many {self._what}; nothing was done.",
                 retry_after_seconds=wait_seconds,
             )
@@ -44,6 +50,23 @@ class RateLimit:
         self._used_until.move_to_end(caller)
         if len(self._used_until) > _CALLERS_MAX:
             self._used_until.popitem(last=False)
+
+
+class RowRate:
+    """The rate of a user's large requests, counted in rows: files that are listed or announced, and events of a history.
+
+    Each row takes some microseconds, in which the node does nothing else.
+    """
+
+    def __init__(self, per_second: int, monotonic: Callable[[], float]) -> None:
+        self._limit = RateLimit(
+            "large requests by this user", _ROWS_SAVED_SECONDS * per_second, per_second, monotonic
+        )
+
+    def take(self, user: str, rows: int) -> None:
+        """Count a request. Raises the `ProblemError` `overloaded`, after which clients wait and try again."""
+        if rows > _FREE_ROWS_MAX:
+            self._limit.take(user, rows, kinds.OVERLOADED)
 
 
 class Budget:

@@ -25,6 +25,7 @@ from cluster.api import problems as kinds
 from cluster.consensus import Applied, BarrierError, Consensus, Rejected, Role
 from cluster.service import problems
 from cluster.service.authority import Authority, CaRotation
+from cluster.service.budget import RowRate
 from cluster.service.log_level import RAISE_SECONDS, common_level, require_level
 from cluster.service.metrics import Metrics
 from cluster.service.peers.announcements import Announcer
@@ -37,7 +38,7 @@ from cluster.service.request import NO_SESSION, Request
 from cluster.service.sessions import Attempts, Passwords, Sessions, session_ended
 from cluster.service.settings import ServiceSettings
 from cluster.service.signing_keys import KeyRing, NodeKeys
-from cluster.service.watch_hub import WatchHub
+from cluster.service.watch.hub import WatchHub
 from state_machine import codec, outcomes, queries
 from state_machine.commands import AnnouncePeers, AnyCommand, Prune, RaiseLevel, RetireSigningKey
 from state_machine.levels import level_of
@@ -82,6 +83,7 @@ class Service:
         self.dial_back = DialBack(authority.peer_client_context if authority is not None else None)
         self.relay = Relay(settings, self._own_url)
         self.attempts = Attempts(settings, monotonic)
+        self.row_rate = RowRate(settings.user_rows_per_second, monotonic)
         self.hub = WatchHub(machine, settings)
         self.renewals = Renewals(self._try_write)
         self.announcer = Announcer(

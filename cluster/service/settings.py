@@ -35,6 +35,8 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     user_changes_per_second: int = 50  # changes of one user; at first 40 times as many at once
     body_bytes_max: int = 256 * 1024  # size of a request
     bodies_bytes_max: int = 64 << 20  # size of all requests that are arriving; one caller may use a quarter
+    answers_bytes_max: int = 256 << 20  # size of all long answers being read; one caller may use a quarter
+    user_rows_per_second: int = 20_000  # files or events in large requests of one user; at first tenfold
     announce_body_bytes_max: int = 8 << 20  # size of an announcement
 
     # Relay, for peers behind routers.
@@ -79,6 +81,8 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
             raise ValueError(
                 "registrations_per_address, user_changes_per_second and attempts_seconds must be positive"
             )
+        if min(self.answers_bytes_max, self.user_rows_per_second) <= 0:
+            raise ValueError("answers_bytes_max and user_rows_per_second must be positive")
         if min(self.relay_user_connections_max, self.relay_user_bytes_per_second) <= 0:
             raise ValueError("relay_user_connections_max and relay_user_bytes_per_second must be positive")
         if self.announce_seconds >= self.lease_seconds:

@@ -77,7 +77,7 @@ class PageServer:
         app.router.add_get("/api/events", self._send_events)
         app.router.add_post("/api/do/{action}", self._do)
         app.router.add_put("/api/files/{group}/{name}", self._save_copy)
-        runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
+        runner = web.AppRunner(app, access_log=None, auto_decompress=False, shutdown_timeout=0.1)
         await runner.setup()
         try:
             port = await _listen(runner, self._access.port)

@@ -35,7 +35,7 @@ async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str],
 
     app = local_site("welcome.html", lambda token: token.isascii() and secrets.compare_digest(token, code))
     app.router.add_post("/api/begin", answer)
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=2.0)
+    runner = web.AppRunner(app, access_log=None, auto_decompress=False, shutdown_timeout=2.0)
     await runner.setup()
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()

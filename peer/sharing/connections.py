@@ -45,7 +45,8 @@ class LimitedServer(web.Server):
     def __init__(
         self, handler: Any, *, tls: ssl.SSLContext | None, slots_max: int = CONNECTIONS_MAX, **options: Any
     ) -> None:
-        super().__init__(handler, **options)
+        # aiohttp would unpack a compressed body of any size, also that of a refused request.
+        super().__init__(handler, auto_decompress=False, **options)
         self._tls = tls
         slots = min(slots_max, connections_max())
         self._handshakes = Acceptor(self._shake_hands, pending_max=slots // 8, log=log)

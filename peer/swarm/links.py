@@ -108,6 +108,7 @@ class Links:
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_SECONDS, sock_connect=CONNECT_SECONDS),
             trust_env=False,
+            auto_decompress=False,
             middlewares=(_refuse_redirects,),
         )
         self._maintenance = asyncio.create_task(self._maintain())

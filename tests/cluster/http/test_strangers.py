@@ -19,7 +19,8 @@ from cluster.client.client import TrackerClient
 from cluster.http.server import LimitedSite, connections_max
 from cluster.node.certificates.authority import ClusterAuthority, https_context
 from state_machine import limits
-from testkit.trackers.in_memory import PASSWORD, Trackers, running
+from state_machine.commands import PublishFile
+from testkit.trackers.in_memory import PASSWORD, Trackers, peer_id, running
 from testkit.trackers.node_credentials import Credentials
 from testkit.waiting import until
 
@@ -66,6 +67,28 @@ async def test_new_accounts_from_one_address_are_limited(tmp_path: Path) -> None
         assert 0 < refused.json["retry_after_seconds"] <= 100
         assert (await trackers.call("GET", "/v1/groups", session=sessions[0])).status == 200
         await trackers.login("ann")
+
+
+async def test_large_requests_of_one_user_are_limited_and_small_ones_are_not(tmp_path: Path) -> None:
+    async with running(tmp_path, changes={"user_rows_per_second": 1}) as trackers:
+        ann = await trackers.user("ann")
+        await trackers.group("boats", ann)
+        await trackers.peer("anns", ann)
+        since = trackers[0].machine.revision
+        for number in range(300):
+            await trackers[0].service.write_idempotent(
+                PublishFile("boats", f"f{number}", "file", 1, 1, 16384, "sha256", "a" * 64, True, "ann", 0, 0)
+            )
+        for expected in (200, 503):
+            assert (await trackers.call("GET", "/v1/groups/boats/files", session=ann)).status == expected
+        assert (await trackers.call("GET", f"/v1/watch?since={since}", session=ann)).status == 410
+        fact = {"group": "boats", "name": "f0", "manifest_id": "a" * 64, "pieces": 1, "complete": True}
+        for count, expected in ((300, 503), (3, 200)):
+            body = {"addresses": [], "facts": [fact] * count}
+            announced = await trackers.call(
+                "POST", f"/v1/peers/{peer_id('anns')}/announce", body=body, session=ann
+            )
+            assert announced.status == expected
 
 
 async def test_one_users_flood_of_changes_is_refused_and_others_go_on(

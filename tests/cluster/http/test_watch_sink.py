@@ -21,8 +21,7 @@ class TornDown(asyncio.Transport):
 
 
 async def test_a_torn_connection_takes_nothing_and_breaks_nothing() -> None:
-    sink = StreamSink()
-    sink.open(TornDown())
+    sink = StreamSink(TornDown())
     sink.write(b"news")
     assert sink.queued_bytes() == 0
     assert sink.is_closed()

@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 
 from cluster.api.tokens import SessionClaims
 from cluster.service.settings import ServiceSettings
-from cluster.service.watch_hub import HistoryGoneError, Watcher, WatchHub, normal_prefix
+from cluster.service.watch.history import HistoryGoneError, WatchHistory
+from cluster.service.watch.hub import Watcher, WatchHub, normal_prefix
 from state_machine import codec
 from state_machine import commands as c
 from state_machine.events import Change, Event
@@ -242,7 +243,7 @@ def test_a_failure_of_the_hub_ends_streams_and_not_the_node(monkeypatch: pytest.
     world = World()
     world.group("boats", "anna")
     _, sink = world.watch("anna")
-    monkeypatch.setattr("cluster.service.watch_hub._prefixes_of", lambda path: 1 / 0)
+    monkeypatch.setattr("cluster.service.watch.hub._prefixes_of", lambda path: 1 / 0)
     world.publish("boats", "hull", "anna")
     assert sink.ended and sink.last_words["reason"] == "history-lost"
     assert world.hub.floor == world.machine.revision, "the next stream begins with a new list"
@@ -308,15 +309,24 @@ def test_too_much_of_the_past_is_not_told_at_once() -> None:
 
 
 def test_coming_back_after_a_moment_costs_nothing_of_the_history() -> None:
-    world = World()
-    hub = WatchHub(world.machine, SETTINGS)
-    for revision in range(-50_000, world.machine.revision + 1):
-        hub.publish(Change(revision, (Event("t", "/groups/g", None),)))
-    hub._floor = 0  # as if it had been there from the beginning
+    history = WatchHistory(SETTINGS, floor=0)
+    for revision in range(1, 10_001):
+        history.add(Change(revision, (Event("t", "/groups/g", None),)))
     began = time.thread_time()
-    for _ in range(100):
-        hub.add(claims_of("anna"), ("/users/ben",), Remembering(), world.machine.revision - 1)
+    for _ in range(1_000):
+        assert len(history.after(9_999)) == 1
     assert time.thread_time() - began < 0.05
+
+
+def test_a_large_change_costs_little_for_each_watcher() -> None:
+    world = World()
+    world.group("boats", "anna")
+    sinks = [world.watch(user)[1] for user in ("anna", "ben") * 1_000]
+    events = tuple(Event("swarm.changed", f"/groups/boats/files/f{n}/swarm/p", None) for n in range(5_000))
+    began = time.thread_time()
+    world.hub.publish(Change(world.machine.revision + 1, events))
+    assert time.thread_time() - began < 1.5, "checking each event for each watcher takes ten seconds"
+    assert [len(sink.events()) for sink in sinks[:2]] == [5_000, 0]
 
 
 def test_history_is_bounded_in_bytes() -> None:

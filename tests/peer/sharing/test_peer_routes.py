@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import gzip
 import json
 import os
 import ssl
@@ -198,6 +199,14 @@ def test_every_route_has_a_request_in_this_module(here: Here) -> None:
         for _, what, indexed in here.server.routes
     }
     assert served | {"/{anything}"} == set(requests(NOWHERE)), "a route that this walk does not know"
+
+
+async def test_a_compressed_body_is_not_unpacked(here: Here) -> None:
+    """A megabyte could become a gigabyte."""
+    body = gzip.compress(msgspec.msgpack.encode(NextBody(b"\xe0")))
+    asked = Asked("POST", f"/v1/swarms/{here.manifest_id}/next", body, headers="Content-Encoding: gzip\r\n")
+    status, _, _ = await here.ask(asked, here.parties["ben"].tls, here.token("ben"))
+    assert status == 400
 
 
 async def test_a_member_is_served(here: Here) -> None:

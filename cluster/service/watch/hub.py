@@ -14,7 +14,7 @@ hub sends each event to the watchers that asked for a prefix of its path and may
 The hub checks this while the event is applied. So the stream of a removed member shows the removal, and no later
 event of the group. When a session ends, its streams end too.
 
-The hub keeps the latest events, up to a number of revisions and bytes, for watchers that connect again. A user sees only
+`history.py` keeps the latest events for watchers that connect again. A user sees only
 events since the present membership began. So a new member does not see what happened in the group before, and the owner of
 a new group does not see what happened in a deleted group of the same name.
 
@@ -25,15 +25,16 @@ stops the node.
 from __future__ import annotations
 
 import logging
-from collections import deque
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 
 import orjson
 
 from cluster.api.tokens import SessionClaims
 from cluster.service.settings import ServiceSettings
+from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from state_machine import queries
 from state_machine.events import Change, Event
 from state_machine.machine import StateMachine
@@ -52,8 +53,6 @@ _HINTS: Final[dict[Cut, str]] = {
 }
 _HISTORY_QUEUES_MAX: Final = 8  # a stream may begin with this many times `watch_queue_bytes_max` of history
 _HISTORY_HEARTBEATS: Final = 240  # within which a watcher must have read the history, a minute by default
-_EVENT_BYTES: Final = 200  # the approximate memory of an event without its value
-_FIELD_BYTES: Final = 120  # the approximate memory of a field of the value
 
 
 class Sink(Protocol):
@@ -87,8 +86,11 @@ class Watcher:
         return self.session.user
 
 
-class HistoryGoneError(Exception):
-    """The history after the requested revision is no longer kept, or is too long to be sent."""
+class _Topic(NamedTuple):
+    """Events of one change that go to the same watchers."""
+
+    prefix: str
+    rights_path: str
 
 
 def normal_prefix(prefix: str) -> str | None:
@@ -113,9 +115,7 @@ class WatchHub:
     def __init__(self, machine: StateMachine, settings: ServiceSettings) -> None:
         self._machine = machine
         self._settings = settings
-        self._kept: deque[tuple[Change, int]] = deque()
-        self._kept_bytes = 0
-        self._floor = machine.revision
+        self._history = WatchHistory(settings, machine.revision)
         self._watchers: set[Watcher] = set()
         self._by_prefix: dict[str, set[Watcher]] = {}
         self._by_user: dict[str, set[Watcher]] = {}
@@ -134,7 +134,11 @@ class WatchHub:
     @property
     def floor(self) -> int:
         """The revision after which all events are kept."""
-        return self._floor
+        return self._history.floor
+
+    def count_events_after(self, revision: int) -> int:
+        """Return how many events `add` would look at for a stream from that revision. Raises `HistoryGoneError`."""
+        return sum(len(change.events) for change in self._history.after(revision))
 
     def on_revision_change(self, callback: Callable[[], None] | None) -> None:
         """Call `callback` after each new revision."""
@@ -146,7 +150,7 @@ class WatchHub:
         """Deliver the events of a new revision. The state machine calls this when the state has just changed."""
         if change.events:
             try:
-                self._keep(change)
+                self._history.add(change)
                 if self._watchers:
                     self._deliver(change)
             except Exception:  # such as a MemoryError; raised here, it would stop the node
@@ -164,26 +168,9 @@ class WatchHub:
             self._on_revision()
 
     def _forget_history(self) -> None:
-        self._kept.clear()
-        self._kept_bytes = 0
-        self._floor = self._machine.revision
+        self._history = WatchHistory(self._settings, self._machine.revision)
         for watcher in list(self._watchers):
             self.cut(watcher, "history-lost")
-
-    def _keep(self, change: Change) -> None:
-        size = 0
-        for event in change.events:  # an estimate, because measuring exactly would take too long
-            size += _EVENT_BYTES + 2 * len(event.path) + _FIELD_BYTES * len(event.value or ())
-        self._kept.append((change, size))
-        self._kept_bytes += size
-        settings = self._settings
-        while (
-            len(self._kept) > settings.watch_kept_changes_max
-            or self._kept_bytes > settings.watch_kept_bytes_max
-        ):
-            oldest, size = self._kept.popleft()
-            self._kept_bytes -= size
-            self._floor = oldest.revision
 
     # --- watchers -------------------------------------------------------------------------------
 
@@ -199,19 +186,17 @@ class WatchHub:
         if since is None:
             since = revision
         assert since <= revision, "the caller has waited until this node reached the revision"
-        if since < self._floor:
-            raise HistoryGoneError
         prefixes = frozenset(prefixes)
-        self._send_history(session.user, prefixes, sink, self._kept_after(since))
+        self._send_history(session.user, prefixes, sink, self._history.after(since))
         history_bytes = sink.queued_bytes()
         queue_bytes_max = self._settings.watch_queue_bytes_max + history_bytes
         watcher = Watcher(session, prefixes, sink, revision, queue_bytes_max, history_bytes)
-        self._unsent_bytes += history_bytes
         sink.write(b"id: %d\n\n" % revision)
         self._watchers.add(watcher)
         self._by_user.setdefault(watcher.user, set()).add(watcher)
         for prefix in prefixes:
             self._by_prefix.setdefault(prefix, set()).add(watcher)
+        self._count_unsent(history_bytes)
         return watcher
 
     def remove(self, watcher: Watcher) -> None:
@@ -260,6 +245,11 @@ class WatchHub:
             watcher.sink.write(data)
         self._limit_unsent()
 
+    def _count_unsent(self, size: int) -> None:
+        self._unsent_bytes += size
+        if self._unsent_bytes > self._settings.watch_unsent_bytes_max:
+            self._limit_unsent()
+
     def _limit_unsent(self) -> None:
         """Count the unsent bytes of all streams. Above the limit, close those with the most, down to half the limit."""
         unsent = [(watcher.sink.queued_bytes(), watcher.sink, watcher) for watcher in self._watchers]
@@ -288,19 +278,6 @@ class WatchHub:
             self.cut(watcher, "stopping")
 
     # --- delivery -------------------------------------------------------------------------------
-
-    def _kept_after(self, revision: int) -> list[Change]:
-        """Return the kept changes after a revision.
-
-        Searches from the newest, because most streams resume after moments.
-        """
-        changes = []
-        for change, _ in reversed(self._kept):
-            if change.revision <= revision:
-                break
-            changes.append(change)
-        changes.reverse()
-        return changes
 
     def _send_history(
         self, user: str, prefixes: frozenset[str], sink: Sink, changes: Sequence[Change]
@@ -347,28 +324,11 @@ class WatchHub:
         return member is not None and member.epoch <= revision and not (is_admin and member.role == "member")
 
     def _deliver(self, change: Change) -> None:
-        numbers_by_watcher: dict[Watcher, list[int]] = {}  # the events that the watcher gets
-        signed_out: list[str] = []  # users who ended a session, or all of them
-        for number, event in enumerate(change.events):
-            for watcher in self._candidates(event.path):
-                if self._may_see(watcher.user, event.path, change.revision):
-                    numbers = numbers_by_watcher.setdefault(watcher, [])
-                    if not numbers or numbers[-1] != number:  # else two of the watcher's prefixes match
-                        numbers.append(number)
-            if event.type in ("user.sessions_voided", "session.revoked"):
-                signed_out.append(event.path.split("/")[2])
-        frames: dict[tuple[int, ...], bytes] = {}  # encoded once for all watchers that get the same events
-        for watcher, numbers in numbers_by_watcher.items():
+        for watcher, data in self._frames(change):
             if watcher.has_ended:
                 continue
-            chosen = tuple(numbers)
-            data = frames.get(chosen)
-            if data is None:
-                data = frames[chosen] = frame(change.revision, [change.events[n] for n in chosen])
             if watcher.sink.queued_bytes() + len(data) > watcher.queue_bytes_max:
-                self.cut(
-                    watcher, "slow"
-                )  # the watcher can begin again with the history, or list the resources
+                self.cut(watcher, "slow")  # it can begin again with the history, or list the resources
                 continue
             try:
                 watcher.sink.write(data)
@@ -378,21 +338,47 @@ class WatchHub:
                 continue
             watcher.revision = change.revision
             self.delivered += 1
-            self._unsent_bytes += len(data)
-            if self._unsent_bytes > self._settings.watch_unsent_bytes_max:
-                self._limit_unsent()
-        for user in signed_out:
-            for watcher in list(self._by_user.get(user, ())):
-                if not self._is_valid(watcher.session):
-                    self.cut(watcher, "session-ended")
+            self._count_unsent(len(data))
+        for event in change.events:
+            if event.type in ("user.sessions_voided", "session.revoked"):
+                for watcher in list(self._by_user.get(event.path.split("/")[2], ())):
+                    if not self._is_valid(watcher.session):
+                        self.cut(watcher, "session-ended")
+
+    def _frames(self, change: Change) -> Iterator[tuple[Watcher, bytes]]:
+        """Yield each watcher that gets events of a change, with these events encoded.
+
+        An announcement can have thousands of events. So rights are checked once for each topic, and not for each event.
+        """
+        numbers: defaultdict[_Topic, list[int]] = defaultdict(list)  # of the events
+        for number, event in enumerate(change.events):
+            for prefix in _prefixes_of(event.path):
+                if prefix in self._by_prefix:
+                    numbers[_Topic(prefix, _rights_path(event.path))].append(number)
+        topics: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
+        for topic in numbers:
+            for watcher in self._by_prefix[topic.prefix]:
+                if self._may_see(watcher.user, topic.rights_path, change.revision):
+                    topics[watcher].append(topic)
+        watchers: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
+        for watcher, seen in topics.items():
+            watchers[tuple(seen)].append(watcher)
+        for shared, alike in watchers.items():
+            chosen = sorted({number for topic in shared for number in numbers[topic]})
+            data = frame(change.revision, [change.events[number] for number in chosen])
+            for watcher in alike:
+                yield watcher, data
 
     def _is_valid(self, session: SessionClaims) -> bool:
         return queries.is_session_valid(self._machine.state, session.user, session.session_id, session.epoch)
 
-    def _candidates(self, path: str) -> Iterator[Watcher]:
-        """Yield the watchers that asked for this path. A watcher with several matching prefixes comes several times."""
-        for prefix in _prefixes_of(path):
-            yield from self._by_prefix.get(prefix, ())
+
+def _rights_path(path: str) -> str:
+    """Return a path that the same users may see: one for all files and swarms of a group."""
+    match path.split("/", 4):
+        case ["", "groups", group, "files", _]:
+            return f"/groups/{group}/files"
+    return path
 
 
 def _prefixes_of(path: str) -> Iterator[str]:

@@ -1,0 +1,1 @@
+"""The event streams of a node: their delivery, and their history."""

@@ -1,0 +1,67 @@
+"""A user who reads no answers takes little of a tracker's memory. Over TLS, where asyncio hides a part of its buffers."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import ExitStack, aclosing
+from pathlib import Path
+
+import pytest
+
+from cluster.api import types as t
+from cluster.api.certificates import tracker_context
+from cluster.api.network.addresses import host_and_port
+from testkit.trackers.in_memory import PASSWORD
+from testkit.trackers.processes import Trackers
+
+FILES = 1000
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize("path", ["/v1/watch?since={since}", "/v1/groups/boats/files"])
+async def test_unread_answers_are_limited_and_read_ones_are_whole(tmp_path: Path, path: str) -> None:
+    trackers = Trackers(tmp_path, nodes=1)
+    node = trackers.nodes["n1"]
+    node.start({f"TRIMARAN_SERVICE_{name}_BYTES_MAX": str(8 * MIB) for name in ("WATCH_UNSENT", "ANSWERS")})
+    try:
+        await trackers.until_ready("n1")
+        await trackers.client().register("ada", PASSWORD)
+        session = (await trackers.client().login("ada", PASSWORD)).session
+        ada = trackers.client().as_session(session)
+        since = (await ada.create_group("boats")).revision
+        names = ['"' * 250 + f"{number:04}" for number in range(FILES)]  # long in JSON
+        body = t.FileBody(
+            kind="file", size_bytes=1, pieces=1, piece_bytes=MIB, algorithm="sha256", manifest_id="a" * 64
+        )
+        for start in range(0, FILES, 10):
+            await asyncio.gather(
+                *(ada.publish_file("boats", name, body) for name in names[start : start + 10])
+            )
+
+        assert [file.name for file in (await ada.list_files("boats")).files] == names
+        unseen = set(names)
+        async with asyncio.timeout(30), aclosing(ada.watch(["/groups/boats/files"], since)) as items:
+            while unseen:
+                if isinstance(item := await anext(items), t.WatchMessage):
+                    unseen.remove(item.events[0].path.rpartition("/")[2])
+
+        assert node.process is not None
+        before, tls = node.process.peak_bytes(), tracker_context(trackers.ca)
+        request = (
+            f"GET {path.format(since=since)} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {session}\r\n\r\n"
+        )
+        with ExitStack() as held:
+            for _ in range(100):
+                line = held.enter_context(tls.wrap_socket(socket.socket(), server_hostname="127.0.0.1"))
+                # With small segments, the kernel buffers as little as on a real network.
+                line.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1000)
+                line.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+                line.connect(host_and_port(node.url))
+                line.sendall(request.encode())
+                assert line.recv(12) in (b"HTTP/1.1 200", b"HTTP/1.1 503", b""), "answered, refused or closed"
+            await ada.create_group("sails")
+            grown = node.process.peak_bytes() - before
+            assert grown < 70 * MIB
+    finally:
+        await trackers.close()
