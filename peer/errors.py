@@ -103,12 +103,12 @@ def is_unanswered(error: TrackerError) -> bool:
     )
 
 
-def not_signed_in() -> TrimaranError:
+def not_signed_in(hint: str = "") -> TrimaranError:
     return TrimaranError(
         "Nobody is signed in on this peer.",
         exit_code=Exit.DENIED,
         code="unauthenticated",
-        hint="Sign in: trimaran login USER (or make an account: trimaran register USER)",
+        hint=hint or "Sign in: trimaran login USER (or make an account: trimaran register USER)",
     )
 
 

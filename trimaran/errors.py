@@ -76,7 +76,7 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
     if not type(error).__module__.startswith("cluster."):
         return None
     from cluster.api.certificates import CertificateError
-    from cluster.node.errors import ConfigError, NodeConflictError, NodeError
+    from cluster.node.errors import ConfigError, NodeConflictError, NodeError, SnapshotError
     from cluster.service.authority import AuthorityError
     from peer.api import Exit, TrimaranError
     from peer.errors import sentence
@@ -103,6 +103,8 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
         return usage_error(message, error.hint)
     if isinstance(error, NodeConflictError):
         return TrimaranError(message, exit_code=Exit.CONFLICT, code="conflict", hint=error.hint)
+    if isinstance(error, SnapshotError):
+        return usage_error(message, "Nothing was changed. Name the file of another snapshot.")
     if isinstance(error, NodeError):
         return TrimaranError(
             message,

@@ -69,7 +69,12 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         with suppress(FileNotFoundError):
             temporary.unlink()
         raise
-    folder = os.open(path.parent, os.O_RDONLY)
+    sync_folder(path.parent)
+
+
+def sync_folder(path: Path) -> None:
+    """Make the names in a folder survive a power failure."""
+    folder = os.open(path, os.O_RDONLY)
     try:
         sync_all(folder)
     finally:

@@ -79,6 +79,8 @@ def parse_link(text: str) -> Link:
     text = "".join(text.split()).strip(AROUND).replace("%23", "#")
     if not text:
         raise LinkError("There is no link.", f"Paste the whole link that you were sent. {_EXAMPLE}")
+    if text.startswith(("trimaran:", "magnet:")):
+        raise LinkError("That is not a link to a group.", "It leads to a file: trimaran get LINK")
     address, _, rest = text.partition("#")
     try:
         parts = urlsplit(address)

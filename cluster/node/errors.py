@@ -24,3 +24,7 @@ class NodeConflictError(NodeError):
     def __init__(self, message: str, *, hint: str) -> None:
         super().__init__(message)
         self.hint = hint
+
+
+class SnapshotError(NodeError):
+    """A saved snapshot is missing, damaged or unreadable."""

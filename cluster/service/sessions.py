@@ -239,7 +239,7 @@ _DETAILS: Final[dict[Any, str]] = {
 }
 
 
-_ENDED: Final = "The session was ended, by signing out or by a change of password."
+_ENDED: Final = "The session was ended: by signing out, by a change of password, or by an operator."
 
 
 def session_ended() -> ProblemError:

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
@@ -18,7 +19,7 @@ from peer.strategy import events as ev
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
 
-FIND_SECONDS_MIN: Final = 1.0  # between two requests for the peers of the same swarm
+FIND_SECONDS_MIN: Final = 1.0  # between two requests for the peers of one download
 # After this time, a report that a peer cannot be reached may be wrong, and is given up.
 OUTDATED_SECONDS: Final = 3.0
 REPORT_SECONDS_MAX: Final = 2.0  # how long a stopping peer waits for unfinished reports
@@ -38,7 +39,8 @@ class PeerDiscovery:
         self._client = client
         self._agent = agent
         self._run_in_background = run_in_background
-        self._asked_at: dict[str, float] = {}  # by manifest id; in the future if a request is scheduled
+        # In the future if a request is scheduled.
+        self._asked_at: WeakKeyDictionary[DownloadDriver, float] = WeakKeyDictionary()
         self._reports: set[asyncio.Task[None]] = set()
 
     async def finish_reports(self) -> None:
@@ -47,12 +49,11 @@ class PeerDiscovery:
             await asyncio.wait(self._reports, timeout=REPORT_SECONDS_MAX)
 
     def find(self, driver: DownloadDriver) -> None:
-        """Ask a tracker which peers the swarm has now, at most once a second for each swarm."""
+        """Ask a tracker which peers the swarm has now, at most once a second for each download."""
         now = asyncio.get_running_loop().time()
-        manifest_id = driver.swarm.manifest_id
-        ask_at = max(now, self._asked_at.get(manifest_id, float("-inf")) + FIND_SECONDS_MIN)
+        ask_at = max(now, self._asked_at.get(driver, float("-inf")) + FIND_SECONDS_MIN)
         if ask_at - now < FIND_SECONDS_MIN:  # otherwise a request is scheduled already
-            self._asked_at[manifest_id] = ask_at
+            self._asked_at[driver] = ask_at
             self._run_in_background(self._find(driver, ask_at - now))
 
     async def _find(self, driver: DownloadDriver, delay_seconds: float) -> None:

@@ -14,12 +14,12 @@ import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Final
+from typing import Final, NamedTuple
 
 import orjson
 
 from peer.api import State
-from peer.home.state_db import ShareRecord
+from peer.home.state_db import ShareKey
 from peer.manifest import piece_digest
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
@@ -33,6 +33,16 @@ AGAIN_SECONDS: Final = 6 * 3600.0  # after a success; a trial wakes a sleeping d
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - by the host that means all addresses
 
 
+class _Trial(NamedTuple):
+    key: ShareKey
+    fault: str  # "" after a success
+
+    def __str__(self) -> str:
+        group, name, _ = self.key
+        result = f"failed: {self.fault}" if self.fault else "succeeded"
+        return f"The last trial fetch of one piece of {group}/{name} {result}."
+
+
 class TrialFetch:
     """For the event loop only. `tls` returns the context for connections to peers; None in an insecure cluster."""
 
@@ -42,7 +52,14 @@ class TrialFetch:
         self._context = context
         self._catalog = catalog
         self._tls = tls
-        self.report = ""  # the result of the last trial, as a sentence for the user
+        self._last: _Trial | None = None
+
+    @property
+    def report(self) -> str:
+        """The result of the last trial, as a sentence for the user; "" if its share is no longer offered."""
+        if self._last is None or not self._is_offered(self._last.key):
+            return ""
+        return str(self._last)
 
     async def run(self, listen_address: str) -> None:
         """Make trials until cancelled. `listen_address` is the `HOST:PORT` of the piece server."""
@@ -55,36 +72,44 @@ class TrialFetch:
 
     async def _try_one_share(self, url: str) -> bool:
         """Return whether a piece arrived right."""
-        offered = self._offered()
-        if not offered or len(self._context.server.uploads):  # running uploads keep the whole upload limit
-            self.report = ""
+        if len(self._context.server.uploads):  # they keep the whole upload limit, and show that serving works
+            self._last = None
             return False
-        record, swarm, token = secrets.choice(offered)
+        offered = list(filter(self._is_offered, self._catalog.records))
+        if not offered:
+            return False
+        group, _, manifest_id = key = secrets.choice(offered)
+        swarm = self._context.swarms.get(manifest_id)
+        assert swarm is not None
         index = secrets.randbelow(swarm.manifest.pieces)
-        fault = await self._fetch(url, swarm, index, token)
-        result = f"failed: {fault}" if fault else "succeeded"
-        report = f"A trial fetch of one piece of {record.group}/{record.name} {result}."
-        if report != self.report:
-            log.log(logging.WARNING if fault else logging.INFO, "%s", report)
-        self.report = report
+        fault = await self._fetch(url, swarm, index, self._context.agent.credentials.token(group) or "")
+        if fault is None:
+            return False
+        if (trial := _Trial(key, fault)) != self._last:
+            log.log(logging.WARNING if fault else logging.INFO, "%s", trial)
+        self._last = trial
         if fault:
             with suppress(OSError):  # this process cannot open more files now
                 await self._catalog.find_damage(swarm, index)
         return not fault
 
-    def _offered(self) -> list[tuple[ShareRecord, Swarm, str]]:
-        """Return the complete shares that have a piece, each with its swarm and the token of its group."""
-        return [
-            (record, swarm, token)
-            for record in self._catalog.records.values()
-            if record.state is State.COMPLETE
-            and record.size_bytes
-            and (swarm := self._context.swarms.get(record.manifest_id))
-            and (token := self._context.agent.credentials.token(record.group))
-        ]
+    def _is_offered(self, key: ShareKey) -> bool:
+        """Whether members should be able to get a piece of this share now."""
+        record, credentials = self._catalog.records.get(key), self._context.agent.credentials
+        return (
+            record is not None
+            and record.state is State.COMPLETE
+            and record.size_bytes > 0
+            and self._context.swarms.get(record.manifest_id) is not None
+            and credentials.token(record.group) is not None
+            and credentials.session_error is None
+        )
 
-    async def _fetch(self, url: str, swarm: Swarm, index: int, token: str) -> str:
-        """Fetch a piece over a new connection. Return what went wrong, or ""."""
+    async def _fetch(self, url: str, swarm: Swarm, index: int, token: str) -> str | None:
+        """Fetch a piece over a new connection. Return what went wrong, or "".
+
+        Return None if the piece was withdrawn meanwhile. The catalog then inspects the share, and `ps` shows its result.
+        """
         layout = swarm.manifest.layout
         piece = memoryview(bytearray(layout.piece_length(index)))
         request = Request(swarm_path(swarm.manifest_id, f"pieces/{index}"), token, lambda _: piece)
@@ -95,6 +120,8 @@ class TrialFetch:
             return str(error)
         finally:
             await client.close()
+        if answer.status in (HTTPStatus.NOT_FOUND, HTTPStatus.GONE):
+            return None
         if answer.status != HTTPStatus.OK:
             with suppress(orjson.JSONDecodeError):
                 return str(orjson.loads(answer.body)["detail"]).removesuffix(".")

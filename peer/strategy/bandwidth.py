@@ -123,7 +123,7 @@ class ShownRate:
     def add(self, count: int, now: float) -> None:
         if now >= self._silent_at:
             self._meter = RateMeter()
-            self._meter.busy(now)
+            self._meter.busy(now - BURST_SECONDS)  # otherwise the first bytes would have taken no time
         self._meter.add(count, now)
         self._silent_at = now + SILENCE_SECONDS_MAX
 

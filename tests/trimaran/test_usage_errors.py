@@ -76,6 +76,7 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
             f'Invalid value "{"a" * 80}" for USER. A name has at most 64 characters; this one has 80.',
             "See: trimaran register --help",
         ),
+        (("kick", "ben"), 'Unknown command "kick". Did you mean "group kick"?', "See: trimaran --help"),
         (("grup",), 'Unknown command "grup". Did you mean "group"?', "See: trimaran --help"),
         (("zzz",), 'Unknown command "zzz".', "See: trimaran --help"),
         (("group", "creat"), 'Unknown command "creat". Did you mean "create"?', "See: trimaran group --help"),

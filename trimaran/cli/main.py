@@ -16,6 +16,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from trimaran.common_options import CommonOptions
     from trimaran.output import Output
 
@@ -159,11 +161,20 @@ def _report(error: BaseException, arguments: Sequence[str], out: Output) -> int:
         if isinstance(error, CycloptsError)
         else user_error(error, home_of(arguments))
     )
+    if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and _has_stopped_tracker(home_of(arguments)):
+        shown.hint = f"{shown.hint} The tracker of this home runs only after: trimaran start".strip()
     try:
         out.error(shown)
     except BrokenPipeError:
         _discard(2)
     return int(shown.exit_code)
+
+
+def _has_stopped_tracker(home: Path) -> bool:
+    from trimaran.background.peer import is_kept_running
+    from trimaran.background.tracker import has_tracker
+
+    return has_tracker(home) and not is_kept_running(home)
 
 
 def _discard(descriptor: int) -> None:

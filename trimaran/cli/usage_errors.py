@@ -18,7 +18,7 @@ from .command_tree import build_app
 if TYPE_CHECKING:
     from peer.api import TrimaranError
 
-# Commands as other programs call them. The parser itself suggests only names with similar letters.
+# Words that people try for commands. The parser itself suggests only names with similar letters.
 _SYNONYMS = {
     "help": "--help",
     "version": "--version",
@@ -28,6 +28,13 @@ _SYNONYMS = {
     "upload": "share",
     "rm": "remove",
     "delete": "remove",
+    "kick": "group kick",
+    "accept": "group accept",
+    "members": "group members",
+    "leave": "group leave",
+    "doctor": "tracker doctor",
+    "restore": "tracker restore",
+    "backup": "cluster snapshot save",
 }
 
 

@@ -1,4 +1,7 @@
-"""Saving snapshots as files, and removing old ones. `trimaran cluster snapshot save` calls it."""
+"""Snapshots as files: saving one, finding the newest, and removing old ones.
+
+`trimaran cluster snapshot` and `trimaran tracker restore` call these functions.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,10 @@ from typing import BinaryIO
 
 from msgspec.structs import replace
 
-from cluster.api.durable_files import sync_all
+from cluster.api.durable_files import sync_all, sync_folder
 from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, SnapshotFileError, encode
 from cluster.client.client import TrackerClient
-from cluster.node.errors import NodeError
+from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.node.recovery.sealed_key import seal
 
 SUFFIX = ".snapshot"
@@ -30,6 +33,7 @@ async def save_snapshot(
     """
     if target.is_dir():
         target /= f"trimaran-{datetime.now(UTC):%Y%m%dT%H%M%SZ}{SUFFIX}"
+    _check_replaceable(target)
     received, complete = (
         target.with_name(f".{target.name}.{secrets.token_hex(4)}.{end}") for end in ("part", "new")
     )
@@ -48,6 +52,7 @@ async def save_snapshot(
             file.flush()
             sync_all(file.fileno())
         complete.replace(target)
+        sync_folder(target.parent)
     except SnapshotFileError as error:
         raise NodeError(f"the snapshot did not arrive whole: {error}") from error
     finally:
@@ -55,6 +60,38 @@ async def save_snapshot(
             with suppress(FileNotFoundError):
                 path.unlink()
     return target, about
+
+
+def _check_replaceable(target: Path) -> None:
+    """Raise `NodeConflictError` if a file with other data than a snapshot is at `target`."""
+    if not target.exists():
+        return
+    with suppress(SnapshotFileError):
+        if target.is_file() and (not target.stat().st_size or SnapshotFile(target)):
+            return
+    raise NodeConflictError(
+        f"{target} exists, and is no snapshot", hint="Nothing was saved. Choose another name."
+    )
+
+
+def find_snapshot(path: Path) -> Path:
+    """Return `path`; for a folder, the newest snapshot in it. Raises `SnapshotError`.
+
+    A file whose description cannot be read is an error, because it may be the newest one.
+    """
+    if not path.is_dir():
+        return path
+    try:
+        found = [
+            (SnapshotFile(file).description.created_at_ms, file)
+            for file in path.iterdir()
+            if file.suffix == SUFFIX
+        ]
+    except (SnapshotFileError, OSError) as error:
+        raise SnapshotError(str(error)) from error
+    if not found:
+        raise SnapshotError(f"there is no snapshot in {path}")
+    return max(found)[1]
 
 
 def remove_older(newest: Path, cluster_id: str, keep: int) -> list[Path]:

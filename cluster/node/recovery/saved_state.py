@@ -17,7 +17,7 @@ from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, Snapsho
 from cluster.consensus import NodeInfo
 from cluster.node.config import load_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
-from cluster.node.errors import NodeConflictError, NodeError
+from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.raft.recovery.stopped_folder import read_folder
 from cluster.raft.storage.journal_format import Identity
 from state_machine import codec
@@ -82,7 +82,7 @@ def read_node(data_dir: Path) -> SavedState:
 
 
 def read_snapshot(path: Path) -> tuple[SnapshotDescription, SavedState]:
-    """Read and check a whole snapshot. Raises `NodeError`."""
+    """Read and check a whole snapshot. Raises `SnapshotError`."""
     machine = StateMachine()
     loader = machine.loader()
     try:
@@ -93,11 +93,11 @@ def read_snapshot(path: Path) -> tuple[SnapshotDescription, SavedState]:
                 pass
         loader.finish()
     except SnapshotFileError as error:
-        raise NodeError(str(error)) from error
+        raise SnapshotError(str(error)) from error
     except OSError as error:
-        raise NodeError(f"{path} cannot be read: {error.strerror or error}") from error
+        raise SnapshotError(f"{path} cannot be read: {error.strerror or error}") from error
     except ValueError as error:
-        raise NodeError(f"{path} cannot be read as a state: {error}") from error
+        raise SnapshotError(f"{path} cannot be read as a state: {error}") from error
     about = snapshot.description
     return about, SavedState(machine, about.cluster_id, about.created_at_ms)
 

@@ -47,9 +47,8 @@ class Operator:
             r"host(\d):(\d+)", lambda m: f"localhost:{self.port + int(m[1]) - 1 + int(m[2]) - 7000}", line
         )
         line = re.sub(r"\w+\.(invite|json)", lambda m: str(self.folder / m[0]), line)
-        line = line.replace("/var/lib/trimaran-snapshots", str(self.folder))
+        line = line.replace("/var/lib/trimaran-snapshots", str(self.folder / "snapshots"))
         line = line.replace("/var/lib/trimaran", str(self.folder / self.host / "data"))
-        line = re.sub(r"\*\.snapshot", lambda m: next(self.folder.glob(m[0])).name, line)
         command, _, output = line.partition(" > ")
         program, *argv = shlex.split(command, comments=True)
         if program == "export":

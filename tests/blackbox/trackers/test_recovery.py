@@ -107,6 +107,26 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     assert not nodes.can_sign_in("ben", "n1")
 
 
+def test_a_folder_of_snapshots_is_made_and_stands_for_its_newest_one(nodes: Nodes, tmp_path: Path) -> None:
+    save = ("cluster", "snapshot", "save", "--operator", str(nodes.folder("n1")))
+    folder, letter = tmp_path / "new/snapshots", tmp_path / "letter.txt"
+    first = Path(nodes.ok(*save, str(folder), "--keep", "30")["path"])
+    assert first.parent == folder
+    first.rename(folder / "z.snapshot")  # the name does not decide
+    second = nodes.ok(*save, str(folder), "--keep", "30")["path"]
+    assert nodes.ok("cluster", "snapshot", "info", str(folder))["path"] == second
+    assert Path(nodes.ok(*save, f"{tmp_path}/other/")["path"]).parent == tmp_path / "other"
+    assert "no snapshot" in nodes.run("cluster", "snapshot", "info", str(folder.parent)).error["message"]
+
+    nodes.ok(*save, second)  # a snapshot may be replaced
+    letter.write_text("precious")
+    assert nodes.run(*save, str(letter)).code == 5
+    assert letter.read_text() == "precious"
+
+    (folder / "broken.snapshot").write_bytes(b"")  # it may be the newest one
+    assert "broken.snapshot" in nodes.run("cluster", "snapshot", "info", str(folder)).error["message"]
+
+
 def test_a_damaged_snapshot_is_refused(nodes: Nodes, tmp_path: Path) -> None:
     operator = ("--operator", str(nodes.folder("n1")))
     folder = tmp_path / "snapshots"

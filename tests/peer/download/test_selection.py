@@ -106,3 +106,14 @@ async def test_a_path_that_is_not_in_the_folder_is_not_found(peers: Peers, tmp_p
     assert missing.value.exit_code is Exit.NOT_FOUND
     assert "trimaran files boats/photos" in missing.value.hint
     assert not (tmp_path / "there").exists()
+
+
+async def test_a_download_does_not_wait_because_the_one_before_has_just_asked_for_peers(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.download.peer_discovery.FIND_SECONDS_MIN", 600)
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await share(ada, make_photos(tmp_path / "photos"))
+    async with asyncio.timeout(20):
+        for number in range(3):
+            await get(ben, "photos", tmp_path / f"there{number}", only=(f"/day1/img{number}.jpg",))

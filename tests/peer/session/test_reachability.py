@@ -61,7 +61,7 @@ async def test_ps_says_that_this_peer_is_in_quarantine(peers: Peers, tmp_path: P
 
 
 async def test_a_trial_fetch_finds_a_damaged_file_before_a_member_does(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.05)
     monkeypatch.setattr("peer.sharing.trial_fetch.AGAIN_SECONDS", 0.05)
@@ -73,7 +73,7 @@ async def test_a_trial_fetch_finds_a_damaged_file_before_a_member_does(
 
     silently_other_bytes(tmp_path / "hull.bin")
     await until_row(ada, lambda row: row.state is State.CHANGED)
-    await until(lambda: "one piece of boats/hull.bin failed: " in caplog.text)
+    assert "succeeded" not in (await ada.status()).reachability
 
 
 async def test_a_trial_fetch_says_why_the_piece_server_refuses(
@@ -91,6 +91,20 @@ async def test_a_trial_fetch_says_why_the_piece_server_refuses(
         await share(ada, tmp_path / "hull.bin")
         await until_row(ada, lambda row: "failed: The token has expired." in row.reachability)
     await until_row(ada, lambda row: "succeeded" in row.reachability)
+    await ada.unshare("boats", "hull.bin")
+    assert "hull.bin" not in (await ada.status()).reachability
+
+
+async def test_a_file_that_only_looks_changed_fails_no_trial(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.5)
+    ada = await peers.open("ada")
+    (tmp_path / "hull.bin").write_bytes(b"hull")
+    await share(ada, tmp_path / "hull.bin")
+    os.utime(tmp_path / "hull.bin", (1, 1))
+    await until_row(ada, lambda row: "succeeded" in row.reachability)
+    assert "hull.bin failed" not in caplog.text
 
 
 async def test_ps_shows_the_rate_of_uploads(peers: Peers, tmp_path: Path) -> None:

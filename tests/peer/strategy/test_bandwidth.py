@@ -63,5 +63,5 @@ def test_the_rate_of_sent_bytes_falls_to_zero_and_a_pause_does_not_lower_the_nex
     for start in (0, 100):
         for step in range(1, 101):
             sent.add(1000, start + step / 100)
-        assert 98_000 < sent.bytes_per_second(start + 1) < 102_000
+        assert 95_000 < sent.bytes_per_second(start + 1) < 102_000
         assert sent.bytes_per_second(start + 10) == 0

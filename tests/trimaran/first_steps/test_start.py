@@ -33,6 +33,29 @@ def test_a_second_start_finds_the_running_peer(ana: Person) -> None:
     assert not first["started"]
 
 
+def test_a_name_that_cannot_count_is_not_ignored_silently(ana: Person) -> None:
+    assert "has the account ana already" in ana.run("start", "--name", "anna").stderr
+
+
+def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callable[[str], Person]) -> None:
+    dan = person("dan")
+    assert "trimaran start" in dan.run("status").stderr
+    ana.answer("group", "create", "leavers")
+    dan.answer("join", ana.answer("invite", "leavers")["link"], "--name", "dan")
+    ana.answer("cluster", "users", "disable", "dan")
+    said = dan.run("status").stdout
+    assert "session of dan has ended" in said and "can reach" not in said
+    assert dan.answer("status")["signed_in"] is False
+
+
+def test_a_command_says_that_the_homes_own_tracker_is_stopped(ana: Person) -> None:
+    ana.answer("stop")
+    try:
+        assert "trimaran start" in ana.run("group", "list", "--timeout", "1").stderr
+    finally:
+        ana.answer("start")
+
+
 def test_other_commands_use_the_background_peer(ana: Person, tmp_path: Path) -> None:
     (tmp_path / "song.flac").write_bytes(b"la" * 1000)
     ana.answer("group", "create", "choir")

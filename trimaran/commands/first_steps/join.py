@@ -34,7 +34,7 @@ from trimaran.settings import (
 )
 
 from .more_trackers import check_has_no_tracker, run_new_tracker
-from .questions import ask_name, ask_text
+from .questions import ask_name, ask_text, note_unused_name
 from .start import start_with_own_port
 
 if TYPE_CHECKING:
@@ -76,6 +76,7 @@ async def join(
     first, common = common, await _home_for(common, parsed)
     if isinstance(parsed, TrackerLink):
         check_has_no_tracker(common.home_folder)
+    note_unused_name(common, name)
     is_new = not common.tracker_urls
     has_new_address = parsed.tracker not in common.tracker_urls
     common = await _with_cluster_of(common, parsed)

@@ -5,13 +5,23 @@ from __future__ import annotations
 import signal
 import sys
 
+from peer.home.identity import load_sign_in
+from trimaran.common_options import CommonOptions
 from trimaran.errors import usage_error
+from trimaran.output import Output
 from trimaran.signals import signal_handlers
 
 
 def ask_name(question: str, default: str) -> str:
     """Ask for a name. Returns `default` if the user only presses Enter, or if there is no terminal."""
     return ask_text(f"{question} [{default}]: ") or default if sys.stdin.isatty() else default
+
+
+def note_unused_name(common: CommonOptions, name: str | None) -> None:
+    """Tell the user that `--name` does not count, if the home is signed in under another one."""
+    sign_in = load_sign_in(common.home_folder)
+    if name and sign_in is not None and sign_in.user != name:
+        Output.of(common).note(f"This home has the account {sign_in.user} already, so --name does not count.")
 
 
 def ask_text(prompt: str) -> str:

@@ -34,7 +34,7 @@ from trimaran.settings import (
     uses_cluster_of_home,
 )
 
-from .questions import ask_name
+from .questions import ask_name, note_unused_name
 from .status import read_status
 
 FIRST_PEER_PORT = 7300
@@ -60,6 +60,7 @@ async def start(
     tracker is created on this machine too, so that you can invite others to your groups.
     """
     out, home = Output.of(common), common.home_folder
+    note_unused_name(common, name)
     if map_port:
         save_map_port(common)
     for other in other_homes(home) if uses_cluster_of_home(common) else []:

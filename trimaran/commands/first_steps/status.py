@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -32,6 +31,8 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
     from cluster.client.errors import TrackerError
 
     sign_in = load_sign_in(common.home_folder)
+    if sign_in is None and not common.tracker_urls:
+        raise not_signed_in("To begin: trimaran start. If you were sent a link: trimaran join")
     if sign_in is None:
         raise not_signed_in()
     peer = await running_peer(common.home_folder)
@@ -43,15 +44,19 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
     groups: list[str] | None = None
     nodes: dict[str, bool] = {}  # for each tracker, whether it answers
     requests: list[JoinRequest] = []
-    with suppress(TrackerError):
+    is_signed_in = True
+    try:
         async with signed_in(common) as account:
             trackers = account.trackers.within(TRACKER_SECONDS_MAX)
             nodes = {node.id: node.reachable for node in (await trackers.status()).nodes}
             groups = [group.name for group in (await trackers.list_own_groups()).groups if group.role]
             requests = await waiting_requests(account)
+    except TrackerError as error:
+        is_signed_in = error.code != "unauthenticated"
 
     document: dict[str, Any] = {
         "user": sign_in.user,
+        "signed_in": is_signed_in,
         "peer_id": own.peer_id,
         "pid": peer and peer.pid,
         "since": peer and _time(peer).isoformat(),
@@ -64,6 +69,12 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
         "requests": [request._asdict() for request in requests],
     }
     trackers_line = health_in_words(nodes) if nodes else NO_TRACKER
+    if not is_signed_in:
+        ended = (
+            f"The session of {sign_in.user} has ended, so this machine shares and gets nothing. "
+            f"Sign in again: trimaran login {sign_in.user}"
+        )
+        return document, [_peer_line(sign_in.user, peer), ended, trackers_line]
     lines = [_peer_line(sign_in.user, peer), *([reachability] if reachability else []), trackers_line]
     return document, [*lines, *map(str, requests), *map(new_version_line, outdated)]
 

@@ -97,7 +97,9 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     found = "; ".join(unready) or f"all {len(status.nodes)} are ready"
     if status.can_lose_one:
         found += "; one more may fail"
-    advice = "" if state is State.FINE else "Repair or replace what fails. Run three or five nodes."
+    advice = "Repair or replace what fails." if unready or not status.has_quorum else ""
+    if len(status.nodes) < 3:
+        advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
     yield Finding("nodes", state, found, advice)
 
     wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))

@@ -80,7 +80,7 @@ async def recover(
 
 
 async def restore(
-    file: Annotated[str, Parameter(help="A snapshot that `trimaran cluster snapshot save` wrote.")],
+    file: Annotated[str, Parameter(help="A saved snapshot, or a folder: its newest one.")],
     /,
     *,
     data_dir: DataDir,
@@ -101,9 +101,10 @@ async def restore(
     TRIMARAN_SNAPSHOT_PASSPHRASE, or from `--ca-key`.
     """
     from cluster.node.recovery.new_cluster import restore as restore_snapshot
+    from cluster.node.recovery.saved_snapshots import find_snapshot
 
     cluster = await restore_snapshot(
-        Path(file).expanduser(),
+        find_snapshot(Path(file).expanduser()),
         Path(data_dir).expanduser().absolute(),
         _given(node_id=node_id, http=http, raft=raft),
         os.environ,

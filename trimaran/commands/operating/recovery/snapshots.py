@@ -23,7 +23,9 @@ PASSPHRASE = "TRIMARAN_SNAPSHOT_PASSPHRASE"  # noqa: S105 - the name of a variab
 
 @app.command
 async def save(
-    file: Annotated[str, Parameter(help="The new file, or a folder, in which it gets its time as its name.")],
+    file: Annotated[
+        str, Parameter(help="The new file, or a folder (FOLDER/), in which it gets its time as its name.")
+    ],
     /,
     *,
     with_keys: Annotated[
@@ -41,7 +43,7 @@ async def save(
     nodes' keys. The file appears only when it is complete.
     """
     from cluster.node.data_folder import DataFolder
-    from cluster.node.recovery.saved_snapshots import remove_older, save_snapshot
+    from cluster.node.recovery.saved_snapshots import SUFFIX, remove_older, save_snapshot
     from cluster.node.recovery.saved_state import read_snapshot
 
     folder = operator_folder(common, operator)
@@ -54,10 +56,11 @@ async def save(
     if ca_key is not None and not ca_key.exists():
         raise usage_error(f"There is no CA's key in {folder}.", "Run this where a node's data folder is.")
     ca = with_cluster_of(common, folder).ca_file
+    target = Path(file).expanduser()
+    if not target.exists() and (file.endswith("/") or (keep > 0 and target.suffix != SUFFIX)):
+        target.mkdir(mode=0o700, parents=True)
     async with operator_client(common, operator) as client:
-        path, about = await save_snapshot(
-            client, Path(file).expanduser(), ca=ca, ca_key=ca_key, passphrase=passphrase
-        )
+        path, about = await save_snapshot(client, target, ca=ca, ca_key=ca_key, passphrase=passphrase)
     about, state = read_snapshot(path)  # older snapshots are removed only if this one can be loaded
     removed = remove_older(path, about.cluster_id, keep) if keep > 0 else []
     out = Output.of(common)
@@ -73,19 +76,25 @@ async def save(
 
 @app.command
 def info(
-    file: Annotated[str, Parameter(help="A saved snapshot.")], /, *, common: CommonOptions = DEFAULTS
+    file: Annotated[str, Parameter(help="A saved snapshot, or a folder: its newest one.")],
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
 ) -> None:
     """Check a whole snapshot, and show when it was saved and what it holds."""
+    from cluster.node.recovery.saved_snapshots import find_snapshot
     from cluster.node.recovery.saved_state import read_snapshot
 
-    about, state = read_snapshot(Path(file).expanduser())
+    path = find_snapshot(Path(file).expanduser())
+    about, state = read_snapshot(path)
     out = Output.of(common)
 
     def print_info() -> None:
         out.lines(
-            f"Saved:    {format_time(about.created_at_ms)} by node {about.node}, version {about.version}"
+            f"File:     {path}",
+            f"Saved:    {format_time(about.created_at_ms)} by node {about.node}, version {about.version}",
         )
         print_state(out, state)
         out.lines(f"CA's key: {'included, encrypted' if about.sealed_ca_key else 'not included'}")
 
-    out.answer(snapshot_document(Path(file).expanduser(), about, state), print_info)
+    out.answer(snapshot_document(path, about, state), print_info)
