@@ -72,10 +72,19 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     sync_folder(path.parent)
 
 
-def sync_folder(path: Path) -> None:
-    """Make the names in a folder survive a power failure."""
-    folder = os.open(path, os.O_RDONLY)
+def sync_folder(folder: Path) -> None:
+    """Make the names in `folder` survive a power failure."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        sync_all(folder)
+        sync_open_folder(descriptor)
     finally:
-        os.close(folder)
+        os.close(descriptor)
+
+
+def sync_open_folder(descriptor: int) -> None:
+    """Make the names in an open folder survive a power failure."""
+    try:
+        sync_all(descriptor)
+    except OSError as error:  # some network file systems cannot sync a folder
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):
+            raise

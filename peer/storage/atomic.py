@@ -1,4 +1,4 @@
-"""Atomic changes of file names: renaming without overwriting, and syncing.
+"""Atomic changes of file names: renaming without overwriting.
 
 `completion.py` gives complete downloads their names with it. All functions in this module block.
 """
@@ -11,32 +11,12 @@ import os
 from pathlib import Path
 from typing import Final
 
-from cluster.api.durable_files import sync_all
-
 _RENAME_NOREPLACE: Final = 1  # of renameat2(2), which Linux has
 _AT_FDCWD: Final = -100
 _RENAME_EXCL: Final = 4  # of renamex_np(2), which macOS has
 # On macOS, the last two are different errors.
 _UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
 _libc = ctypes.CDLL(None, use_errno=True)
-
-
-def sync_folder(folder: Path) -> None:
-    """Make the names in `folder` survive a power failure."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        sync_open_folder(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def sync_open_folder(descriptor: int) -> None:
-    """Make the names in an open folder survive a power failure."""
-    try:
-        sync_all(descriptor)
-    except OSError as error:  # some network file systems cannot sync a folder
-        if error.errno not in (errno.EINVAL, errno.ENOTSUP):
-            raise
 
 
 def rename_new(source: Path, target: Path) -> None:

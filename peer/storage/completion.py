@@ -20,10 +20,11 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from cluster.api.durable_files import sync_folder
 from peer.api import Exit, TrimaranError
 from peer.manifest import Layout, Manifest, StatSignature
 from peer.paths import kept_path, replaced_path
-from peer.storage.atomic import rename_new, sync_folder
+from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import PartStore
 from peer.storage.verification import looks_unchanged, same_content

@@ -27,11 +27,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from cluster.api.durable_files import sync_data
+from cluster.api.durable_files import sync_data, sync_open_folder
 from peer.bitfield import PieceSet, indices_of
 from peer.manifest import FileEntry, Layout
 from peer.paths import replaced_path
-from peer.storage.atomic import sync_open_folder
 from peer.storage.content import RootFolder
 from peer.storage.piece_map import PieceMap
 

@@ -20,13 +20,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cluster.api.durable_files import drop_cache
+from cluster.api.durable_files import drop_cache, sync_folder
 from peer.api import Exit, TrimaranError
 from peer.bitfield import PieceSet, indices_of, mask_of
 from peer.errors import is_disk_full
 from peer.manifest import Manifest, Span, StatSignature, piece_digest
 from peer.paths import unfinished_name
-from peer.storage.atomic import sync_folder
 from peer.storage.content import Content, SourceChangedError
 from peer.storage.part_files import PROCESS_UMASK, find_doubtful, make_part, open_part, remove_part
 from peer.storage.piece_map import PieceMap, PieceMapDamagedError, file_system_of

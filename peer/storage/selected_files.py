@@ -16,13 +16,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from cluster.api.durable_files import sync_all
+from cluster.api.durable_files import sync_all, sync_folder
 from peer.api import Exit, TrimaranError
 from peer.bitfield import PieceSet, indices_of
 from peer.errors import is_disk_full
 from peer.manifest import Manifest, Span, piece_digest
 from peer.paths import unfinished_name
-from peer.storage.atomic import rename_new, sync_folder
+from peer.storage.atomic import rename_new
 from peer.storage.content import Content, RootFolder, SourceChangedError
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import DiskError, no_space

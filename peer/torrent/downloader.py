@@ -26,11 +26,11 @@ from typing import Any, Final
 import libtorrent
 import msgspec
 
-from cluster.api.durable_files import sync_data
+from cluster.api.durable_files import sync_data, sync_folder
 from peer.api import Exit, State, TrimaranError
 from peer.errors import translate_system_error
 from peer.paths import unfinished_name
-from peer.storage.atomic import rename_new, sync_folder
+from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
 

@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from cluster.api.durable_files import sync_folder
 from peer.api import Exit, State, TrimaranError
 from peer.home.state_db import StateDatabase
 from peer.manifest import Manifest
 from peer.session.local import LocalSession
-from peer.storage.atomic import rename_new, sync_folder
+from peer.storage.atomic import rename_new
 from peer.storage.completion import move_to_target
 from peer.storage.content import Content, SourceChangedError
 from peer.storage.part_files import remove_part

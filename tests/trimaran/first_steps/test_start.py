@@ -48,14 +48,6 @@ def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callabl
     assert dan.answer("status")["signed_in"] is False
 
 
-def test_a_command_says_that_the_homes_own_tracker_is_stopped(ana: Person) -> None:
-    ana.answer("stop")
-    try:
-        assert "trimaran start" in ana.run("group", "list", "--timeout", "1").stderr
-    finally:
-        ana.answer("start")
-
-
 def test_other_commands_use_the_background_peer(ana: Person, tmp_path: Path) -> None:
     (tmp_path / "song.flac").write_bytes(b"la" * 1000)
     ana.answer("group", "create", "choir")
@@ -99,8 +91,8 @@ async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(
     assert ana.answer("stop") == {"stopped": True}
     assert ana.answer("stop") == {"stopped": False}
     move_to_another_network(ana.home / "tracker")
-    code, _ = ana.refusal("group", "list")
-    assert code == 6  # no tracker runs now
+    refused = ana.run("group", "list")
+    assert refused.returncode == 6 and "runs only after: trimaran start" in refused.stderr
     assert ana.answer("start")["started"]
     ana.answer("group", "create", "movers")
     assert "127.0.0.99" not in ana.answer("invite", "movers")["link"]
