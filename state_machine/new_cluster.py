@@ -1,6 +1,6 @@
 """The change of a state that was recovered from one folder or from a snapshot, and begins a new cluster.
 
-`cluster/node/recovery/` calls `begin_new_cluster` before the new cluster has a log, so no command does this.
+`cluster/node/recovery/` calls these functions before the new cluster has a log, so no command does this.
 """
 
 from __future__ import annotations
@@ -16,6 +16,13 @@ from .state.state import State
 REVISIONS_AHEAD: Final = 1_000_000_000
 """More than the old cluster can have counted after the recovered state. So no client knows a revision that the new
 cluster reaches later with other content."""
+
+
+def revoke_operators_of_old_nodes(state: State, own_key: str, at_ms: int) -> None:
+    """Revoke the operators whose keys are in the folders of nodes, except `own_key`: a lost disk may be in other hands."""
+    for key, operator in list(state.operators.items()):
+        if operator.node_id and key != own_key and not operator.revoked_ms:
+            state.operators.put(key, replace(operator, revoked_ms=at_ms))
 
 
 def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:

@@ -1,3 +1,3 @@
 """The `trimaran` program: its commands, its menu and its demo. It calls `peer/` and `cluster/`, and prints the results."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import re
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -206,6 +207,17 @@ def save_trackers(common: CommonOptions) -> Path | None:
     return _add_lines(common, [*lines, "insecure = true"] if common.insecure else lines)
 
 
+def save_new_addresses(common: CommonOptions) -> bool:
+    """Add the addresses in the options to the settings file, if they are new ones of its cluster. Return whether they are."""
+    saved = options_of_home(common.home_folder, common).tracker_urls
+    ca, kept = common.ca_file, kept_ca(common.home_folder)
+    is_same_cluster = ca is not None and kept.exists() and ca.read_bytes() == kept.read_bytes()
+    if not is_same_cluster or set(common.tracker_urls) <= set(saved):
+        return False
+    replace_trackers(replace(common, trackers=",".join(dict.fromkeys([*common.tracker_urls, *saved]))))
+    return True
+
+
 def replace_trackers(common: CommonOptions) -> None:
     """Write other addresses of the same trackers to the settings file, if it names trackers in one line."""
     path = common.home_folder / "config.toml"
@@ -217,6 +229,14 @@ def replace_trackers(common: CommonOptions) -> None:
 
 def save_listen(common: CommonOptions, listen: str) -> None:
     """Write the peer's address to the home's settings file, so that it has the same port at every start."""
+    path = common.home_folder / "config.toml"
+    if "listen" in read_file("", common.home):
+        _write(
+            path,
+            re.sub(
+                r"^\s*[\"']?listen[\"']?\s*=.*\n?", "", path.read_text(encoding="utf-8"), flags=re.MULTILINE
+            ),
+        )
     _add_lines(common, [f"listen = {_quoted(listen)}"])
 
 

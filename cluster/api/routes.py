@@ -65,6 +65,8 @@ ROUTES: tuple[Route, ...] = (
           "Show the last 10,000 acts of operators", answer=t.OperatorsLogAnswer),
     Route("download_snapshot", "GET", "/v1/cluster/snapshot", OPERATOR,
           "Send the replicated state as a snapshot file"),
+    Route("confirm_snapshot", "POST", "/v1/cluster/snapshot", OPERATOR,
+          "Note that a snapshot is checked and on the disk", answer=t.Done),
     Route("next_ca", "POST", "/v1/cluster/ca", OPERATOR,
           "Make the next CA, and let this node use it", answer=t.CaKeyAnswer),
     Route("use_ca", "PUT", "/v1/cluster/ca", OPERATOR,

@@ -177,6 +177,9 @@ class TrackerClient:
         """Write a snapshot of the replicated state to `file`, in the format of `cluster/api/snapshot_file.py`."""
         await self._pool.download(self._request("download_snapshot", {}, [], None, None), file)
 
+    async def confirm_snapshot(self) -> t.Done:
+        return await self._ask("confirm_snapshot", t.Done)
+
     async def set_policy(self, registration: Literal["open", "invitation"]) -> t.Done:
         return await self._ask("set_policy", t.Done, body=t.PolicyBody(registration=registration))
 

@@ -217,9 +217,8 @@ class Dispatcher:
         The body of a caller without access is not even read.
         """
         service, route, http_request = self._service, request.route, request.http_request
-        if (route.access is Access.SESSION or route.name in _SIGNING) and (error := service.clock_error()):
-            # This node would refuse valid sessions, and sign sessions and tokens that others refuse.
-            raise ProblemError(kinds.UNAVAILABLE, f"This node cannot answer now, because {error}.")
+        if route.access is Access.SESSION or route.name in _SIGNING:
+            service.require_right_clock()
         if route.access is Access.SESSION:
             authorization = http_request.headers.get("Authorization")
             sessions = service.sessions

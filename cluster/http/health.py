@@ -137,7 +137,7 @@ def _operating_metrics(service: Service) -> Iterable[Metric]:
     for name, expires_ms in latest_ms.items():
         ends.add_metric([name], expires_ms / 1000)
     yield ends
-    saved_ms = queries.last_act_ms(state, "download_snapshot")
+    saved_ms = queries.last_act_ms(state, "confirm_snapshot")
     yield _gauge(
         "trimaran_snapshot_saved_timestamp_seconds",
         "When an operator last saved a snapshot from any node; 0 if never",

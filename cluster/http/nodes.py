@@ -167,6 +167,12 @@ async def download_snapshot(service: Service, request: Request) -> web.StreamRes
     return response
 
 
+async def confirm_snapshot(service: Service, request: Request) -> t.Done:
+    """The dispatcher has recorded this act. `tracker doctor` and `/metrics` take the time of the last backup from it."""
+    del request
+    return t.Done(revision=service.machine.revision)
+
+
 def _no_authority() -> ProblemError:
     return ProblemError(
         kinds.UNSUPPORTED,
@@ -185,4 +191,5 @@ HANDLERS = (
     invite_node,
     join_node,
     download_snapshot,
+    confirm_snapshot,
 )

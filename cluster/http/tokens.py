@@ -8,7 +8,7 @@ from cluster.api import types as t
 from cluster.api.tokens import Claims
 from cluster.http.groups import require_member
 from cluster.http.swarms import not_your_peer
-from cluster.http.users import require_signing_key
+from cluster.http.users import require_signing
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
@@ -20,7 +20,7 @@ async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
     peer = queries.peer(service.machine.state, body.peer_id)
     if peer is None or peer.user != request.user:
         raise not_your_peer(body.peer_id)
-    require_signing_key(service)
+    require_signing(service)
     issued_at_ms = service.wall_ms() // 1000 * 1000
     expires_at_ms = issued_at_ms + int(service.settings.token_seconds) * 1000
     epoch = queries.token_epoch(service.machine.state, request.group, request.user)

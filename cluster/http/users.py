@@ -69,7 +69,7 @@ async def login(service: Service, request: Request) -> t.SessionAnswer:
 
 def signed_session(service: Service, user: str, session_id: str, epoch: int) -> t.SessionAnswer:
     """Return a session that this node has signed, valid for `session_seconds` from now."""
-    require_signing_key(service)
+    require_signing(service)
     claims = SessionClaims(
         user=user,
         session_id=session_id,
@@ -104,7 +104,9 @@ async def check_password(
     return is_correct
 
 
-def require_signing_key(service: Service) -> None:
+def require_signing(service: Service) -> None:
+    """Raise `ProblemError` unless other nodes would accept what this node signs now."""
+    service.require_right_clock()  # again: a node that has just started hears the other clocks while the request waits
     if not service.keys.ready:
         raise ProblemError(
             kinds.UNAVAILABLE,

@@ -104,9 +104,14 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
         try:
             return msgspec.json.decode(folder.cluster.read_bytes(), type=cls)
         except OSError as error:
+            is_lost = isinstance(error, FileNotFoundError) and folder.has_run_marker.exists()
+            advice = (
+                "put that file back from a copy, or replace the node"
+                if is_lost
+                else "make one with `trimaran tracker init`"
+            )
             raise ConfigError(
-                f"{folder.path} is not a node's data folder ({folder.cluster.name}: {error.strerror}); "
-                "make one with `trimaran tracker init`",
+                f"{folder.path} is not a node's data folder ({folder.cluster.name}: {error.strerror}); {advice}",
                 field="data_dir",
             ) from error
         except msgspec.DecodeError as error:

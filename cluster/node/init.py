@@ -139,7 +139,7 @@ def _create_private(folder: DataFolder) -> None:
 
 def check_is_new(folder: DataFolder) -> None:
     """Raise `ConfigError` for a folder that belongs to a node already, or cannot be written."""
-    if folder.cluster.exists():
+    if folder.cluster.exists() or folder.has_run_marker.exists():
         raise ConfigError(
             f"{folder.path} already is a node's data folder; run it with `trimaran tracker run`, "
             "or give another folder",

@@ -217,12 +217,11 @@ async def _note_trackers(folder: DataFolder, consensus: Consensus) -> None:
 
 
 async def _propose_addresses(node: NodeInfo, consensus: Consensus) -> None:
-    """Put this node's addresses in the membership, if it was started with others than the membership has."""
+    """Keep this node's addresses in the membership. It has others after a move, or after a copy of the node has run."""
     while True:
-        listed = [each.info for each in consensus.status().nodes if each.info.node_id == node.node_id]
-        if listed == [node]:
-            return
-        if listed:
+        status = consensus.status()
+        listed = [each.info for each in status.nodes if each.info.node_id == node.node_id]
+        if listed and listed != [node] and not status.runs_twice:
             _log.info("the cluster gets this node's new addresses: %s, %s", node.http, node.raft)
             with suppress(MembershipError):  # there is no leader yet, or another change is not finished
                 await consensus.add_node(node, deadline_seconds=MOVE_SECONDS)

@@ -283,6 +283,9 @@ class RaftCore:
     def on_message(self, node_id: str, message: Message) -> None:
         if self.state.stopped or self.membership.is_removed:
             return
+        is_outdated = self._log_levels.get(node_id, self.replica.log_level) < self.replica.log_level
+        if is_outdated and not isinstance(message, messages.Introduction):
+            return  # its state is not the cluster's, so it may pass on a request that it should have refused
         asks_for_vote = isinstance(message, messages.RequestVote | messages.RequestPreVote)
         if asks_for_vote and self.membership.notify_if_removed(node_id):
             return

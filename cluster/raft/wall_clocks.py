@@ -12,12 +12,14 @@ from typing import Final
 from cluster.raft.runtime import Runtime
 
 SEND_SECONDS: Final = 5.0
+CONNECTING_SECONDS: Final = 5.0  # after the first connection, until the other running nodes are connected too
 
 
 class WallClocks:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._send_at = runtime.now() + SEND_SECONDS
+        self._connecting_until = 0.0
         self._others_ms: dict[str, float] = {}  # their time, minus this node's monotonic clock
 
     def is_sending_due(self, now: float) -> bool:
@@ -30,6 +32,8 @@ class WallClocks:
     def heard(self, node_id: str, wall_ms: int) -> None:
         """Note the time that another node has just sent. Nodes of earlier versions send 0."""
         if wall_ms:
+            if not self._others_ms:
+                self._connecting_until = self._runtime.now() + CONNECTING_SECONDS
             self._others_ms[node_id] = wall_ms - self._runtime.now() * 1000
 
     def forget(self, node_id: str) -> None:
@@ -39,9 +43,11 @@ class WallClocks:
     def ahead_ms(self) -> int:
         """Return how far this node's clock is ahead of the median of all connected nodes; negative if it is behind.
 
-        Two nodes alone cannot tell which of them is wrong, so this returns 0 for both.
+        Two nodes alone cannot tell which of them is wrong, so this returns 0 for both. But a node that is still
+        connecting takes its own clock for the wrong one, because it has not heard all others yet.
         """
         own_ms = self._runtime.wall_ms() - self._runtime.now() * 1000
         ahead = sorted([0.0, *(own_ms - other_ms for other_ms in self._others_ms.values())])
         low, high = ahead[(len(ahead) - 1) // 2], ahead[len(ahead) // 2]
-        return round(low if abs(low) < abs(high) else high)
+        smaller, larger = sorted((low, high), key=abs)
+        return round(larger if self._runtime.now() < self._connecting_until else smaller)

@@ -208,6 +208,11 @@ class Service:
         direction = "ahead of" if ahead_seconds > 0 else "behind"
         return f"its clock is {abs(ahead_seconds) / 60:.0f} minutes {direction} the other nodes' clocks"
 
+    def require_right_clock(self) -> None:
+        """Raise `ProblemError` while this node would refuse valid sessions, and sign some that other nodes refuse."""
+        if error := self.clock_error():
+            raise ProblemError(kinds.UNAVAILABLE, f"This node cannot answer now, because {error}.")
+
     def unready_reason(self) -> str:
         """Return why this node cannot answer all requests now; "" when it can."""
         status = self.consensus.status()

@@ -16,7 +16,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
 
     cluster_id: str
     data_dir: Path  # the node's signing keys are in `data_dir / "signing"`
-    version: str = "0.1.0"
+    version: str = "0.2.0"
     insecure: bool = False  # plain HTTP without certificates; every caller from this machine is an operator
 
     # Deadlines. Shorter than a client's patience, longer than an election.

@@ -45,7 +45,7 @@ spec:
             matchLabels: {app: trimaran}
       initContainers:
         - name: init
-          image: &image trimaran:0.1.0
+          image: &image trimaran:0.2.0
           command: [init-node]
           env:
             - {name: TRIMARAN_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

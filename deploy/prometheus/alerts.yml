@@ -91,6 +91,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node at {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.
+      - alert: TrimaranStatesDiffer
+        expr: >-
+          max by (job) (trimaran_state_digest) != min by (job) (trimaran_state_digest)
+          and max by (job) (trimaran_state_digest_revision) == min by (job) (trimaran_state_digest_revision)
+          and count by (job) (count by (job, version) (trimaran_build_info)) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The nodes do not hold the same data. See trimaran cluster status.
       - alert: TrimaranVersionsDiffer
         expr: count by (job) (count by (job, version) (trimaran_build_info)) > 1
         for: 1d

@@ -25,7 +25,7 @@ from peer.download.preparation import DownloadPreparation, GetRequest, target_pa
 from peer.download.runner import DownloadRunner, is_same_path
 from peer.download.selection import Selections
 from peer.download.status import row_of_download, row_of_share, sources, state_when_stopped
-from peer.errors import in_quarantine
+from peer.errors import in_quarantine, translate_tracker_error
 from peer.home.state_db import ShareKey, ShareRecord
 from peer.manifest import Manifest
 from peer.storage.piece_map import pieces_on_disk
@@ -290,13 +290,18 @@ class DownloadManager:
                 self._fail(download, errors.withdrawn(download.record, reason), reason)
 
     def rights_changed(self) -> None:
-        """Stop running downloads of groups in which this peer is in quarantine: no peer would serve them."""
-        context = self._context
+        """Stop running downloads that no peer would serve: this peer is in quarantine, or its session has ended."""
+        context, session_error = self._context, self._context.agent.credentials.session_error
         for download in list(self.unfinished.values()):
             group = download.record.group
             if download.is_running and context.authorizer.is_quarantined(group, context.peer_id):
                 reason = "this peer is in quarantine in the group"
                 self._fail(download, in_quarantine(group, context.peer_id), reason)
+            elif download.is_running and session_error and download.driver and download.driver.waiting:
+                error = translate_tracker_error(session_error)
+                context.run_in_background(
+                    download.stop(State.WAITING, "the session has ended; sign in again", error)
+                )
 
     def _fail(self, download: Download, error: TrimaranError, reason: str) -> None:
         self._context.run_in_background(download.stop(State.FAILED, reason, error))

@@ -263,6 +263,7 @@ class GroupFollower:
             folder = group.followed.folder
             group.plan = Plan(0, [], [])
             group.reason = f"{folder} is gone, or its disk is not connected ({error.strerror})"
+            group.reason += f"; if you moved it or deleted {old_versions.MARK} in it, follow the group again"
 
     async def _look_and_decide(self, group: _Group, files: list[t.FileView]) -> None:
         """Raises OSError if the folder cannot be read."""

@@ -46,7 +46,7 @@ def look(
         elif record.manifest_id == file.manifest_id:
             found[file.name] = LocalFile(Local.CURRENT, file.size_bytes)
         else:
-            is_unchanged = _is_unchanged(home, database, record)
+            is_unchanged = record.origin == "get" and _is_unchanged(home, database, record)
             found[file.name] = LocalFile(Local.EARLIER if is_unchanged else Local.CHANGED, record.size_bytes)
     return found
 

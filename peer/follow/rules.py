@@ -27,7 +27,7 @@ class Local(Enum):
     CURRENT = auto()  # the group's version, whether the user has changed it or not
     SHARED = auto()  # nothing, but this peer shares the group's version from another folder
     EARLIER = auto()  # an earlier version, unchanged
-    CHANGED = auto()  # an earlier version that the user has changed
+    CHANGED = auto()  # an earlier version that the user has changed, or has shared from there
     OTHER = auto()  # something that did not come from the group; it is never replaced
 
 

@@ -42,7 +42,8 @@ async def make_link(
             hint="Nothing was done.",
         )
     # Other machines cannot use a loopback address. If there is no other, the link works on this machine.
-    urls = account.trackers.trackers
+    silent = {node.address for node in (await account.trackers.status()).nodes if not node.reachable}
+    urls = sorted(account.trackers.trackers, key=lambda url: url in silent)
     tracker = next((url for url in urls if not any(part in url for part in _LOOPBACK)), urls[0])
     link = GroupLink(tracker, group, new_secret(), pin_of(await account.trackers.show_ca()))
     body = GroupLinkBody(secret_hash=hash_of(link.secret), uses=uses, valid_seconds=valid_seconds, ask=ask)

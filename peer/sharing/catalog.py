@@ -320,8 +320,13 @@ class ShareCatalog:
     # --- replacing a version --------------------------------------------------------------------
 
     async def previous_version(self, new: ShareRecord) -> Manifest | None:
-        """Return the manifest of the version that this peer last had at the path of `new`; None if it had none."""
+        """Return the manifest of the version that this peer last downloaded to the path of `new`; None if there is none.
+
+        That copy may be deleted. A version that the user shared from there may be the only one, so it does not count.
+        """
         for record in self._other_versions_at(new):
+            if record.origin == "share":
+                return None
             manifest = await asyncio.to_thread(self._context.home.load_manifest, record.manifest_id)
             if manifest is not None:
                 return manifest

@@ -73,7 +73,7 @@ class FolderWatch:
             )
         except TrimaranError as error:  # the disk may be away, or a new name cannot be shared
             if record.watch and Path(record.path).exists():
-                self._note(record, f"it cannot be shared again: {error.message}")
+                self._note(record, f"it cannot be shared again: {_explained(error)}")
             return
         finally:
             self._listing_seconds += loop.time() - started_at
@@ -120,13 +120,18 @@ class FolderWatch:
             )
             log.info("shared again: %s/%s", record.group, record.name)
         except TrimaranError as error:
-            self._note(record, f"it could not be shared again: {error.message}")
+            self._note(record, f"it could not be shared again: {_explained(error)}")
 
     def _note(self, record: ShareRecord, reason: str) -> None:
         """Let `ps` say something about a share, whose state stays."""
         current = self._catalog.records.get(record.key)
         if current is record and record.reason != reason:
             self._catalog.set_state(record, record.state, reason)
+
+
+def _explained(error: TrimaranError) -> str:
+    named = f" ({'; '.join(error.details[:_NAMED_FILES_MAX])})" if error.details else ""
+    return f"{error.message}{named} {error.hint}".strip()
 
 
 def _added(found: Layout, shared: Layout) -> str:

@@ -55,9 +55,11 @@ class Publisher:
         on_progress: OnProgress,
     ) -> ShareReport:
         """Publish a file or folder to a group; see `PeerSession.share`. The folder watch names the record that it `renews`.
-        If the user has unshared or changed that share meanwhile, this raises TrimaranError."""
+        If the user has unshared or changed that share meanwhile, or the group has another version, this raises TrimaranError."""
         context = self._context
         await self._ensure_member(group)  # before hashing, which may take long
+        if renews is not None:
+            await self._ensure_current(renews)
         source = await asyncio.get_running_loop().run_in_executor(
             context.file_threads, lambda: scan(path, algorithm, exclude, takes_secrets=takes_secrets)
         )
@@ -96,6 +98,8 @@ class Publisher:
         async with self._lock(group, name):
             if renews is not None and _choices(renews) not in map(_choices, self._catalog.find(group, name)):
                 raise _changed_since_shared(group, name)
+            if renews is not None:
+                await self._ensure_current(renews)
             await self.publish(manifest, group, name, replace=replace)
             async with self._catalog.replacing(record) as replaced:
                 await self._catalog.save_complete(record, source.signatures, replaced)
@@ -135,6 +139,20 @@ class Publisher:
                 hint="See what it shares with: trimaran ps",
             )
         return records
+
+    async def _ensure_current(self, record: ShareRecord) -> None:
+        """Raises TrimaranError if the group has another version than that of the record."""
+        try:
+            file = (await self._context.client.show_file(record.group, record.name)).file
+        except TrackerError as error:
+            raise translate_tracker_error(error) from error
+        if file.manifest_id != record.manifest_id:
+            raise TrimaranError(
+                "The group has another version now.",
+                exit_code=Exit.CONFLICT,
+                code="conflict",
+                hint="To put yours in its place, share it with --replace --watch.",
+            )
 
     async def _ensure_member(self, group: str) -> None:
         """Raises TrimaranError if the user may not share in the group."""

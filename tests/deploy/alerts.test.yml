@@ -154,3 +154,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran}
             exp_annotations: {summary: Nobody has saved a snapshot of the cluster for more than two days.}
+  - name: only digests of the same revision are compared
+    interval: 1m
+    input_series:
+      - {series: 'trimaran_state_digest{job="trimaran",instance="n1"}', values: '7x90'}
+      - {series: 'trimaran_state_digest{job="trimaran",instance="n2"}', values: '8x90'}
+      - {series: 'trimaran_state_digest_revision{job="trimaran",instance="n1"}', values: '50x90'}
+      - {series: 'trimaran_state_digest_revision{job="trimaran",instance="n2"}', values: '40x40 50x50'}
+      - {series: 'trimaran_build_info{job="trimaran",instance="n1",node="n1",version="0.2.0"}', values: '1x90'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: TrimaranStatesDiffer, exp_alerts: []}
+      - eval_time: 80m
+        alertname: TrimaranStatesDiffer
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trimaran}
+            exp_annotations: {summary: The nodes do not hold the same data. See trimaran cluster status.}

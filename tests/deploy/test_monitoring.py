@@ -9,7 +9,6 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator
-from io import BytesIO
 from pathlib import Path
 
 import pytest
@@ -30,6 +29,7 @@ async def metrics(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str
     """The answer of a node after somebody has saved a snapshot."""
     trackers = Trackers(tmp_path_factory.mktemp("trackers"), 1)
     try:
+        trackers.nodes["n1"].start({"TRIMARAN_SERVICE_PRUNE_SECONDS": "0.5"})  # each prune makes a digest
         await trackers.start()
         client = trackers.client(operator=True)
 
@@ -37,7 +37,12 @@ async def metrics(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str
             return bool((await client.list_operators()).operators)
 
         await until(keeps_a_log_of_operators, 10, "the first operator is listed")
-        await client.download_snapshot(BytesIO())
+
+        async def has_a_digest() -> bool:
+            return bool((await client.status()).state_digest)
+
+        await until(has_a_digest, 20, "the state has a digest")
+        await client.confirm_snapshot()
         yield await client.metrics()
     finally:
         await trackers.close()
@@ -72,7 +77,7 @@ def test_a_node_answers_the_questions_of_its_operators(metrics: str) -> None:
     assert found["trimaran_operator_expiry_timestamp_seconds", "operator"] > now + 1800 * day
     assert now - 60 < found["trimaran_snapshot_saved_timestamp_seconds",] <= now + 1
     assert found["trimaran_clock_ahead_seconds",] == 0
-    assert [name[1] for name in found if name[0] == "trimaran_build_info"] == ["0.1.0"]
+    assert [name[1] for name in found if name[0] == "trimaran_build_info"] == ["0.2.0"]
     if sys.platform == "linux":
         assert found["process_resident_memory_bytes",] > 10_000_000
         assert 5 < found["process_open_fds",] < found["process_max_fds",]

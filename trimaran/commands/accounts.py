@@ -15,7 +15,7 @@ from trimaran.background.account import forget_account, kept_account
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import peer_session, stored_sign_in
 from trimaran.output import Output
-from trimaran.settings import save_trackers
+from trimaran.settings import save_new_addresses, save_trackers
 
 from .arguments import PasswordFromStdin, UserName
 from .passwords import current_password, new_password
@@ -111,4 +111,8 @@ def _report_sign_in(common: CommonOptions, report: WhoReport, action: str) -> No
     out = Output.of(common)
     if (file := save_trackers(common)) is not None:
         out.note(f"The addresses of the trackers are saved in {file}.")
+    elif save_new_addresses(common):
+        out.note(
+            "The new addresses of the trackers are saved. A running peer uses them after its next start."
+        )
     out.answer(report, f"{action} as {report.user}.")

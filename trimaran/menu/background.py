@@ -16,6 +16,7 @@ from rich.console import Console
 from peer.api import TrimaranError
 from peer.home.home import lock_holder
 from peer.home.identity import load_sign_in
+from trimaran.background.tracker import has_tracker
 from trimaran.formatting import format_count
 from trimaran.output import Output
 from trimaran.processes import BackgroundCommand
@@ -75,6 +76,8 @@ class BackgroundProcesses:
         """The state of trackers and peer, for the menu's title."""
         common = default_options()
         trackers = f"{format_count(len(common.tracker_urls), 'tracker')} known"
+        if has_tracker(common.home_folder):  # it has several URLs
+            trackers = "this home has a tracker"
         if self._peer is not None and self._peer.is_alive:
             return f"{trackers} · sharing while this menu is open"
         return f"{trackers} · a peer runs in this home" if lock_holder(common.home_folder) else trackers

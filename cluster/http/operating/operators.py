@@ -19,7 +19,7 @@ from cluster.api import types as t
 from cluster.api.network.acceptor import plain_address
 from cluster.http.swarms import problem_of_authority
 from cluster.service.authority import AuthorityError, Operator
-from cluster.service.log_level import common_level
+from cluster.service.log_level import common_level, require_level
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -114,6 +114,10 @@ async def create_operator(service: Service, request: Request) -> t.OperatorAnswe
             "This cluster runs without certificates (--insecure), so every program on a node's machine is an operator.",
         )
     body: t.OperatorBody = request.body
+    if (
+        not body.node_id and not request.operator.key
+    ):  # nodes list only the operators in their own folders later
+        await require_level(service.consensus, service.machine, OPERATORS_LEVEL)
     try:
         pem, key, expires_ms = await service.authority.certify_operator(body.csr_pem, body.name)
     except AuthorityError as error:

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cluster.api.certificates import CertificateError
+from cluster.api.certificates import CertificateError, key_fingerprint, load_key
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -33,7 +33,7 @@ from cluster.node.recovery.saved_state import SavedState, interrupted_recovery, 
 from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
-from state_machine.new_cluster import begin_new_cluster
+from state_machine.new_cluster import begin_new_cluster, revoke_operators_of_old_nodes
 
 ANSWER_SECONDS_MAX = 2.0
 _FIRST_INDEX = 2
@@ -135,6 +135,8 @@ async def _begin(
     else:
         member = certify_node(config, authority)
         certify_operator(config.folder, authority)
+        own_key = key_fingerprint(load_key(config.folder.operator_key).public_key())
+        revoke_operators_of_old_nodes(state.machine.state, own_key, round(time.time() * 1000))
     cluster_id = secrets.token_hex(8)
     settings = service_settings(config, cluster_id)
     tokens_end_ms = round(time.time() * 1000 + (settings.token_seconds + settings.skew_seconds) * 1000)

@@ -14,9 +14,11 @@ from typing import BinaryIO
 
 from msgspec.structs import replace
 
+from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import sync_all, sync_folder
 from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, SnapshotFileError, encode
 from cluster.client.client import TrackerClient
+from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.node.recovery.sealed_key import seal
 
@@ -40,6 +42,8 @@ async def save_snapshot(
     try:
         with _create_private(received) as file:
             await client.download_snapshot(file)
+        if ca is not None and ca_key is not None:
+            _check_key(ca, ca_key)
         snapshot = SnapshotFile(received)
         about = replace(
             snapshot.description,
@@ -62,6 +66,17 @@ async def save_snapshot(
     return target, about
 
 
+def _check_key(ca: Path, ca_key: Path) -> None:
+    """Raise `NodeConflictError` if a restore would refuse the key."""
+    try:
+        ClusterAuthority.load(ca, ca_key)
+    except CertificateError as error:
+        raise NodeConflictError(
+            f"{ca_key} is not the key of the cluster's present CA",
+            hint="Nothing was saved. Use another node's folder, or finish a rotation: trimaran cluster ca rotate",
+        ) from error
+
+
 def _check_replaceable(target: Path) -> None:
     """Raise `NodeConflictError` if a file with other data than a snapshot is at `target`."""
     if not target.exists():
@@ -82,16 +97,19 @@ def find_snapshot(path: Path) -> Path:
     if not path.is_dir():
         return path
     try:
-        found = [
-            (SnapshotFile(file).description.created_at_ms, file)
-            for file in path.iterdir()
-            if file.suffix == SUFFIX
-        ]
+        found = [(SnapshotFile(file).description, file) for file in path.iterdir() if file.suffix == SUFFIX]
     except (SnapshotFileError, OSError) as error:
         raise SnapshotError(str(error)) from error
     if not found:
         raise SnapshotError(f"there is no snapshot in {path}")
-    return max(found)[1]
+    found.sort(key=lambda each: _progress(each[0]))
+    newest_by_cluster = {about.cluster_id: (about.created_at_ms, file) for about, file in found}
+    return max(newest_by_cluster.values())[1]
+
+
+def _progress(about: SnapshotDescription) -> tuple[int, int]:
+    """The order of one cluster's snapshots. The revision comes first, because a clock may have been wrong."""
+    return about.revision, about.created_at_ms
 
 
 def remove_older(newest: Path, cluster_id: str, keep: int) -> list[Path]:
@@ -101,7 +119,7 @@ def remove_older(newest: Path, cluster_id: str, keep: int) -> list[Path]:
         with suppress(SnapshotFileError, OSError):
             about = SnapshotFile(path).description
             if about.cluster_id == cluster_id:
-                found.append((about.created_at_ms, path))
+                found.append((_progress(about), path))
     older = [path for _, path in sorted(found, reverse=True)[keep:] if path != newest]
     for path in older:
         path.unlink(missing_ok=True)

@@ -25,6 +25,7 @@ from cluster.raft.entries import (
 from cluster.raft.recovery.startup import load_snapshot
 from cluster.raft.runtime import AsyncioRuntime
 from cluster.raft.storage import journal_recovery
+from cluster.raft.storage.checked_block import WHAT_TO_DO
 from cluster.raft.storage.journal import Journal
 from cluster.raft.storage.journal_format import Identity, Replay
 from cluster.raft.storage.snapshot_format import is_snapshot, open_stored
@@ -77,7 +78,8 @@ def read_folder(folder: Path, identity: Identity, replica: Replica) -> FolderCon
         elif command[:1] == CONFIGURATION:
             content.members = _members(decode_configuration(command))
         content.last_index, content.last_term = index, term
-    content.damage = " ".join(faults)
+    # The advice for a node that starts would be wrong here: this folder may be the last copy.
+    content.damage = " ".join(fault.replace(WHAT_TO_DO, "").strip() for fault in faults)
     return content
 
 

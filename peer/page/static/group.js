@@ -180,13 +180,19 @@ function Drop({ group, files }) {
   const [busy, error, run, forget] = useAction();
   const input = useRef();
   const share = (path, name, replace) => act("share", { path, group, name, replace, algorithm: null });
+  const isKnown = (name) => files.some((each) => each.name === name);
+  const isWanted = (name) => !isKnown(name) || confirm(`${name} is in ${group} already. Share this as its new version?`);
+  const sharePath = async (event) => {
+    event.preventDefault();
+    const name = path.split("/").filter(Boolean).pop();
+    if (isWanted(name) && await run(() => share(path, null, isKnown(name)))) setPath("");
+  };
   const shareAll = (list) => run(async () => {
     for (const file of list) {
-      const isKnown = files.some((each) => each.name === file.name);
-      if (isKnown && !confirm(`${file.name} is in ${group} already. Share this as its new version?`)) continue;
+      if (!isWanted(file.name)) continue;
       setProgress({ name: file.name, share: 0 });
       try {
-        await share(await copyFile(group, file, (share) => setProgress({ name: file.name, share })), file.name, isKnown);
+        await share(await copyFile(group, file, (share) => setProgress({ name: file.name, share })), file.name, isKnown(file.name));
       } finally {
         setProgress(null);
       }
@@ -204,7 +210,7 @@ function Drop({ group, files }) {
       : html`<p><strong>Drop files here</strong> to share them with ${group}, or <button disabled=${busy} onClick=${() => input.current.click()}>Choose files</button></p>
         <input ref=${input} type="file" multiple hidden onChange=${(event) => { shareAll([...event.target.files]); event.target.value = ""; }}/>
         <details><summary>Share a folder, or a large file without a copy</summary>
-          <form class="row" onSubmit=${(event) => { event.preventDefault(); run(() => share(path, null, false)).then((done) => done && setPath("")); }}>
+          <form class="row" onSubmit=${sharePath}>
             <input required value=${path} placeholder="/home/me/photos" aria-label="Path on this computer" onInput=${(event) => setPath(event.target.value)}/>
             <button disabled=${busy}>${busy ? "Reading…" : "Share"}</button></form></details>`}
     ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}</section>`;

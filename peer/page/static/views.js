@@ -26,7 +26,7 @@ export function Trackers({ trackers }) {
   const words = (node) => !node.reachable ? "Does not answer" : `${node.role === "leader" ? "Works, and leads" : "Works"}${node.behind > 100 ? `, ${node.behind} changes behind` : ""}`;
   return html`<main><div class="title"><h2>Trackers</h2></div>
     ${trackers.error && html`<${Trouble} error=${trackers.error}/>`}
-    ${nodes.length > 0 && html`<section class="card"><p>${reached === nodes.length ? `All ${counted(nodes.length, "tracker")} answer.` : `${reached} of ${counted(nodes.length, "tracker")} answer.`}
+    ${nodes.length > 0 && html`<section class="card"><p>${reached === nodes.length ? (reached === 1 ? "The tracker answers." : `All ${reached} trackers answer.`) : `${reached} of ${counted(nodes.length, "tracker")} answer.`}
       ${trackers.quorum ? "" : " Changes have to wait until most of them answer. Downloads continue."}</p>
       <ul class="files">${nodes.map((node) => html`<li class="file" key=${node.id}><${Ring} share=${node.reachable ? 1 : 0} tone=${node.reachable ? "good" : "bad"} icon=${node.reachable ? "done" : ""}/>
         <div class="what"><span class="name">${node.id}</span><div class="quiet">${node.address}</div><div class=${`state ${node.reachable ? "good" : "bad"}`}>${words(node)}</div></div></li>`)}</ul></section>`}
@@ -36,14 +36,16 @@ export function Trackers({ trackers }) {
 const MEGABYTE = 1_000_000;
 export function Settings({ limits, me, reachability }) {
   const [busy, error, run, forget] = useAction(), [isSaved, setSaved] = useState(false);
+  const [typed, setTyped] = useState({}); // by field; without it, each render would put the saved limit back
+  const type = ({ target }) => { setTyped((before) => ({ ...before, [target.name]: target.value })); setSaved(false); };
   const save = async (event) => {
     event.preventDefault();
-    const rate = (name) => Math.round(Number(event.target[name].value) * MEGABYTE);
+    const rate = (name) => Math.round(Number(event.target[name].value.replace(",", ".")) * MEGABYTE);
     const change = { up_bytes_per_second: rate("up"), down_bytes_per_second: rate("down") };
     setSaved(Boolean(await run(() => act("limits", { change }))));
   };
-  const field = (name, label, bytes) => html`<label>${label}<span class="row"><input name=${name} type="number" min="0" step="0.1" inputmode="decimal"
-    value=${bytes ? bytes / MEGABYTE : ""} placeholder="no limit" onInput=${() => setSaved(false)}/> MB/s</span></label>`;
+  const field = (name, label, bytes) => html`<label>${label}<span class="row"><input name=${name} pattern="[0-9]*[.,]?[0-9]+" title="A number, like 2.5" inputmode="decimal"
+    value=${typed[name] ?? (bytes ? bytes / MEGABYTE : "")} placeholder="no limit" onInput=${type}/> MB/s</span></label>`;
   return html`<main><div class="title"><h2>Settings</h2></div>
     <form class="card" onSubmit=${save}><h3>Speed limits of this computer</h3>
       <div class="fields">${field("down", "Receive at most", limits.down_bytes_per_second)}${field("up", "Send at most", limits.up_bytes_per_second)}</div>

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 from typing import Any
 
-from rig import Process, run, wait_for
+from rig import COMMAND, Process, run, wait_for
 
 from testkit.ports import free_ports
 
@@ -35,6 +37,15 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
         assert found["last snapshot"]["hint"].endswith("trimaran cluster snapshot save")
         good = ["clocks", "keys", "addresses", "equal data", "certificate: CA", "certificate: this node"]
         assert {name: found[name]["state"] for name in good} == dict.fromkeys(good, "fine")
+
+        save = [COMMAND, "cluster", "snapshot", "save", str(tmp_path / "s")]
+        full = subprocess.run(
+            ["sh", "-c", 'ulimit -f 0; "$@"', "sh", *save], env=os.environ | environment, capture_output=True
+        )
+        assert full.returncode != 0
+        assert doctor()[1]["last snapshot"]["state"] == "soon", (
+            "a snapshot that was not written does not count"
+        )
 
         saved = run("cluster", "snapshot", "save", str(tmp_path / "s"), environment=environment)
         assert saved.code == 0, saved

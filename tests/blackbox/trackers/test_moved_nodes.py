@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 from nodes import IDS, Nodes, three_nodes
@@ -40,9 +41,22 @@ def test_nodes_whose_addresses_change_are_found_again(tmp_path: Path) -> None:
             lambda: all("//127.0.0.6:" in url for url in _addresses(nodes, "127.0.0.6").values()),
             "all addresses",
         )
-        ana.ok(
-            "group", "create", "crew", environment={"TRIMARAN_TRACKERS": f"https://127.0.0.6:{nodes.port}"}
-        )
+        del ana.environment["TRIMARAN_TRACKERS"]  # her home has only the old addresses
+        ana.ok("login", "ana", "--trackers", f"127.0.0.6:{nodes.port}")
+        assert "127.0.0.6" in (ana.home / "config.toml").read_text()
+        ana.ok("group", "create", "crew")
+
+
+def test_a_node_takes_its_address_back_from_a_copy_that_ran_for_a_while(tmp_path: Path) -> None:
+    with three_nodes(tmp_path / "trackers") as nodes:
+        nodes.stop("n3")
+        shutil.copytree(nodes.folder("n3"), nodes.folder("copy"))
+        _move(nodes, "127.0.0.5", "copy")
+        nodes.start("copy")
+        wait_for(lambda: "//127.0.0.5:" in _addresses(nodes, "127.0.0.1")["n3"], "the copy's address")
+        nodes.stop("copy")
+        nodes.start("n3")
+        wait_for(lambda: _addresses(nodes, "127.0.0.1")["n3"] == nodes.url("n3"), "the node's own address")
 
 
 def _addresses(nodes: Nodes, host: str) -> dict[str, str]:

@@ -31,6 +31,10 @@ def test_the_first_node_is_lost_before_the_cluster_could_list_operators(tmp_path
         nodes.start("n2", "n3")
         nodes.wait_for_quorum("n2")
         nodes.ok("tracker", "operator", "new", "--data-dir", str(nodes.folder("n2")), "--name", "ana")
+        elsewhere = nodes.run(
+            "tracker", "operator", "new", "--data-dir", str(nodes.folder("n2")), "-o", str(tmp_path / "bea")
+        )
+        assert "n1" in elsewhere.error["hint"], "no node would ever list that operator"
         nodes.ok("cluster", "remove", "n1")
         listed = wait_for(lambda: nodes.ok("cluster", "operators")["operators"], "the list")
         assert [each["name"] for each in listed] == ["ana"]
@@ -45,6 +49,7 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     doctor = nodes.run("tracker", "doctor", "--data-dir", n2)
     found = {each["name"]: each["detail"] for each in doctor.json["checks"]}
     assert doctor.code == 2
+    assert found["clocks"] == "not known of n1"
     assert "n2 has no connection to n1" in found["addresses"]
     refused = nodes.run("cluster", "remove", "n1", "--operator", n2)
     assert refused.code == 4

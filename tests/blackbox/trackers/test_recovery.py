@@ -7,8 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from nodes import Nodes, three_nodes
 from rig import Process, wait_for
+
+from cluster.api.snapshot_file import SnapshotFile, encode
 
 
 @pytest.fixture
@@ -22,6 +25,12 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
     ana.ok("group", "create", "crew")
     old_cluster = nodes.status("n1")["cluster_id"]
     n3 = str(nodes.folder("n3"))
+    wait_for(
+        lambda: nodes.ok("cluster", "operators", "--operator", str(nodes.folder("n1")))["operators"],
+        "the list",
+    )
+    nodes.ok("tracker", "operator", "new", "--data-dir", n3)
+    assert nodes.can_sign_in("ana", "n3")
 
     nodes.stop("n3")
     refused = nodes.run("tracker", "recover", "--data-dir", n3)
@@ -39,6 +48,9 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
     assert nodes.status("n3")["revision"] > 1_000_000_000
     assert ana.ok("whoami")["user"] == "ana", "the session goes on"
     ana.ok("group", "create", "after")
+    assert nodes.run("cluster", "policy", "open", "--operator", str(nodes.folder("n1"))).code == 4, (
+        "a lost disk"
+    )
 
     nodes.start("n1")  # a node of the old cluster comes back
     assert not nodes.status("n1")["quorum"]
@@ -90,7 +102,24 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     nodes.ok("cluster", "snapshot", "save", str(file), "--with-keys", *operator, **secret)
     assert nodes.ok("cluster", "snapshot", "info", str(file))["users"] == 1
     nodes.person("ben")  # after the snapshot, so he is lost
+    shutil.copy(nodes.folder("n1") / "tls/node.key", nodes.folder("n1") / "ca/ca.key")
+    refused = nodes.run("cluster", "snapshot", "save", str(file), "--with-keys", *operator, **secret)
+    assert "not the key of" in refused.error["message"]
     nodes.kill(*nodes.running)
+    (nodes.folder("n2") / "cluster.json").unlink()
+    refused = nodes.run(
+        "tracker",
+        "restore",
+        str(file),
+        "--data-dir",
+        str(nodes.folder("n2")),
+        "--http",
+        "localhost:1",
+        "--raft",
+        "localhost:2",
+        **secret,
+    )
+    assert "already is a node's data folder" in refused.error["message"], "its log is newer than the snapshot"
     for node_id in ("n1", "n2", "n3"):
         shutil.rmtree(nodes.folder(node_id))
 
@@ -112,7 +141,11 @@ def test_a_folder_of_snapshots_is_made_and_stands_for_its_newest_one(nodes: Node
     folder, letter = tmp_path / "new/snapshots", tmp_path / "letter.txt"
     first = Path(nodes.ok(*save, str(folder), "--keep", "30")["path"])
     assert first.parent == folder
-    first.rename(folder / "z.snapshot")  # the name does not decide
+    saved = SnapshotFile(first)  # as if the clocks had been far ahead
+    (folder / "z.snapshot").write_bytes(
+        b"".join(encode(replace(saved.description, created_at_ms=1 << 42), saved.state()))
+    )
+    nodes.person("ana")
     second = nodes.ok(*save, str(folder), "--keep", "30")["path"]
     assert nodes.ok("cluster", "snapshot", "info", str(folder))["path"] == second
     assert Path(nodes.ok(*save, f"{tmp_path}/other/")["path"]).parent == tmp_path / "other"

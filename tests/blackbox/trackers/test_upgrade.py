@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -9,10 +10,14 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
 import pytest
 from rig import COMMAND, Person, Process, run, wait_for
 
+from cluster.api.certificates import tracker_context
+from cluster.client.idempotency import new_key
 from state_machine.levels import FIRST_LEVEL, LEVEL
 from testkit import earlier_build
 from testkit.ports import free_base_port
@@ -90,3 +95,24 @@ def test_nodes_are_upgraded_one_by_one(
     assert {group["name"] for group in ana.ok("group", "list")} == set(created)
     # A command that one build applied and another refused would leave different revisions.
     wait_for(lambda: len({status(node_id)["revision"] for node_id in folders}) == 1, "equal states")
+
+    # A node that gets the earlier build back does not know that ana is disabled. The others take nothing from it.
+    operator = ("--operator", folders["n1"])
+    assert nodes["n3"].stop() == 0
+    assert run("cluster", "users", "disable", "ana", *operator, environment=options).code == 0
+    start("n3", earlier)
+    wait_for(lambda: len({node["version"] for node in status("n1")["nodes"]} - {None}) == 2, "both versions")
+    session = json.loads((ana.home / "session.json").read_text())["session"]
+    headers = {
+        "Authorization": f"Bearer {session}",
+        "Idempotency-Key": new_key(),
+        "Content-Type": "application/json",
+    }
+    with pytest.raises(HTTPError, match=r"50[34]"):
+        urlopen(
+            Request(f"{urls['n3']}/v1/groups", b'{"name": "evil"}', headers),
+            context=tracker_context(data / "ca.pem"),
+        )
+    assert "evil" not in run("cluster", "groups", "list", *operator, environment=options).out
+    refused = run("cluster", "ca", "rotate", *operator, environment=options)
+    assert "n3 0.1.0" in refused.error["message"]

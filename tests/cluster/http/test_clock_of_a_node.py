@@ -25,3 +25,17 @@ async def test_a_node_with_a_wrong_clock_serves_no_users(tmp_path: Path, minutes
         async with TrackerClient([wrong.url, trackers[0].url], insecure=True) as client:
             answer = await client.login("ada", PASSWORD)
             await client.as_session(answer.session).create_group("boats")
+
+
+async def test_a_node_that_learns_of_its_wrong_clock_during_a_request_signs_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(tmp_path) as trackers:
+        await trackers.user("ada")
+
+        async def hear_other_nodes() -> None:
+            trackers[0].consensus.ahead_ms = 300_000
+
+        monkeypatch.setattr(trackers[0].service, "barrier", hear_other_nodes)
+        reply = await trackers.call("POST", "/v1/sessions", body={"user": "ada", "password": PASSWORD})
+        assert reply.status == 503

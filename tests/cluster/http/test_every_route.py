@@ -53,6 +53,7 @@ SAMPLES: dict[str, Sample] = {
     "list_operators": Sample("/v1/cluster/operators"),
     "revoke_operator": Sample(f"/v1/cluster/operators/{'0' * 64}"),
     "operators_log": Sample("/v1/cluster/log"),
+    "confirm_snapshot": Sample("/v1/cluster/snapshot"),
     "download_snapshot": Sample("/v1/cluster/snapshot"),
     "reset_password": Sample("/v1/cluster/users/anna/password", {"new_password": PASSWORD}),
     "list_users": Sample("/v1/cluster/users"),

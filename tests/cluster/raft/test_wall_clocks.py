@@ -44,3 +44,12 @@ def test_the_majority_of_clocks_is_right(others: list[int], ahead: int) -> None:
     for number in range(len(others)):
         clocks.forget(f"n{number}")
     assert clocks.ahead_ms() == 0
+
+
+def test_a_node_that_has_just_heard_its_first_other_clock_doubts_its_own() -> None:
+    machine: Any = Machine(10 * HOUR_MS)
+    clocks = WallClocks(machine)
+    clocks.heard("n2", 9 * HOUR_MS)
+    assert clocks.ahead_ms() == HOUR_MS
+    clocks.heard("n3", 10 * HOUR_MS)
+    assert clocks.ahead_ms() == 0

@@ -472,3 +472,14 @@ async def test_a_download_that_cannot_be_opened_can_be_cancelled(peers: Peers, t
     assert await ben.ps() == []
     assert list((tmp_path / "there").iterdir()) == []
     assert not piece_map.is_symlink()
+
+
+async def test_a_download_ends_when_the_session_does(peers: Peers, tmp_path: Path) -> None:
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    (tmp_path / "hull.bin").write_bytes(os.urandom(8 << 20))
+    await share(ada, tmp_path / "hull.bin")
+    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=100_000))
+    await until(ben.ps)
+    assert (await peers.trackers.call("PUT", "/v1/cluster/users/ben/disabled")).status == 200
+    with pytest.raises(TrimaranError, match="session"):
+        await asyncio.wait_for(getting, 20)

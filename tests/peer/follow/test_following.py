@@ -11,7 +11,7 @@ import pytest
 from peer.api import FollowOptions, FollowReport
 from peer.follow import follower
 from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers, share
+from testkit.peers.sessions import Peers, get, share
 from testkit.waiting import until
 
 
@@ -140,3 +140,18 @@ async def test_a_folder_whose_disk_is_away_gets_nothing(peers: Peers, plan: Path
     crew.rmdir()
     disk.rename(crew)
     await arrives(crew / "plan.odt", "second")
+
+
+async def test_a_version_that_the_user_shared_is_never_deleted(
+    peers: Peers, plan: Path, tmp_path: Path
+) -> None:
+    ana, crew = await peers.open("ana"), tmp_path / "crew"
+    ben = await follows(peers, crew, keep_versions=0)
+    (crew / "plan.odt").write_text("ben's work")
+    await share(ben, crew / "plan.odt")
+    await get(ben, "plan.odt", crew)  # finds it there; it is still his own
+    await share(ana, plan, replace=True)
+    await reported(ben, held_back("plan.odt", "you changed it"))
+    report = await get(ben, "plan.odt", crew, replace=True)
+    assert (crew / "plan.odt").read_text() == "first"
+    assert Path(report.kept_path or "").read_text() == "ben's work"

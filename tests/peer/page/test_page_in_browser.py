@@ -9,7 +9,7 @@ import os
 import re
 from pathlib import Path
 
-from peer.api import LimitsChange
+from peer.api import Limits, LimitsChange
 from testkit.browser import Browser, take_picture
 from testkit.peers.sessions import Peers, share
 from testkit.trackers.in_memory import stop_node
@@ -154,6 +154,10 @@ async def test_limits_are_set_on_the_page(peers: Peers, browser: Browser) -> Non
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
     assert (await ana.limits(None)).up_bytes_per_second == 2_500_000
+    await page.get_by_label("Receive at most").press_sequentially("25.125", delay=30)
+    await page.get_by_role("button", name="Save").click()
+    await page.get_by_text("Saved").wait_for()
+    assert await ana.limits(None) == Limits(up_bytes_per_second=2_500_000, down_bytes_per_second=25_125_000)
 
 
 async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser, tmp_path: Path) -> None:
@@ -190,3 +194,24 @@ async def test_an_address_that_was_used_lets_nobody_in(peers: Peers, browser: Br
     await first.get_by_role("heading", name="boats").wait_for()
     second = await browser.open(address)
     await second.get_by_text("This address was used already").wait_for()
+
+
+async def test_a_new_version_of_a_folder_is_shared_by_its_path(
+    peers: Peers, browser: Browser, tmp_path: Path
+) -> None:
+    ana, photos = await peers.open("ana"), tmp_path / "photos"
+    photos.mkdir()
+    (photos / "a.jpg").write_bytes(b"a")
+    await share(ana, photos)
+    (photos / "b.jpg").write_bytes(b"b")
+    page = await browser.open(await ana.open_page())
+    page.on("dialog", lambda dialog: dialog.accept())
+    await page.get_by_text("photos", exact=True).wait_for()
+    await page.get_by_text("Share a folder").click()
+    await page.get_by_label("Path on this computer").fill(f"{photos}/")
+    await page.get_by_role("button", name="Share", exact=True).click()
+
+    async def has_both() -> bool:
+        return [row.size_bytes for row in await ana.ps()] == [2]
+
+    await until(has_both)

@@ -188,3 +188,16 @@ async def test_the_watch_does_not_undo_what_the_user_excluded_meanwhile(
     await asyncio.wait_for(ended.wait(), 20)
     await get(ben, "photos", tmp_path / "there")
     assert names(tmp_path / "there/photos") == {"a.jpg"}
+
+
+async def test_a_watched_folder_does_not_replace_the_version_of_another_member(
+    peers: Peers, tmp_path: Path
+) -> None:
+    adas, bens = make_folder(tmp_path / "adas"), make_folder(tmp_path / "photos")
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await ben.share(bens, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    (adas / "ada.jpg").write_bytes(b"a")
+    await share(ada, adas, "photos", replace=True)
+    (bens / "ben.jpg").write_bytes(b"b")
+    assert "--replace" in (await row_with(ben, "has another version")).reason
+    assert "ada.jpg" in [file.path for file in await ben.list_folder("boats", "photos")]

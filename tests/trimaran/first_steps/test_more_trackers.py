@@ -29,6 +29,8 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     assert cho.answer("join", ben.answer("invite", "--tracker")["link"], "--name", "cho")["admitted"]
     ana.answer("stop")  # the machine on which all began
     assert cho.answer("group", "create", "choir")
+    ben.answer("group", "create", "band")
+    assert link.partition("/tracker")[0] not in ben.answer("invite", "band")["link"], "that tracker is off"
     assert (
         "n1 does not answer. Everything works, but no other tracker may fail now." in cho.run("status").stdout
     )

@@ -13,6 +13,7 @@ from pathlib import Path
 from cluster.node.certificates.renewal import change_host
 from cluster.node.config import load_config
 from testkit.people import Person
+from testkit.ports import free_base_port, free_ports
 from testkit.waiting import until
 
 
@@ -46,6 +47,23 @@ def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callabl
     said = dan.run("status").stdout
     assert "session of dan has ended" in said and "can reach" not in said
     assert dan.answer("status")["signed_in"] is False
+
+
+def test_the_address_that_works_is_kept_and_the_status_names_what_waits(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    eve, base = person("eve"), free_base_port(1)
+    assert eve.run("start", "--base-port", str(base), "--listen", f"0.0.0.0:{base}").returncode != 0
+    listen = f"0.0.0.0:{free_ports(1)[0]}"
+    eve.answer("start", "--listen", listen)
+    eve.answer("stop")
+    assert eve.answer("start")["listen"] == listen
+
+    eve.answer("group", "create", "crew")
+    assert "only *.jpg" in eve.run("follow", "crew", str(tmp_path / "crew"), "--only", "*.jpg").stdout
+    (tmp_path / "crew").rename(tmp_path / "moved")
+    assert "Nothing of crew arrives" in eve.run("status").stdout
+    eve.answer("stop")
 
 
 def test_other_commands_use_the_background_peer(ana: Person, tmp_path: Path) -> None:

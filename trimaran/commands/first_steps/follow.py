@@ -56,7 +56,7 @@ async def follow(
     back; `trimaran get` brings it. Before the disk is full, files are held back.
 
     Without GROUP, this lists the followed groups, and which files are held back and why. To change the options of a
-    followed group, follow it again.
+    followed group, follow it again with all options that it should have.
     """
     if not group:
         async with peer_session(common) as session:
@@ -98,6 +98,8 @@ def _print_reports(out: Output, reports: list[FollowReport]) -> None:
     for report in reports:
         coming = f", {report.coming} coming" if report.coming else ""
         out.lines(f"{report.group} in {report.folder}: {format_count(report.here, 'file')} here{coming}.")
+        choices = [*(f"only {each}" for each in report.only), *(f"not {each}" for each in report.exclude)]
+        out.lines(f"  takes: {', '.join(choices) or 'all names'}")
         if report.reason:
             out.lines(f"  Nothing arrives now: {report.reason}.")
         for held_back in report.held_back[:HELD_BACK_SHOWN_MAX]:

@@ -119,10 +119,13 @@ async def start(
 
 async def start_with_own_port(common: CommonOptions, listen: str = "") -> dict[str, Any]:
     """Start the background peer. At the first start it gets a port, which it keeps, so that firewalls can allow it."""
-    if not read_file(common.config, common.home).get("listen"):
-        listen = listen or f"0.0.0.0:{free_port(_first_port(common.home_folder))}"
+    saved = read_file(common.config, common.home).get("listen")
+    if not listen and not saved:
+        listen = f"0.0.0.0:{free_port(_first_port(common.home_folder))}"
+    answer = await start_peer(common, listen)
+    if listen and listen != saved:  # only an address that works is kept
         save_listen(common, listen)
-    return await start_peer(common, listen)
+    return answer
 
 
 def _first_port(home: Path) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
+from peer.api import FollowReport, PsRow
 from peer.errors import not_signed_in
 from peer.home.identity import load_sign_in
 from trimaran.background.join_requests import JoinRequest, waiting_requests
@@ -15,6 +16,7 @@ from trimaran.connections import peer_session, signed_in
 from trimaran.output import Output
 
 TRACKER_SECONDS_MAX = 3.0
+REASONS_SHOWN_MAX = 3
 NO_TRACKER = "No tracker answers. Running downloads continue; sharing and joining must wait."
 
 
@@ -38,7 +40,8 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
     peer = await running_peer(common.home_folder)
     async with peer_session(common) as session:
         own = await session.status()
-        outdated = [row for row in await session.ps() if row.has_new_version]
+        rows = await session.ps()
+        waiting = _waiting_lines(rows, await session.followed()) if peer is not None else []
         page = (await session.open_page()).partition("#")[0] if peer is not None else None
     reachability = own.reachability
     groups: list[str] | None = None
@@ -76,7 +79,18 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
         )
         return document, [_peer_line(sign_in.user, peer), ended, trackers_line]
     lines = [_peer_line(sign_in.user, peer), *([reachability] if reachability else []), trackers_line]
-    return document, [*lines, *map(str, requests), *map(new_version_line, outdated)]
+    outdated = [new_version_line(row) for row in rows if row.has_new_version]
+    return document, [*lines, *map(str, requests), *waiting, *outdated]
+
+
+def _waiting_lines(rows: list[PsRow], followed: list[FollowReport]) -> list[str]:
+    """Say which shares, downloads and followed groups stand still, and why."""
+    lines = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason]
+    if (more := len(lines) - REASONS_SHOWN_MAX) > 0:
+        lines[REASONS_SHOWN_MAX:] = [f"And {more} more: trimaran ps"]
+    return lines + [
+        f"Nothing of {each.group} arrives now: {each.reason}." for each in followed if each.reason
+    ]
 
 
 def _time(peer: RunningPeer) -> datetime:

@@ -30,9 +30,7 @@ async def get_torrent(source: str, options: GetOptions) -> None:
     out = Output.of(options.common)
     if options.group:
         async with signed_in(options.common) as account:
-            await account.trackers.list_files(
-                options.group
-            )  # fails if the user is no member, before the download
+            await account.trackers.list_files(options.group)  # fails if the user is no member
     request = Download(
         source=source if source.startswith("magnet:") else path_as_utf8(Path(source).expanduser().absolute()),
         folder=path_as_utf8(Path(options.output).expanduser().absolute()),
@@ -56,7 +54,7 @@ async def _share(complete: Complete, seconds: float, group: str, options: GetOpt
     settings = peer_settings(
         options.common, listen=options.listen, advertise=options.advertise, up=options.up
     )
-    out.note(f"{complete.path} is complete.")
+    out.note(f"{complete.path} is complete. Now it is shared, as by: trimaran share PATH --group {group}")
     async with peer_session(options.common, settings) as session:
         with ProgressDisplay(out) as display:
             report = await session.share(

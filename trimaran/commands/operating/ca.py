@@ -27,8 +27,7 @@ async def rotate(*, operator: OperatorFolder = "", common: CommonOptions = DEFAU
     async with operator_client(common, operator) as client:
         nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
         try:
-            for node in nodes:
-                await client.status(at=node.address)
+            _check_versions({node.id: (await client.status(at=node.address)).version for node in nodes})
             key_pem = (await client.next_ca(nodes[0].address)).key_pem
             for node in nodes:
                 await client.use_ca(node.address, key_pem, publish=False)
@@ -40,10 +39,22 @@ async def rotate(*, operator: OperatorFolder = "", common: CommonOptions = DEFAU
                 f"The rotation is not finished, and the cluster serves as before: {error.message.rstrip('.')}.",
                 exit_code=Exit.UNFINISHED,
                 code="rotation-unfinished",
-                hint="Start that node, or remove it (trimaran cluster remove). Then run this command again.",
+                hint="Start that node. If it is lost, or has missed an earlier rotation, remove it (trimaran cluster remove). "
+                "Then run this command again.",
             ) from error
         await client.status()  # replaces this operator's copy of the CA
     out.answer(
         {"pin": pin_of(key_pem), "nodes": [node.id for node in nodes]},
         "The cluster has a new CA. Older snapshots have the old one, so save one now: trimaran cluster snapshot save",
     )
+
+
+def _check_versions(versions: dict[str, str]) -> None:
+    if len(set(versions.values())) > 1:
+        listed = ", ".join(f"{node_id} {version}" for node_id, version in versions.items())
+        raise TrimaranError(
+            f"The nodes run different versions: {listed}. Nothing was done.",
+            exit_code=Exit.CONFLICT,
+            code="conflict",
+            hint="Finish the upgrade first.",
+        )

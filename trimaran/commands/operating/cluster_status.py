@@ -190,6 +190,10 @@ def _state(node: NodeStatus) -> str:
 
 
 def _advice(status: ClusterStatus) -> str:
+    if not status.has_quorum:
+        return " Start the other nodes. If most of them are lost for good: trimaran tracker recover --help"
+    if len({node.version for node in status.nodes if node.is_reachable}) > 1:
+        return " The nodes run different versions. Upgrade the older ones."
     if len(status.voters) == 2:
         return " A cluster of two nodes stops when either of them fails. Add a third: trimaran tracker invite"
     return ""

@@ -106,6 +106,9 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     if abs(wrong.clock_ahead_ms) > _CLOCK_MS:
         found = f"the clock of {wrong.view.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
         yield Finding("clocks", State.BROKEN, found, "Set it right, and keep it right with NTP.")
+    elif silent := [node.view.id for node in status.nodes if not node.is_reachable]:
+        advice = "A node whose clock is far off refuses certificates. See: trimaran cluster status"
+        yield Finding("clocks", State.SOON, f"not known of {', '.join(silent)}", advice)
     else:
         yield Finding("clocks", State.FINE, f"they differ by less than {_CLOCK_MS // 1000} s")
 
@@ -172,7 +175,7 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
             )
         )
     acts = (await client.operators_log()).acts
-    saved_ms = next((act.at_ms for act in acts if act.action == "download_snapshot"), None)
+    saved_ms = next((act.at_ms for act in acts if act.action == "confirm_snapshot"), None)
     days = None if saved_ms is None else (now_ms - saved_ms) / _DAY_MS
     is_fine = days is not None and days < _SNAPSHOT_DAYS
     findings.append(

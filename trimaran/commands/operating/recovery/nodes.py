@@ -139,7 +139,8 @@ def _report(common: CommonOptions, cluster: NewCluster) -> None:
         },
         f"The node {config.node_id} in {config.data_dir} is a new cluster.",
     )
-    out.note(f"What was changed after {format_time(state.changed_at_ms)} is lost.")
+    since = format_time(state.changed_at_ms) if state.changed_at_ms else "this node last ran"
+    out.note(f"What was changed after {since} is lost.")
     if state.damage:
         out.note(f"The folder was damaged, and what could not be read is lost too. {state.damage}")
     out.note(f"To start the node: trimaran tracker run --data-dir {config.data_dir}")

@@ -42,6 +42,7 @@ async def save(
     A new cluster can begin with the file: `trimaran tracker restore FILE`. It holds everything but the shared files and the
     nodes' keys. The file appears only when it is complete.
     """
+    from cluster.client.errors import TrackerError
     from cluster.node.data_folder import DataFolder
     from cluster.node.recovery.saved_snapshots import SUFFIX, remove_older, save_snapshot
     from cluster.node.recovery.saved_state import read_snapshot
@@ -61,7 +62,11 @@ async def save(
         target.mkdir(mode=0o700, parents=True)
     async with operator_client(common, operator) as client:
         path, about = await save_snapshot(client, target, ca=ca, ca_key=ca_key, passphrase=passphrase)
-    about, state = read_snapshot(path)  # older snapshots are removed only if this one can be loaded
+        about, state = read_snapshot(path)  # it counts, and older ones are removed, only if it can be loaded
+        try:
+            await client.confirm_snapshot()
+        except TrackerError as error:
+            Output.of(common).note(f"The cluster has not noted this snapshot: {error.message}")
     removed = remove_older(path, about.cluster_id, keep) if keep > 0 else []
     out = Output.of(common)
     out.answer(

@@ -44,8 +44,11 @@ def snapshot_document(path: Path, about: SnapshotDescription, state: SavedState)
 
 
 def print_state(out: Output, state: SavedState) -> None:
+    from state_machine.levels import LEVEL
+
     holds = state_document(state)
     out.lines(
         f"Cluster:  {state.cluster_id}",
+        f"Needs:    a version that understands level {holds['log_level']} of the log; this one understands {LEVEL}",
         f"State:    revision {holds['revision']}; {holds['users']} users, {holds['groups']} groups, {holds['files']} files",
     )
