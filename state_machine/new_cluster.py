@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from .levels import LEVEL
-from .state.rows import Revocation, revocation_key
+from .state.rows import Operator, Revocation, revocation_key
 from .state.state import State
 
 REVISIONS_AHEAD: Final = 1_000_000_000
@@ -18,11 +18,12 @@ REVISIONS_AHEAD: Final = 1_000_000_000
 cluster reaches later with other content."""
 
 
-def revoke_operators_of_old_nodes(state: State, own_key: str, at_ms: int) -> None:
-    """Revoke the operators whose keys are in the folders of nodes, except `own_key`: a lost disk may be in other hands."""
+def replace_operators_of_nodes(state: State, new_key: str, new: Operator) -> None:
+    """List the first node's operator, and revoke those in the old nodes' folders: a lost disk may be in other hands."""
     for key, operator in list(state.operators.items()):
-        if operator.node_id and key != own_key and not operator.revoked_ms:
-            state.operators.put(key, replace(operator, revoked_ms=at_ms))
+        if operator.node_id and not operator.revoked_ms:
+            state.operators.put(key, replace(operator, revoked_ms=new.added_ms))
+    state.operators.put(new_key, new)
 
 
 def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:

@@ -10,7 +10,7 @@ The file is TOML, and is named by `--config` or `TRIMARAN_CONFIG`; otherwise it 
 from __future__ import annotations
 
 import os
-import re
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -219,25 +219,30 @@ def save_new_addresses(common: CommonOptions) -> bool:
 
 
 def replace_trackers(common: CommonOptions) -> None:
-    """Write other addresses of the same trackers to the settings file, if it names trackers in one line."""
+    """Write other addresses of the same trackers to the settings file, if it names trackers."""
+    _replace_setting(common, "trackers", f"[{', '.join(_quoted(url) for url in common.tracker_urls)}]")
+
+
+def _replace_setting(common: CommonOptions, name: str, value: str) -> bool:
+    """Replace a setting, which may span lines, and keep the rest of the file. Return whether the file had it."""
+    import tomllib
+
     path = common.home_folder / "config.toml"
-    line = f"trackers = [{', '.join(_quoted(url) for url in common.tracker_urls)}]"
-    if path.exists():
-        text = path.read_text(encoding="utf-8")
-        _write(path, re.sub(r"^trackers = .*$", lambda _: line, text, flags=re.MULTILINE))
+    lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
+    for start, line in enumerate(lines):
+        if line.partition("=")[0].strip(" \t\"'") == name:
+            for end in range(start + 1, len(lines) + 1):
+                with suppress(tomllib.TOMLDecodeError):  # the value goes on in the next line
+                    tomllib.loads("\n".join(lines[start:end]))
+                    _write(path, "\n".join([*lines[:start], f"{name} = {value}", *lines[end:], ""]))
+                    return True
+    return False
 
 
 def save_listen(common: CommonOptions, listen: str) -> None:
     """Write the peer's address to the home's settings file, so that it has the same port at every start."""
-    path = common.home_folder / "config.toml"
-    if "listen" in read_file("", common.home):
-        _write(
-            path,
-            re.sub(
-                r"^\s*[\"']?listen[\"']?\s*=.*\n?", "", path.read_text(encoding="utf-8"), flags=re.MULTILINE
-            ),
-        )
-    _add_lines(common, [f"listen = {_quoted(listen)}"])
+    if not _replace_setting(common, "listen", _quoted(listen)):
+        _add_lines(common, [f"listen = {_quoted(listen)}"])
 
 
 def save_map_port(common: CommonOptions) -> None:

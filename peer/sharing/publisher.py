@@ -146,7 +146,13 @@ class Publisher:
             file = (await self._context.client.show_file(record.group, record.name)).file
         except TrackerError as error:
             raise translate_tracker_error(error) from error
-        if file.manifest_id != record.manifest_id:
+        # After a kill or a lost answer, this peer has the manifest of its own last version, but no record of it.
+        is_unrecorded = (
+            file.shared_by == record.user
+            and self._context.home.manifest_file(file.manifest_id).exists()
+            and (record.group, record.name, file.manifest_id) not in self._catalog.records
+        )
+        if file.manifest_id != record.manifest_id and not is_unrecorded:
             raise TrimaranError(
                 "The group has another version now.",
                 exit_code=Exit.CONFLICT,

@@ -346,7 +346,6 @@ class NaiveModel:
         self.log(x, x.actor, "leave", x.actor)
         if role == "owner":
             members = self.groups[x.group].members  # in the order of joining
-            members = [m for m in members if not self.users[m.user].off] or members
             admins = [m for m in members if m.role == "admin"]
             heir = sorted(admins, key=lambda m: m.role_epoch)[0] if admins else members[0]
             heir.role, heir.role_epoch = "owner", self.next

@@ -139,3 +139,11 @@ def test_a_group_of_another_cluster_cannot_claim_further_names(tmp_path: Path) -
     note_groups(other, {"fun\nwork"})
     (other / "config.toml").touch()
     assert home_of_group(tmp_path, "work") == tmp_path
+
+
+@pytest.mark.parametrize("written", ['trackers=["a:1"]', 'trackers = [\n  "a:1",  # old\n  "[::1]:2",\n]'])
+def test_new_addresses_replace_those_that_were_written_by_hand(tmp_path: Path, written: str) -> None:
+    file = tmp_path / "config.toml"
+    file.write_text(f'# mine\nup = "1M"\n{written}\ndown = "2M"\n')
+    settings.replace_trackers(CommonOptions(home=str(tmp_path), trackers="https://b:1"))
+    assert file.read_text() == '# mine\nup = "1M"\ntrackers = ["https://b:1"]\ndown = "2M"\n'

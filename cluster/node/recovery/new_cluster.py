@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cluster.api.certificates import CertificateError, key_fingerprint, load_key
+from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -27,13 +27,14 @@ from cluster.node.certificates.authority import ClusterAuthority, load_cluster_a
 from cluster.node.config import NodeConfig, load_config, parse_config, service_settings
 from cluster.node.data_folder import ClusterIdentity
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
-from cluster.node.init import certify_node, certify_operator, check_is_new, write_settings
+from cluster.node.init import OPERATOR, certify_node, certify_operator, check_is_new, write_settings
 from cluster.node.process import lock_folder
 from cluster.node.recovery.saved_state import SavedState, interrupted_recovery, read_node, read_snapshot
 from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
-from state_machine.new_cluster import begin_new_cluster, revoke_operators_of_old_nodes
+from state_machine.new_cluster import begin_new_cluster, replace_operators_of_nodes
+from state_machine.state.rows import Operator
 
 ANSWER_SECONDS_MAX = 2.0
 _FIRST_INDEX = 2
@@ -134,9 +135,7 @@ async def _begin(
         member = NodeInfo(config.node_id, str(config.raft), config.http, "")
     else:
         member = certify_node(config, authority)
-        certify_operator(config.folder, authority)
-        own_key = key_fingerprint(load_key(config.folder.operator_key).public_key())
-        revoke_operators_of_old_nodes(state.machine.state, own_key, round(time.time() * 1000))
+        _make_first_operator(config, authority, state)
     cluster_id = secrets.token_hex(8)
     settings = service_settings(config, cluster_id)
     tokens_end_ms = round(time.time() * 1000 + (settings.token_seconds + settings.skew_seconds) * 1000)
@@ -153,6 +152,16 @@ async def _begin(
     except (ConsensusStartError, OSError) as error:
         raise NodeError(f"The new log cannot be written: {error}") from error
     return ClusterIdentity(cluster_id=cluster_id, members=[member])
+
+
+def _make_first_operator(config: NodeConfig, authority: ClusterAuthority, state: SavedState) -> None:
+    """Give the node's folder an operator with a new key, because the key that it had may be revoked."""
+    config.folder.operator_key.unlink(missing_ok=True)
+    certify_operator(config.folder, authority)
+    certificate = load_certificate(config.folder.operator)
+    expires_ms = round(certificate.not_valid_after_utc.timestamp() * 1000)
+    operator = Operator(OPERATOR, config.node_id, round(time.time() * 1000), expires_ms)
+    replace_operators_of_nodes(state.machine.state, key_fingerprint(certificate.public_key()), operator)
 
 
 async def _refuse_while_majority_answers(config: NodeConfig, old: SavedState) -> None:

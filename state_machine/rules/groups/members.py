@@ -172,10 +172,6 @@ def _remove_member(
 
 def _successor(state: State, group: str, owner: str) -> str:
     others = [(user, row) for user, row in state.members.rows(group).items() if user != owner]
-    enabled = [
-        (user, row) for user, row in others if (account := state.users.get(user)) and not account.is_disabled
-    ]
-    others = enabled or others
     admins = [(row.role_epoch, user) for user, row in others if row.role == "admin"]
     return min(admins or [(row.epoch, user) for user, row in others])[1]
 

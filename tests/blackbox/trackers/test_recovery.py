@@ -29,7 +29,8 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
         lambda: nodes.ok("cluster", "operators", "--operator", str(nodes.folder("n1")))["operators"],
         "the list",
     )
-    nodes.ok("tracker", "operator", "new", "--data-dir", n3)
+    nodes.ok("tracker", "operator", "new", "--data-dir", n3, "--name", "former")
+    nodes.ok("cluster", "operators", "revoke", "former", "--operator", str(nodes.folder("n1")))
     assert nodes.can_sign_in("ana", "n3")
 
     nodes.stop("n3")

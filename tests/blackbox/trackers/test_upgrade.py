@@ -101,7 +101,10 @@ def test_nodes_are_upgraded_one_by_one(
     assert nodes["n3"].stop() == 0
     assert run("cluster", "users", "disable", "ana", *operator, environment=options).code == 0
     start("n3", earlier)
-    wait_for(lambda: len({node["version"] for node in status("n1")["nodes"]} - {None}) == 2, "both versions")
+    wait_for(
+        lambda: len({node["version"] for node in status("n1").get("nodes", [])} - {None}) == 2,
+        "both versions",
+    )
     session = json.loads((ana.home / "session.json").read_text())["session"]
     headers = {
         "Authorization": f"Bearer {session}",
@@ -112,6 +115,7 @@ def test_nodes_are_upgraded_one_by_one(
         urlopen(
             Request(f"{urls['n3']}/v1/groups", b'{"name": "evil"}', headers),
             context=tracker_context(data / "ca.pem"),
+            timeout=30,
         )
     assert "evil" not in run("cluster", "groups", "list", *operator, environment=options).out
     refused = run("cluster", "ca", "rotate", *operator, environment=options)

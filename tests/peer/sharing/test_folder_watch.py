@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from peer.api import Exit, PeerSession, PsRow, State, TrimaranError
+from peer.sharing.publisher import Publisher
 from testkit.peers.sessions import Peers, get, ignore, names, share
+from testkit.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -201,3 +203,23 @@ async def test_a_watched_folder_does_not_replace_the_version_of_another_member(
     (bens / "ben.jpg").write_bytes(b"b")
     assert "--replace" in (await row_with(ben, "has another version")).reason
     assert "ada.jpg" in [file.path for file in await ben.list_folder("boats", "photos")]
+
+
+async def test_a_watch_goes_on_when_the_answer_to_its_own_version_was_lost(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    photos, ada = make_folder(tmp_path / "photos"), await peers.open("ada")
+    await ada.share(photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    publish = Publisher.publish
+
+    async def lose_the_answer_once(*arguments: Any, **options: Any) -> None:
+        monkeypatch.setattr(Publisher, "publish", publish)
+        await publish(*arguments, **options)
+        raise TrimaranError("No answer.", exit_code=Exit.CLUSTER_UNAVAILABLE, code="outcome-unknown")
+
+    async def is_shared() -> bool:
+        return [row.size_bytes for row in await ada.ps()] == [1001]
+
+    monkeypatch.setattr(Publisher, "publish", lose_the_answer_once)
+    (photos / "b.jpg").write_bytes(b"b")
+    await until(is_shared)
