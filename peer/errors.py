@@ -45,7 +45,7 @@ _HINT_BY_CODE: Final = {
 }
 _HINT_BY_ADVICE: Final = {  # only where the tracker gave the general advice of the error's kind
     problems.INVALID.advice: "Correct it and try again. Nothing was done.",
-    problems.NO_SUCH_ROUTE.advice: "Check the names. Nothing was done. If they are right, a tracker "
+    problems.NO_SUCH_ROUTE.advice: "Nothing was done. Check the names. If they are right, a tracker "
     "may need an upgrade. See the versions: trimaran cluster status",
     problems.INTERNAL.advice: "See what is there now, and run the command again if it is still wanted; the "
     "tracker's log has the details.",

@@ -69,7 +69,12 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         with suppress(FileNotFoundError):
             temporary.unlink()
         raise
-    sync_folder(path.parent)
+    # Not `sync_folder`: for keys and settings, a folder that cannot be synced is an error.
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        sync_all(folder)
+    finally:
+        os.close(folder)
 
 
 def sync_folder(folder: Path) -> None:

@@ -33,9 +33,8 @@ class StreamSink:
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
-        self._queue = bytearray(
-            b"retry: 500\n\n"
-        )  # not empty, so that no event is written before the headers
+        # The queue is not empty at first, so that no event is written before the headers.
+        self._queue = bytearray(b"retry: 500\n\n")
         self._is_due = asyncio.Event()
         self._has_ended = False
 

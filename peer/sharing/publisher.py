@@ -96,9 +96,9 @@ class Publisher:
             group_id=context.agent.credentials.group_id(group),
         )
         async with self._lock(group, name):
-            if renews is not None and _choices(renews) not in map(_choices, self._catalog.find(group, name)):
-                raise _changed_since_shared(group, name)
             if renews is not None:
+                if _choices(renews) not in map(_choices, self._catalog.find(group, name)):
+                    raise _changed_since_shared(group, name)
                 await self._ensure_current(renews)
             await self.publish(manifest, group, name, replace=replace)
             async with self._catalog.replacing(record) as replaced:

@@ -200,7 +200,7 @@ class OutsideAddress:
             log.warning("%s", report)
 
     def report(self) -> str:
-        """Return why members in other networks cannot reach the tracker; "" if they can, or if nobody asked for that."""
+        """Return why members in other networks cannot reach the tracker; "" if they can, or without `--map-port`."""
         if self._present == "":
             return "The router forwards no port to the tracker, so links work only in this network."
         if self._present in (None, self.in_links):

@@ -114,9 +114,8 @@ async def create_operator(service: Service, request: Request) -> t.OperatorAnswe
             "This cluster runs without certificates (--insecure), so every program on a node's machine is an operator.",
         )
     body: t.OperatorBody = request.body
-    if (
-        not body.node_id and not request.operator.key
-    ):  # nodes list only the operators in their own folders later
+    # After an upgrade, each node lists the operator in its own folder. No node would list one in another folder.
+    if not body.node_id and not request.operator.key:
         await require_level(service.consensus, service.machine, OPERATORS_LEVEL)
     try:
         pem, key, expires_ms = await service.authority.certify_operator(body.csr_pem, body.name)

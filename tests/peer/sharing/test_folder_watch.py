@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from peer.api import Exit, PeerSession, PsRow, State, TrimaranError
+from peer.api import Exit, PeerSession, PsRow, ShareReport, State, TrimaranError
 from peer.sharing.publisher import Publisher
 from testkit.peers.sessions import Peers, get, ignore, names, share
 from testkit.waiting import until
@@ -26,6 +26,12 @@ def make_folder(root: Path) -> Path:
     root.mkdir()
     (root / "a.jpg").write_bytes(b"a" * 1000)
     return root
+
+
+async def watch(session: PeerSession, folder: Path) -> ShareReport:
+    return await session.share(
+        folder, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore
+    )
 
 
 async def row_with(session: PeerSession, text: str) -> PsRow:
@@ -53,9 +59,7 @@ async def test_ps_names_files_that_were_added(peers: Peers, tmp_path: Path) -> N
 async def test_a_watched_folder_is_shared_again_when_it_is_quiet(peers: Peers, tmp_path: Path) -> None:
     photos = make_folder(tmp_path / "photos")
     ada, ben = await peers.open("ada"), await peers.open("ben")
-    first = await ada.share(
-        photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore
-    )
+    first = await watch(ada, photos)
     (photos / "b.jpg").write_bytes(b"b")
     (photos / "a.jpg").unlink()
     async with asyncio.timeout(20):
@@ -89,7 +93,7 @@ async def test_unshare_holds_while_a_watched_folder_is_being_shared_again(
 ) -> None:
     photos = make_folder(tmp_path / "photos")
     ada = await peers.open("ada")
-    await ada.share(photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    await watch(ada, photos)
     assert ada.engine is not None
     began = {name: asyncio.Event() for name in ("share", "publish")}
     ended = {name: asyncio.Event() for name in began}
@@ -120,9 +124,7 @@ async def test_a_watched_file_is_shared_again_if_it_changed_while_the_peer_was_o
     notes = tmp_path / "notes.txt"
     notes.write_bytes(b"one")
     ada = await peers.open("ada")
-    first = await ada.share(
-        notes, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore
-    )
+    first = await watch(ada, notes)
     await peers.close(ada)
     notes.write_bytes(b"two and more")
     ada = await peers.open("ada")
@@ -138,9 +140,7 @@ async def test_a_watched_file_is_shared_again_if_it_changed_while_the_peer_was_o
 async def test_a_watched_folder_without_its_disk_is_not_shared_as_empty(peers: Peers, tmp_path: Path) -> None:
     photos = make_folder(tmp_path / "photos")
     ada = await peers.open("ada")
-    first = await ada.share(
-        photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore
-    )
+    first = await watch(ada, photos)
     shutil.move(photos, tmp_path / "disk")
     photos.mkdir()  # the mount point
     row = await row_with(ada, "is empty now")
@@ -152,7 +152,7 @@ async def test_the_old_version_is_shared_until_the_new_one_is_published(
 ) -> None:
     photos = make_folder(tmp_path / "photos")
     ada, ben = await peers.open("ada"), await peers.open("ben")
-    await ada.share(photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    await watch(ada, photos)
 
     async def refuse(*_: object, **__: object) -> None:
         raise TrimaranError("No tracker answers.", exit_code=Exit.CLUSTER_UNAVAILABLE, code="unavailable")
@@ -172,7 +172,7 @@ async def test_the_watch_does_not_undo_what_the_user_excluded_meanwhile(
 ) -> None:
     photos = make_folder(tmp_path / "photos")
     ada, ben = await peers.open("ada"), await peers.open("ben")
-    await ada.share(photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    await watch(ada, photos)
     assert ada.engine is not None
     publish, ended = ada.engine.publisher.share, asyncio.Event()
 
@@ -197,7 +197,7 @@ async def test_a_watched_folder_does_not_replace_the_version_of_another_member(
 ) -> None:
     adas, bens = make_folder(tmp_path / "adas"), make_folder(tmp_path / "photos")
     ada, ben = await peers.open("ada"), await peers.open("ben")
-    await ben.share(bens, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    await watch(ben, bens)
     (adas / "ada.jpg").write_bytes(b"a")
     await share(ada, adas, "photos", replace=True)
     (bens / "ben.jpg").write_bytes(b"b")
@@ -209,7 +209,7 @@ async def test_a_watch_goes_on_when_the_answer_to_its_own_version_was_lost(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     photos, ada = make_folder(tmp_path / "photos"), await peers.open("ada")
-    await ada.share(photos, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore)
+    await watch(ada, photos)
     publish = Publisher.publish
 
     async def lose_the_answer_once(*arguments: Any, **options: Any) -> None:

@@ -54,7 +54,7 @@ async def _share(complete: Complete, seconds: float, group: str, options: GetOpt
     settings = peer_settings(
         options.common, listen=options.listen, advertise=options.advertise, up=options.up
     )
-    out.note(f"{complete.path} is complete. Now it is shared, as by: trimaran share PATH --group {group}")
+    out.note(f"{complete.path} is complete. If sharing it fails, use: trimaran share PATH --group {group}")
     async with peer_session(options.common, settings) as session:
         with ProgressDisplay(out) as display:
             report = await session.share(
