@@ -19,7 +19,7 @@ from typing import Final
 from . import commands as c
 
 FIRST_LEVEL: Final = 1  # of the builds that did not know of levels
-LEVEL: Final = 2  # of this build
+LEVEL: Final = 3  # of this build
 
 _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.RaiseLevel: 2,
