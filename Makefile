@@ -10,7 +10,7 @@ HOURS ?= 1
 SECONDS ?= 60
 SEED ?=
 
-.PHONY: setup wheel demo test browser torrent pictures lint simulate swarm downloads chaos chaos-nightly chaos-long revocation bench bench-full clean
+.PHONY: setup wheel demo test test-slow browser torrent pictures lint simulate swarm downloads chaos chaos-nightly chaos-long revocation bench bench-full clean
 
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
@@ -28,7 +28,10 @@ demo: setup
 	@$(BIN)/trimaran demo $(if $(FILE),--file "$(FILE)")
 
 test: setup browser torrent
-	$(BIN)/python -m pytest -n $(JOBS)
+	$(BIN)/python -m pytest -n $(JOBS) -m "not slow"
+
+test-slow: setup browser torrent
+	$(BIN)/python -m pytest -n $(JOBS) -m slow
 
 # The page is tested in chromium, which Playwright drives. Without chromium, these tests are skipped.
 browser: setup
