@@ -206,9 +206,9 @@ class StateMachine:
         if self.state.requests.is_too_old(entry.caller, minted_ms):
             return Refused(
                 Code.REQUEST_TOO_OLD,
-                "the answer to this request is no longer kept; the request may have taken effect",
+                "the answer to this request is no longer kept",
                 field,
-                "See whether it did. If not, try again with a new request id.",
+                "See whether it took effect. If not, try again with a new request id.",
                 revision,
             )
         return None

@@ -8,7 +8,10 @@ next one as well, and takes the first answer (a hedged request). Between two rou
 A refusal that depends on the clock or the knowledge of one node, such as that of an expired session, is final only when
 a second node refuses, too. Until then it counts as a failure of the first node.
 
-All attempts of a write carry the same idempotency key, so the cluster carries the write out at most once.
+All attempts of a write carry the same idempotency key, so the cluster carries the write out at most once. A node can
+refuse a write before it reaches the log, for example for a wrong password. That says nothing about the other attempts,
+so the call waits for their ends. They may even run at the same node, if it has two URLs.
+
 `http_exchange.py` performs a single attempt.
 """
 
@@ -22,6 +25,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from cluster.api.network.backoff import backoff_seconds
+from cluster.api.types import Problem
 from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.http_exchange import Answered, End, Exchange, Failed, Refused, Request, rests_on_one_node
@@ -38,6 +42,7 @@ class _Call:
     ends_at: float
     rounds: int = 0
     is_indefinite: bool = False  # an attempt may have taken effect
+    refusal: Problem | None = None  # of a write; it counts if no other attempt takes effect
     retry_after_seconds: float = 0.0  # the longest wait that a tracker asked for in this round
     failures: dict[str, Failed] = field(default_factory=dict)  # the latest of each tracker, by URL
 
@@ -50,6 +55,8 @@ class _Call:
     @property
     def is_over(self) -> bool:
         """Whether no further attempt can or may be made."""
+        if self.refusal is not None:
+            return True
         return (self.is_indefinite and not self.request.is_repeatable) or self.has_only_permanent_failures
 
     @property
@@ -104,13 +111,15 @@ class Failover:
                 )
                 for task in done:
                     url = running.pop(task)
-                    answer = self._handle_end(call, url, task.result(), has_others=bool(running))
+                    answer = self._handle_end(call, url, task.result())
                     if answer is not None:
                         for silent in running.values():
                             self._candidates.failed(silent, self._clock())
                         return answer
                 if call.is_indefinite and not call.request.is_repeatable:
                     break
+                if call.refusal is not None:
+                    waiting.clear()
             # The attempts cancelled below may have reached a tracker.
             call.is_indefinite |= bool(running) and not call.request.is_read
             return None
@@ -137,11 +146,8 @@ class Failover:
         hedge_seconds = self._candidates.patience_seconds() + ANSWER_SECONDS
         return min(remaining, hedge_seconds) if has_next and call.request.is_repeatable else remaining
 
-    def _handle_end(self, call: _Call, url: str, end: End, *, has_others: bool) -> Answered | None:
-        """Return the answer of an attempt, or None after a failure. Raises a refusal, which is final.
-
-        `has_others`: other attempts of this call are still running.
-        """
+    def _handle_end(self, call: _Call, url: str, end: End) -> Answered | None:
+        """Return the answer of an attempt, or None if it has none. Raises a refusal that holds for all attempts."""
         if isinstance(end, Refused) and not self._is_confirmed(call, end):
             detail = end.problem.detail or end.problem.title
             end = Failed(f"only this node refused it: {detail}", is_indefinite=False, problem=end.problem)
@@ -153,10 +159,10 @@ class Failover:
         self._candidates.answered(url)
         if isinstance(end, Answered):
             return end
-        may_have_effect = call.is_indefinite or (has_others and not call.request.is_read)
-        if may_have_effect and not end.is_replicated:
-            raise _unknown_outcome(call, end.problem.detail or end.problem.title)
-        raise ApiProblem(end.problem)
+        if call.request.is_read or end.is_replicated:
+            raise ApiProblem(end.problem)
+        call.refusal = end.problem
+        return None
 
     def _is_confirmed(self, call: _Call, refused: Refused) -> bool:
         """Whether a refusal is the cluster's word, and not only that of the node that answered.
@@ -171,7 +177,10 @@ class Failover:
 
 
 def _error(call: _Call) -> TrackerError:
-    """Return the error for a call that no tracker answered."""
+    """Return the error for a call that no tracker carried out."""
+    if call.refusal is not None:
+        refused = ApiProblem(call.refusal)
+        return _unknown_outcome(call, refused.message) if call.is_indefinite else refused
     reasons = "; ".join(f"{url}: {failure.message}" for url, failure in call.failures.items())
     reasons = reasons or "no answer came in time"
     if call.is_indefinite:
@@ -190,9 +199,9 @@ def _error(call: _Call) -> TrackerError:
 
 def _unknown_outcome(call: _Call, reason: str) -> UnknownOutcome:
     if call.request.idempotency_key:
-        hint = "it may have taken effect; repeating it with the same idempotency key cannot do it twice"
+        hint = "repeating it with the same idempotency key cannot do it twice"
     else:
-        hint = "it may have taken effect; look before trying again"
+        hint = "see whether it was done before you try again"
     return UnknownOutcome(
         f"the trackers could not say whether it was done: {reason}",
         idempotency_key=call.request.idempotency_key,

@@ -31,6 +31,7 @@ WRONG_DATES_HINT = "look at this machine's date and time: one of the two clocks 
 UNTRUSTED_HINT = (
     "give the cluster's CA with --ca or TRIMARAN_CA, and dial the tracker by a name it was set up with"
 )
+_POSTS_THAT_CHANGE_NOTHING = frozenset({"login", "issue_token", "check_peer"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,8 @@ class Request:
 
     @property
     def is_read(self) -> bool:
-        return self.route.method == "GET"
+        """Whether the request changes nothing, so that its outcome is never in doubt."""
+        return self.route.method == "GET" or self.route.name in _POSTS_THAT_CHANGE_NOTHING
 
     def headers(self) -> dict[str, str]:
         headers = {"Accept": "application/json, application/problem+json"}
@@ -80,9 +82,9 @@ class Refused:
     def is_replicated(self) -> bool:
         """Whether the replicated state refused the request, and so every earlier attempt with the same idempotency key.
 
-        Sessions, body sizes, media types and rates are checked by each node before that.
+        Sessions, slow and large bodies, media types and rates are checked by each node before that.
         """
-        return self.problem.status not in (401, 413, 415, 429)
+        return self.problem.status not in (401, 408, 413, 415, 429)
 
 
 @dataclass(frozen=True, slots=True)

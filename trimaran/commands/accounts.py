@@ -18,7 +18,7 @@ from trimaran.output import Output
 from trimaran.settings import save_new_addresses, save_trackers
 
 from .arguments import PasswordFromStdin, UserName
-from .passwords import current_password, new_password
+from .passwords import current_password, is_password_given, new_password
 
 
 async def register(
@@ -62,13 +62,19 @@ async def login(
     You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin.
     """
     async with peer_session(common) as session:
-        account = kept_account(common.home_folder)
-        password = (
-            account.password
-            if account is not None and account.user == user
-            else current_password(password_stdin)
-        )
+        kept = _kept_password(common, user)
+        if kept is not None and not is_password_given(password_stdin):
+            try:
+                _report_sign_in(common, await session.login(user, kept), "Signed in")
+                return
+            except TrimaranError as error:
+                if error.code != "bad-credentials":
+                    raise
+                Output.of(common).note(f"The password that this home keeps for {user} no longer works.")
+        password = current_password(password_stdin)
         report = await session.login(user, password)
+        if kept not in (None, password):
+            forget_account(common.home_folder)
         _report_sign_in(common, report, "Signed in")
 
 
@@ -95,16 +101,17 @@ async def passwd(*, password_stdin: PasswordFromStdin = False, common: CommonOpt
     --password-stdin with the current one on the first line and the new one on the second.
     """
     async with peer_session(common) as session:
-        stored_sign_in(common)  # fails before the user types passwords in vain
-        account = kept_account(common.home_folder)
-        password = (
-            account.password
-            if account is not None
-            else current_password(password_stdin, "Current password: ")
-        )
+        kept = _kept_password(common, stored_sign_in(common).user)
+        password = kept or current_password(password_stdin, "Current password: ")
         revision = await session.change_password(password, new_password(password_stdin))
-        forget_account(common.home_folder)  # from now on only the user knows the password
+        if kept is not None:
+            forget_account(common.home_folder)  # from now on only the user knows the password
     Output.of(common).answer({"revision": revision}, "The password is changed.")
+
+
+def _kept_password(common: CommonOptions, user: str) -> str | None:
+    account = kept_account(common.home_folder)
+    return account.password if account is not None and account.user == user else None
 
 
 def _report_sign_in(common: CommonOptions, report: WhoReport, action: str) -> None:

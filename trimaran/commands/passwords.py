@@ -15,6 +15,11 @@ from trimaran.errors import usage_error
 from trimaran.signals import signal_handlers
 
 
+def is_password_given(from_stdin: bool) -> bool:
+    """Whether `current_password` has a password without asking for it."""
+    return from_stdin or "TRIMARAN_PASSWORD" in os.environ
+
+
 def current_password(from_stdin: bool, prompt: str = "Password: ") -> str:
     """The password of an existing account."""
     return _read_password(from_stdin, "TRIMARAN_PASSWORD", prompt)

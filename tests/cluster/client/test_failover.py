@@ -24,7 +24,10 @@ from small_trackers import (
 
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.idempotency import new_key
+from peer.errors import translate_tracker_error
 from testkit.ports import free_ports
+from trimaran.common_options import DEFAULTS
+from trimaran.output import Output
 
 SOON_SECONDS = 1.5
 """The product's bound is 1 s; the rest is for a machine that runs other tests at the same time."""
@@ -254,3 +257,68 @@ async def test_a_busy_cluster_does_not_get_every_request_twice(
     before = sum(len(node.seen) for node in nodes)
     await asyncio.gather(*(trackers.health() for _ in range(5)))
     assert sum(len(node.seen) for node in nodes) - before == 5
+
+
+async def wrong_password(request: web.Request, body: bytes) -> web.StreamResponse:
+    return problem(401, "bad-credentials", node="n1")
+
+
+def slow_at_first(first: Behaviour, second: Behaviour) -> Behaviour:
+    """One node under two URLs, which ends the first attempt only after it has answered the second."""
+    second_answered = asyncio.Event()
+
+    async def late(request: web.Request, body: bytes) -> web.StreamResponse:
+        await second_answered.wait()
+        return await first(request, body)
+
+    async def early(request: web.Request, body: bytes) -> web.StreamResponse:
+        response = await second(request, body)
+        await response.prepare(request)
+        await response.write_eof()
+        second_answered.set()
+        return response
+
+    return in_turn(late, early)
+
+
+async def test_a_write_that_every_attempt_refuses_is_refused(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    node = slow_at_first(wrong_password, wrong_password)
+    with pytest.raises(ApiProblem) as caught:
+        await client(await tracker(node), await tracker(node)).change_password("wrong", "a new password")
+    assert (caught.value.code, caught.value.outcome) == ("bad-credentials", "definite")
+
+
+async def test_a_slow_attempt_that_succeeds_counts_although_its_repetition_was_refused(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    node = slow_at_first(done, wrong_password)
+    trackers = client(await tracker(node), await tracker(node))
+    assert (await trackers.change_password("right", "a new password")).revision == 7
+
+
+async def test_a_slow_attempt_that_is_lost_leaves_a_refused_write_open(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    node = slow_at_first(drop, wrong_password)
+    with pytest.raises(UnknownOutcome):
+        await client(await tracker(node), await tracker(node)).change_password("right", "a new password")
+
+
+@pytest.mark.parametrize("behave", [drop, hang])
+async def test_a_refused_sign_in_is_definite_whatever_became_of_other_attempts(
+    tracker: StartTracker, client: MakeClient, behave: Behaviour
+) -> None:
+    with pytest.raises(ApiProblem) as caught:
+        await client(await tracker(behave), await tracker(wrong_password)).login("ana", "wrong")
+    assert (caught.value.code, caught.value.outcome) == ("bad-credentials", "definite")
+
+
+async def test_a_user_is_told_once_that_it_may_have_taken_effect(
+    tracker: StartTracker, client: MakeClient, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(UnknownOutcome) as caught:
+        await client(await tracker(drop)).remove_node("n3")
+    Output.of(DEFAULTS).error(translate_tracker_error(caught.value))
+    assert capsys.readouterr().err.count("may have taken effect") == 1
