@@ -12,3 +12,7 @@ import shlex
 def command_line(*words: object) -> str:
     """Return `trimaran` and these words as a line for a POSIX shell. Each word reaches the program unchanged."""
     return shlex.join(["trimaran", *map(str, words)])
+
+
+def shell_line(*words: object) -> str:
+    return shlex.join(map(str, words))

@@ -52,8 +52,8 @@ class Person:
             check=False,
         )
 
-    def on_terminal(self, *words: str) -> str:
-        """All that a command writes to a terminal, with its control sequences."""
+    def on_terminal(self, *words: str, typed: str = "") -> str:
+        """All that a command writes to a terminal, with its control sequences. `typed` answers its questions."""
         ours, theirs = pty.openpty()
         with subprocess.Popen(
             [sys.executable, "-m", "trimaran", *words],
@@ -64,6 +64,7 @@ class Person:
             stderr=theirs,
         ):
             os.close(theirs)
+            os.write(ours, typed.encode())
             written = b""
             with suppress(OSError):  # the last process has closed the terminal
                 while part := os.read(ours, 65536):

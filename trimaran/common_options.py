@@ -58,7 +58,7 @@ class CommonOptions:
     def ca_file(self) -> Path | None:
         """The named CA, else the one that the home keeps. None without certificates, or for an authority of the system."""
         if self.ca:
-            return Path(self.ca).expanduser()
+            return Path(self.ca).expanduser().absolute()
         kept = kept_ca(self.home_folder)
         return kept if kept.exists() and not self.insecure else None
 

@@ -11,7 +11,6 @@ import select
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Any
 
 import orjson
 
+from cluster.api.child_processes import child_options, module_command
 from peer.api import Exit, TrimaranError
 
 READY_SECONDS_MAX = 30.0
@@ -29,23 +29,20 @@ STOP_SECONDS_MAX = 5.0
 class BackgroundCommand:
     """A process that runs `trimaran ARGUMENTS --json`, and prints one JSON document when it is ready.
 
-    Of the variables `TRIMARAN_...` it gets only those in `environment`. It has a session of its own, so that Ctrl-C on
-    this terminal does not reach it. Its stderr goes to the file `log`.
+    Paths in `arguments` and `environment` must be absolute (`child_options`). Its stderr goes to the file `log`.
     """
 
     def __init__(self, *arguments: str, log: Path, environment: Mapping[str, str] | None = None) -> None:
         self._arguments = arguments
         self._log = log
         self.ready: dict[str, Any] = {}  # the document
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
         with log.open("ab") as stderr:
             self._process = subprocess.Popen(  # noqa: S603 - our own command
-                [sys.executable, "-m", "trimaran", *arguments, "--json"],
+                module_command("trimaran", *arguments, "--json"),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=stderr,
-                env=inherited | dict(environment or {}),
-                start_new_session=True,
+                **child_options(environment),
             )
 
     @property

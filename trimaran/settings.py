@@ -102,6 +102,10 @@ FILE_KEYS = frozenset(
         "without_trackers",
     ]
 )
+# Options that count only on the command line. A forgotten setting must not answer a question for the user.
+COMMAND_LINE_ONLY = frozenset({"yes"})
+# Paths of keys, certificates and further settings. A relative one begins at the settings file, not at the current folder.
+_PATH_KEYS = frozenset({"ca", "ca_key", "data_dir", "guest_cert", "guest_key", "home", "operator"})
 _TRUE = frozenset({"1", "true", "yes", "on", "y", "t"})
 
 
@@ -119,6 +123,8 @@ def fill_options(_app: App, _commands: tuple[str, ...], arguments: ArgumentColle
             continue
         variable = _variable(argument.name)
         key = argument.name.removeprefix("--").replace("-", "_")
+        if key in COMMAND_LINE_ONLY:
+            continue
         if variable in os.environ:
             argument.append(Token(keyword=variable, value=os.environ[variable], source="environment"))
         elif key in table:
@@ -168,6 +174,7 @@ def read_file(config: str, home: str) -> dict[str, Any]:
     """The settings file as a table whose keys have underscores. It may be missing unless `config` names it."""
     import tomllib
 
+    _refuse_foreign_files(home_folder(home))
     path = Path(config).expanduser() if config else home_folder(home) / "config.toml"
     try:
         table = tomllib.loads(path.read_text(encoding="utf-8"))
@@ -182,13 +189,37 @@ def read_file(config: str, home: str) -> dict[str, Any]:
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise usage_error(f"The settings file {path} is not valid TOML: {error}.") from error
     settings = {key.replace("-", "_"): value for key, value in table.items()}
-    unknown = sorted(settings.keys() - FILE_KEYS)
+    unknown = sorted(settings.keys() - FILE_KEYS - COMMAND_LINE_ONLY)
     if unknown:
         raise usage_error(
             f"The settings file {path} has an unknown setting “{unknown[0]}”.",
             "Settings have the names of the options: trackers, ca, home, listen, ...",
         )
+    for key in _PATH_KEYS & settings.keys():
+        if settings[key]:
+            settings[key] = str(path.absolute().parent / Path(_as_text(settings[key])).expanduser())
     return settings
+
+
+def _refuse_foreign_files(home: Path) -> None:
+    """Raise a usage error if another user put something into the home, such as settings, a CA or a socket.
+
+    Root may use the home of another user. A home that only its owner may write to needs no look.
+    """
+    try:
+        folder, entries = home.stat(), list(home.iterdir())
+    except OSError:
+        return  # whoever needs the home says what is wrong with it
+    trusted = {0, os.geteuid() or folder.st_uid}
+    if not folder.st_mode & 0o022:
+        return
+    for entry in entries:
+        with suppress(FileNotFoundError):
+            if entry.lstat().st_uid not in trusted:
+                raise usage_error(
+                    f"{entry} belongs to another user, so this home is not safe. Nothing was done.",
+                    "Choose a folder that only you may write to, with --home.",
+                )
 
 
 def save_trackers(common: CommonOptions) -> Path | None:

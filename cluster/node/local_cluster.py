@@ -11,13 +11,13 @@ import asyncio
 import os
 import shutil
 import socket
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 import orjson
 
+from cluster.api.child_processes import child_options, module_command
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -198,16 +198,11 @@ class LocalCluster:
     async def _start(self, config: NodeConfig) -> RunningNode:
         with log_file(config).open("ab") as log:
             process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-m",
-                "cluster.node.node",
-                str(config.data_dir),
+                *module_command("cluster.node.node", str(config.data_dir)),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
-                # Ctrl-C on the terminal must reach this process only, which then stops the nodes in order.
-                start_new_session=True,
-                env={**_common_settings(os.environ), "PYTHONUNBUFFERED": "1"},
+                **child_options({**_common_settings(os.environ), "PYTHONUNBUFFERED": "1"}),
             )
         self._processes[config.node_id] = process
         assert process.stdout is not None

@@ -16,6 +16,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from peer.extras import install_command
+
 _NAT_PMP_PORT: Final = 5351
 _WAITS_SECONDS: Final = (0.25, 0.5, 1.0)
 _UPNP_PORTS_MAX: Final = 8  # tried, because other machines behind the router may have the first ones
@@ -70,7 +72,7 @@ def upnp(port: int, outside_port: int, seconds: int) -> Mapping:
     try:
         import miniupnpc
     except ImportError:
-        raise OSError("UPnP needs: pip install 'trimaran[upnp]'") from None
+        raise OSError(f"UPnP needs: {install_command('upnp')}") from None
     try:
         router = miniupnpc.UPnP(discoverdelay=1000)
         router.discover()

@@ -6,7 +6,6 @@ libtorrent runs in another process, which `download` starts and ends (`downloade
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable
@@ -15,7 +14,9 @@ from typing import Final
 
 import msgspec
 
+from cluster.api.child_processes import child_options, module_command
 from peer.api import Exit, TrimaranError
+from peer.extras import install_command
 from peer.torrent.messages import LINE_BYTES_MAX, Answer, Complete, Download, Failed, Running
 
 END_SECONDS_MAX: Final = 10.0  # for writing what has arrived, after an interruption
@@ -42,14 +43,12 @@ async def start_program(module: str) -> Process:
     """Start one of the programs that use libtorrent. Raises TrimaranError if that is not installed."""
     require_libtorrent()
     return await asyncio.create_subprocess_exec(
-        # -P: a file in the current folder must not replace a module.
-        *(sys.executable, "-P", "-m", module),
+        *module_command(module),
         stdin=PIPE,
         stdout=PIPE,
         stderr=DEVNULL,
-        env={name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")},
         limit=LINE_BYTES_MAX,
-        start_new_session=True,  # so that Ctrl-C reaches only this process, which ends the other one in order
+        **child_options(),
     )
 
 
@@ -86,12 +85,12 @@ async def _end(process: Process) -> None:
 
 def _not_installed() -> TrimaranError:
     if sys.version_info >= (3, 14):
-        hint = "libtorrent is not available for this version of Python. Use Python 3.11 to 3.13, and run: "
+        hint = "libtorrent is not available for this version of Python. Install Trimaran with Python 3.11 to 3.13, and with the extra `torrent`."
     else:
-        hint = "Install it: "
+        hint = f"Install it: {install_command('torrent')}"
     return TrimaranError(
         "BitTorrent needs libtorrent, which is not installed.",
         exit_code=Exit.USAGE,
         code="no-libtorrent",
-        hint=f"{hint}pip install 'trimaran[torrent]'",
+        hint=hint,
     )

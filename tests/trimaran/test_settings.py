@@ -41,7 +41,7 @@ def every_option() -> set[tuple[str, str]]:
 
 def test_every_option_has_a_key_in_the_file_and_every_key_an_option() -> None:
     options = {name.removeprefix("--").replace("-", "_") for _, name in every_option()}
-    assert options - {"config"} == settings.FILE_KEYS
+    assert options - {"config"} == settings.FILE_KEYS | settings.COMMAND_LINE_ONLY
 
 
 def test_the_command_line_overrides_the_environment_and_that_the_file(

@@ -10,14 +10,19 @@ import hashlib
 import os
 import plistlib
 import sys
+from contextlib import suppress
 from pathlib import Path
 
+from cluster.api.durable_files import write_durably
+
+# A service starts in the user's folder, where downloads may be. With -E and -P, Python imports only what is installed.
+_ARGUMENTS = ("-E", "-P", "-m", "trimaran", "peer", "run")
 _UNIT = """\
 [Unit]
 Description=Trimaran peer of {home}
 
 [Service]
-ExecStart={python} -m trimaran peer run
+ExecStart={python} {arguments}
 Environment="TRIMARAN_HOME={home}"
 Restart=on-failure
 RestartSec=2s
@@ -36,14 +41,16 @@ def start_at_login(home: Path) -> Path:
     if sys.platform == "darwin":
         agent = {
             "Label": file.stem,
-            "ProgramArguments": [sys.executable, "-m", "trimaran", "peer", "run"],
+            "ProgramArguments": [sys.executable, *_ARGUMENTS],
             "EnvironmentVariables": {"TRIMARAN_HOME": str(home)},
             "RunAtLoad": True,
         }
         file.write_bytes(plistlib.dumps(agent))
         return file
     home_text, python = (_escaped(text) for text in (str(home), sys.executable))
-    file.write_text(_UNIT.format(home=home_text, python=f'"{python}"'), encoding="utf-8")
+    file.write_text(
+        _UNIT.format(home=home_text, python=f'"{python}"', arguments=" ".join(_ARGUMENTS)), encoding="utf-8"
+    )
     wanted = _wanted(file)  # what `systemctl --user enable` creates
     wanted.parent.mkdir(exist_ok=True)
     wanted.unlink(missing_ok=True)
@@ -57,13 +64,37 @@ def do_not_start_at_login(home: Path) -> None:
     file.unlink(missing_ok=True)
 
 
+def mend_login_files() -> None:
+    """Add -E and -P to the service files that earlier versions wrote, for all homes. The rest of each file stays."""
+    try:
+        files = list(_folder().glob(f"trimaran-????????{_suffix()}"))
+    except (OSError, RuntimeError):  # the user has no folder
+        return
+    for file in files:
+        with suppress(OSError):
+            content = file.read_bytes()
+            if b"<string>-P</string>" in content:
+                continue
+            mended = content.replace(b'" -m trimaran ', b'" -E -P -m trimaran ').replace(
+                b"<string>-m</string>", b"<string>-E</string><string>-P</string><string>-m</string>"
+            )
+            if mended != content:
+                write_durably(file.resolve(), mended)
+
+
 def _file(home: Path) -> Path:
     """Each home has a file of its own."""
-    name = f"trimaran-{hashlib.sha256(os.fsencode(home)).hexdigest()[:8]}"
+    return _folder() / f"trimaran-{hashlib.sha256(os.fsencode(home)).hexdigest()[:8]}{_suffix()}"
+
+
+def _folder() -> Path:
     if sys.platform == "darwin":
-        return Path.home() / "Library" / "LaunchAgents" / f"{name}.plist"
-    config = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
-    return config / "systemd" / "user" / f"{name}.service"
+        return Path.home() / "Library" / "LaunchAgents"
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
+
+
+def _suffix() -> str:
+    return ".plist" if sys.platform == "darwin" else ".service"
 
 
 def _wanted(file: Path) -> Path:

@@ -22,7 +22,7 @@ _ABOUT = """\
 Share large files with groups of people, peer to peer. A cluster of trackers coordinates the peers, and works as long as
 most of its nodes do.
 
-Without a command, `trimaran` opens a menu on a terminal. Every option can also be set in the environment
+Without a command, `trimaran` opens a menu on a terminal. Every option but `--yes` can also be set in the environment
 (`TRIMARAN_DATA_DIR` for `--data-dir`) or in the settings file (`data_dir` in `HOME/config.toml`).
 
 Exit codes: 0 done, 1 unexpected error, 2 usage, 3 not found, 4 denied, 5 conflict, 6 cluster unavailable, 7 unfinished

@@ -1,6 +1,6 @@
 """The entry point of the `trimaran` command: runs a command line, and ends with its exit code.
 
-The shell calls `main`, and the menu calls `dispatch` for each command that the user chooses.
+`__main__.py` calls `main`, and the menu calls `dispatch` for each command that the user chooses.
 
 Most imports are inside functions, so that `trimaran --help` starts quickly, and so that Ctrl-C while modules are loaded
 prints no traceback.
@@ -116,10 +116,12 @@ def _call(function: Callable[..., object], bound: inspect.BoundArguments, words:
 
     result = function(*bound.args, **bound.kwargs)
     if inspect.isawaitable(result):
+        from trimaran.background.at_login import mend_login_files
         from trimaran.signals import run_async
 
         from .log import log_to_home
 
+        mend_login_files()
         common = bound.arguments.get("common")
         log_to_home(common.home_folder if common is not None else home_of(words))
         if common is not None and words[0] not in _WITHOUT_PEER:

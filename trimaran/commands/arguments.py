@@ -45,6 +45,7 @@ DownloadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Receive at most this much per second, like 20M; 0 is unlimited.")
 ]
 
+Yes = Annotated[bool, Parameter(name=["--yes", "-y"], help="Do not ask first.")]
 PasswordFromStdin = Annotated[bool, Parameter(help="Read the password from the first line of stdin.")]
 
 DataDir = Annotated[str, Parameter(metavar="DIR", help="The node's data folder, with its state and keys.")]

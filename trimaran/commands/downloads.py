@@ -25,7 +25,8 @@ from trimaran.output import Output
 from trimaran.progress import ProgressDisplay
 from trimaran.values import parse_shared_name
 
-from .arguments import SharedName
+from .arguments import SharedName, Yes
+from .questions import confirm
 
 WATCH_SECONDS = 1.0
 CLEAR_SCREEN = "\x1b[H\x1b[J"
@@ -74,8 +75,9 @@ async def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> 
     await _change(common, shared, "resumed", lambda session, group, name: session.resume(group, name))
 
 
-async def cancel(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+async def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Cancel a download, and delete its unfinished file."""
+    confirm(f"Cancel {shared}, and delete what has arrived of it?", yes=yes)
     await _change(common, shared, "cancelled", lambda session, group, name: session.cancel(group, name))
 
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -29,6 +30,7 @@ from .arguments import (
     Listen,
     SharedName,
     UploadLimit,
+    Yes,
     check_name,
     check_not_empty,
 )
@@ -36,6 +38,7 @@ from .downloading import download
 from .links.fallback import fallback_session
 from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
 from .links.sources import GetOptions, Source, find_source
+from .questions import confirm
 
 GROUP_SECONDS_MAX = 3.0  # how long `share` looks for its group before it goes on
 
@@ -71,13 +74,14 @@ async def share(
     listen: Listen = "",
     advertise: Advertise = "",
     up: UploadLimit = "",
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Share a file or a folder with a group.
 
     If `trimaran peer run` runs in this home, it serves the file, and this command ends at once. Otherwise this command
     serves the file until Ctrl-C. If the group already has the same content under this name, this peer becomes one more
-    seeder. A group that does not exist yet is created.
+    seeder. A group that does not exist yet is created; if you have other groups, you are asked first.
 
     Files that editors and systems leave behind in folders (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are left out;
     `--exclude '!NAME'` takes them again. If a folder has files that look secret (`.env`, `.ssh`, `.git`, private keys,
@@ -89,7 +93,7 @@ async def share(
     out = Output.of(common)
     settings = peer_settings(common, listen=listen, advertise=advertise, up=up, algorithm=algorithm)
     async with peer_session(common, settings) as session:
-        await _create_if_missing(common, group)
+        await _create_if_missing(common, group, yes=yes)
         with ProgressDisplay(out) as display:
             report = await session.share(
                 Path(path).expanduser(),
@@ -115,14 +119,17 @@ async def share(
         await serve_until_stopped(session)
 
 
-async def _create_if_missing(common: CommonOptions, group: str) -> None:
-    """Create the group if there is none with this name."""
+async def _create_if_missing(common: CommonOptions, group: str, *, yes: bool) -> None:
+    """Create the group if there is none with this name. A user who has other groups may have mistyped, and is asked."""
     async with signed_in(common) as account:
         try:
             await account.trackers.within(GROUP_SECONDS_MAX).show_group(group)
         except TrackerError as error:
             if error.code != "not-found":
                 return  # sharing itself says what is wrong
+            if mine := [each.name for each in (await account.trackers.list_groups()).groups if each.role]:
+                closest = ", ".join(difflib.get_close_matches(group, mine, n=5, cutoff=0))
+                confirm(f"There is no group {group}. You are in: {closest}. Create {group}?", yes=yes)
             await account.write(("create", group), lambda key: account.trackers.create_group(group, key=key))
             Output.of(common).note(f"There was no group {group}, so it is created. You own it.")
 
@@ -135,11 +142,12 @@ async def unshare(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) ->
     Output.of(common).answer({"revision": revision}, f"{shared} is no longer shared from this peer.")
 
 
-async def remove(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+async def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Remove a shared file from its group. No copy is deleted.
 
     The user who shared the file may do this, and so may the group's admins.
     """
+    confirm(f"Remove {shared} from the group, for all members?", yes=yes)
     group, name = parse_shared_name(shared)
     async with signed_in(common) as account:
         done = await account.write(
@@ -291,7 +299,7 @@ async def get(
     from this peer any more.
 
     Magnet links and torrent files are downloaded by BitTorrent, which is public: everyone who takes part sees this
-    machine's address. They need `pip install 'trimaran[torrent]'`.
+    machine's address. They need the extra `torrent`. In your clone: `pipx install --force '.[torrent]'`.
     """
     source = find_source(shared)
     if source is not Source.IN_GROUP:

@@ -18,8 +18,9 @@ from trimaran.errors import usage_error
 from trimaran.formatting import format_count
 from trimaran.output import Output
 
-from .arguments import GroupName, UserName
+from .arguments import GroupName, UserName, Yes
 from .links.fallback import fallback, serve
+from .questions import confirm
 
 app = App(name="group", help="Create, join and manage groups.")
 
@@ -90,12 +91,15 @@ async def withdraw(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> 
 
 
 @app.command
-async def leave(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+async def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Leave a group.
 
     If you are the owner, the admin who joined first becomes the owner, or the member who joined first if there is no
     admin. If you are the last member, the group is deleted.
     """
+    confirm(
+        f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?", yes=yes
+    )
     await _write(
         common,
         ("leave", group),
@@ -201,8 +205,11 @@ async def demote(group: GroupName, user: UserName, /, *, common: CommonOptions =
 
 
 @app.command
-async def transfer(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
+async def transfer(
+    group: GroupName, user: UserName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
     """Make another member the owner of a group (owner). You become an admin."""
+    confirm(f"Only {user} can give it back. Make {user} the owner of {group}?", yes=yes)
     await _write(
         common,
         ("transfer", group, user),
@@ -212,8 +219,9 @@ async def transfer(group: GroupName, user: UserName, /, *, common: CommonOptions
 
 
 @app.command
-async def delete(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+async def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Delete a group with its list of files (owner). Downloaded copies stay on the members' machines."""
+    confirm(f"Delete the group {group} for all members, with its list of files?", yes=yes)
     await _write(
         common,
         ("delete", group),
@@ -230,6 +238,7 @@ async def links(
     ] = None,
     /,
     *,
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Let the members give files of a group to people outside it, or end all their guest links (owner).
@@ -245,6 +254,8 @@ async def links(
         )
         return
     is_on = allowed == "on"
+    if not is_on:
+        confirm(f"End all guest links to {group} for good?", yes=yes)
     await _write(
         common,
         ("guest-links", group, allowed),

@@ -24,8 +24,9 @@ from trimaran.formatting import format_rate
 from trimaran.output import Output
 from trimaran.values import parse_rate
 
-from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit
+from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
 from .links.options import NO_GUEST_OPTIONS, GuestOptions
+from .questions import confirm
 
 app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other peers.")
 
@@ -113,12 +114,14 @@ async def remove(
     peer: Annotated[str, Parameter(help="The peer's id, from `trimaran peer list`.")],
     /,
     *,
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Remove one of your peers, such as that of a stolen machine. Its session and its transfers end at once.
 
     What it has downloaded stays on its disk.
     """
+    confirm(f"Remove the peer {peer}, and end its session?", yes=yes)
     async with signed_in(common) as account:
         done = await account.write(
             ("remove-peer", peer), lambda key: account.trackers.remove_peer(peer, key=key)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from .questions import GoBackError, Questions
+from .questions import Questions
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,33 +43,6 @@ def _shared_name(ask: Questions) -> str:
     return f"{group}/{ask.file_of(group)}"
 
 
-def _remove(ask: Questions) -> list[str]:
-    shared = _shared_name(ask)
-    return _confirmed(ask, f"Remove {shared} from the group for everybody", ["remove", shared])
-
-
-def _cancel(ask: Questions) -> list[str]:
-    shared = ask.download()
-    return _confirmed(ask, f"Cancel {shared} and delete its unfinished file", ["cancel", shared])
-
-
-def _leave(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    question = f"Leave {group} (if you are its last member, the group is deleted)"
-    return _confirmed(ask, question, ["group", "leave", group])
-
-
-def _delete(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    return _confirmed(ask, f"Delete {group} with its list of files", ["group", "delete", group])
-
-
-def _transfer(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    member = ask.member_of(group)
-    return _confirmed(ask, f"Make {member} the owner of {group}", ["group", "transfer", group, member])
-
-
 def _limits(ask: Questions) -> list[str]:
     up = ask.text("Send at most, per second (like 2M; 0 is unlimited; empty changes nothing)", "")
     down = ask.text("Receive at most, per second", "")
@@ -89,12 +62,6 @@ def _request_command(subcommand: str) -> Callable[[Questions], list[str]]:
         group = ask.my_group()
         return ["group", subcommand, group, ask.request_of(group)]
 
-    return arguments
-
-
-def _confirmed(ask: Questions, question: str, arguments: list[str]) -> list[str]:
-    if not ask.yes(question):
-        raise GoBackError
     return arguments
 
 
@@ -125,10 +92,10 @@ SIGNED_IN: tuple[Section, ...] = (
             Choice("Show which peers have a file", lambda ask: ["info", _shared_name(ask)]),
             Choice("Pause a download", lambda ask: ["pause", ask.download()]),
             Choice("Resume a download", lambda ask: ["resume", ask.download()]),
-            Choice("Cancel a download", _cancel),
+            Choice("Cancel a download", lambda ask: ["cancel", ask.download()]),
             Choice("Verify a file", lambda ask: ["verify", ask.download()]),
             Choice("Stop sharing a file", lambda ask: ["unshare", ask.download()]),
-            Choice("Remove a file from its group", _remove),
+            Choice("Remove a file from its group", lambda ask: ["remove", _shared_name(ask)]),
         ),
     ),
     Section(
@@ -139,7 +106,7 @@ SIGNED_IN: tuple[Section, ...] = (
             Choice("Ask to join a group", lambda ask: ["group", "join", ask.other_group()]),
             Choice("Withdraw my request", lambda ask: ["group", "withdraw", ask.other_group()]),
             Choice("List a group's members", lambda ask: ["group", "members", ask.my_group()]),
-            Choice("Leave a group", _leave),
+            Choice("Leave a group", lambda ask: ["group", "leave", ask.my_group()]),
         ),
     ),
     Section(
@@ -151,9 +118,9 @@ SIGNED_IN: tuple[Section, ...] = (
             Choice("Remove a member", _member_command("kick")),
             Choice("Make a member an admin", _member_command("promote")),
             Choice("Make an admin a plain member", _member_command("demote")),
-            Choice("Make a member the owner", _transfer),
+            Choice("Make a member the owner", _member_command("transfer")),
             Choice("Read the group's log", lambda ask: ["group", "log", ask.my_group()]),
-            Choice("Delete a group", _delete),
+            Choice("Delete a group", lambda ask: ["group", "delete", ask.my_group()]),
         ),
     ),
     Section(

@@ -115,4 +115,4 @@ def test_without_libtorrent_the_command_says_how_to_install_it(
     monkeypatch.setitem(sys.modules, "libtorrent", None)
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
     assert dispatch(["get", "magnet:?xt=urn:btih:" + 40 * "0"]) == 2
-    assert "pip install 'trimaran[torrent]'" in capsys.readouterr().err
+    assert f"{Path(__file__).parents[3]}[torrent]'" in capsys.readouterr().err

@@ -19,6 +19,7 @@ from trimaran.background.account import forget_account, keep_new_account
 from trimaran.background.peer import is_kept_running, running_peer, stop_peer
 from trimaran.background.tracker import join_as_tracker
 from trimaran.commands.arguments import check_name
+from trimaran.commands.questions import ask_name, ask_text, note_unused_name
 from trimaran.common_options import DEFAULTS, CommonOptions, kept_ca, login_name
 from trimaran.connections import has_group, peer_session, signed_in, stored_sign_in, tracker_client
 from trimaran.errors import usage_error
@@ -34,7 +35,6 @@ from trimaran.settings import (
 )
 
 from .more_trackers import check_has_no_tracker, run_new_tracker
-from .questions import ask_name, ask_text, note_unused_name
 from .start import start_with_own_port
 
 if TYPE_CHECKING:

@@ -20,6 +20,7 @@ from trimaran.background.at_login import do_not_start_at_login, start_at_login
 from trimaran.background.peer import LOG, running_peer, start_peer, stop_peer
 from trimaran.background.tracker import create_tracker, has_tracker, outside_url
 from trimaran.commands.arguments import Listen, MapPort, check_name
+from trimaran.commands.questions import ask_name, note_unused_name
 from trimaran.common_options import DEFAULTS, CommonOptions, home_folder, login_name
 from trimaran.errors import usage_error
 from trimaran.other_clusters import other_homes
@@ -34,7 +35,6 @@ from trimaran.settings import (
     uses_cluster_of_home,
 )
 
-from .questions import ask_name, note_unused_name
 from .status import read_status
 
 FIRST_PEER_PORT = 7300

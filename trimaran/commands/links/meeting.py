@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Group, Parameter
 
+from peer.extras import install_command
 from trimaran.errors import usage_error
 from trimaran.output import Output
 from trimaran.values import parse_host_port
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
 
 _GROUP = Group("Without trackers", sort_key=70)
 _NO_ZEROCONF = "Looking in the local network needs zeroconf, which is not installed."
-_INSTALL = "Install it: pip install 'trimaran[lan]'"
 
 
 @Parameter(name="*")
@@ -48,9 +48,9 @@ class MeetingOptions:
 
             places.append(Lan())
         elif self.lan:
-            raise usage_error(_NO_ZEROCONF, _INSTALL)
+            raise usage_error(_NO_ZEROCONF, f"Install it: {install_command('lan')}")
         elif lan_in_link:
-            out.note(f"{_NO_ZEROCONF} {_INSTALL}")
+            out.note(f"{_NO_ZEROCONF} Install it: {install_command('lan')}")
         if self.dht or dht_in_link:
             nodes = [parse_host_port(each, "--dht-nodes") for each in self.dht_nodes.split(",") if each]
             places.append(Dht(nodes or PUBLIC_NODES))

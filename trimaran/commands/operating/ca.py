@@ -5,7 +5,8 @@ from __future__ import annotations
 from cyclopts import App
 
 from peer.api import Exit, TrimaranError
-from trimaran.commands.arguments import OperatorFolder
+from trimaran.commands.arguments import OperatorFolder, Yes
+from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.operator_access import operator_client
 from trimaran.output import Output
@@ -14,7 +15,9 @@ app = App(name="ca", help="Replace the cluster's certificate authority.")
 
 
 @app.command
-async def rotate(*, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
+async def rotate(
+    *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
     """Replace the cluster's CA, so that a copy of its old key cannot pose as a tracker. The cluster serves meanwhile.
 
     All nodes must run. After an interruption, run the command again. Running peers take the new CA within minutes, the
@@ -23,6 +26,7 @@ async def rotate(*, operator: OperatorFolder = "", common: CommonOptions = DEFAU
     from cluster.api.group_links import pin_of
     from cluster.client.errors import Unavailable
 
+    confirm("Replace the cluster's CA, and end all links that were not used yet?", yes=yes)
     out = Output.of(common)
     async with operator_client(common, operator) as client:
         nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)

@@ -19,8 +19,10 @@ from trimaran.commands.arguments import (
     OperatorFolder,
     PasswordFromStdin,
     UserName,
+    Yes,
 )
 from trimaran.commands.passwords import new_password
+from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import tracker_client
 from trimaran.errors import usage_error
@@ -126,12 +128,13 @@ async def add(
 
 @app.command
 async def remove(
-    node_id: NodeId, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+    node_id: NodeId, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
     """Remove a node for good. It stops, and cannot join again with the same data folder.
 
     Operators whose certificates are in that folder are revoked, except the one who runs this command.
     """
+    confirm(f"Remove the node {node_id} for good?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.remove_node(node_id)
     out = Output.of(common)
@@ -216,12 +219,14 @@ async def reset_password(
     *,
     password_stdin: PasswordFromStdin = False,
     operator: OperatorFolder = "",
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Set a new password for a user who lost theirs. All sessions of the account end.
 
     You type the new password, or set TRIMARAN_NEW_PASSWORD, or use --password-stdin.
     """
+    confirm(f"Replace the password of {user}, and end all sessions of the account?", yes=yes)
     password = new_password(password_stdin)
     async with operator_client(common, operator) as client:
         done = await client.reset_password(user, password)

@@ -11,7 +11,8 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from trimaran.commands.arguments import DataDir, OperatorFolder
+from trimaran.commands.arguments import DataDir, OperatorFolder, Yes
+from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran.errors import usage_error
 from trimaran.operator_access import make_operator, note_folder, operator_client
@@ -114,9 +115,11 @@ async def revoke(
     /,
     *,
     operator: OperatorFolder = "",
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Revoke an operator for good. The certificate is refused from then on."""
+    confirm(f"Revoke the operator {operator_key} for good?", yes=yes)
     async with operator_client(common, operator) as client:
         found = [
             each

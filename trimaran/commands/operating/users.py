@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 from cyclopts import App
 
 from state_machine import limits
-from trimaran.commands.arguments import OperatorFolder, UserName
+from trimaran.commands.arguments import OperatorFolder, UserName, Yes
+from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.operator_access import operator_client
 from trimaran.output import Output
@@ -102,7 +103,7 @@ async def enable(
 
 @app.command
 async def delete(
-    user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+    user: UserName, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
     """Delete a user for good, and end all sessions and transfers of the user at once.
 
@@ -110,6 +111,7 @@ async def delete(
     members is deleted. Files that the user shared stay in the groups, with the user's name, which also stays in the
     groups' logs. Others can register the name again.
     """
+    confirm(f"Delete the user {user} for good?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.delete_user(user)
     Output.of(common).answer(

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 from cyclopts import Parameter
 
 from state_machine.timestamps import rfc3339
-from trimaran.commands.arguments import DataDir, NodeHttp, NodeRaft
+from trimaran.commands.arguments import DataDir, NodeHttp, NodeRaft, Yes
+from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.operator_access import note_folder
 from trimaran.output import Output
@@ -64,6 +65,7 @@ async def recover(
     data_dir: DataDir,
     http: NodeHttp = "",
     raft: NodeRaft = "",
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Begin a new cluster with the data of one node, after a majority of the nodes was lost for good.
@@ -75,6 +77,7 @@ async def recover(
     """
     from cluster.node.recovery.new_cluster import recover as recover_node
 
+    confirm("The other nodes can never return. Begin a new cluster with this one?", yes=yes)
     folder = Path(data_dir).expanduser().absolute()
     _report(common, await recover_node(folder, _given(http=http, raft=raft), os.environ))
 

@@ -5,11 +5,26 @@ from __future__ import annotations
 import signal
 import sys
 
+from peer.api import Exit, TrimaranError
 from peer.home.identity import load_sign_in
 from trimaran.common_options import CommonOptions
 from trimaran.errors import usage_error
+from trimaran.formatting import printable
 from trimaran.output import Output
 from trimaran.signals import signal_handlers
+
+
+def confirm(question: str, *, yes: bool) -> None:
+    """Ask before an act that cannot be undone. Raises `TrimaranError` (`declined`) unless the user agrees.
+
+    `yes` is the option `--yes`. A script is not asked, because it has no terminal.
+    """
+    if (
+        not yes
+        and sys.stdin.isatty()
+        and ask_text(f"{printable(question)} [y/N] ").lower() not in ("y", "yes")
+    ):
+        raise TrimaranError("Nothing was done.", exit_code=Exit.USAGE, code="declined")
 
 
 def ask_name(question: str, default: str) -> str:

@@ -1,0 +1,31 @@
+"""The command that installs an optional part. The modules that miss such a part put it into their error.
+
+The name `trimaran` on PyPI is not ours, so the command names the clone or wheel that this program came from.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from importlib import metadata
+from importlib.util import find_spec
+from typing import Literal
+from urllib.parse import unquote, urlsplit
+
+from state_machine.hints import shell_line
+
+
+def install_command(extra: Literal["torrent", "lan", "upnp"]) -> str:
+    """Return a shell command that adds an extra to this installation. Installers note its origin as in PEP 610."""
+    try:
+        origin = json.loads(metadata.distribution("trimaran").read_text("direct_url.json") or "{}")
+    except metadata.PackageNotFoundError:
+        origin = {}
+    url = urlsplit(origin.get("url", ""))
+    source = unquote(url.path) if url.scheme == "file" else "/PATH/TO/YOUR/CLONE"
+    if find_spec("pip"):
+        installer = [sys.executable, "-P", "-m", "pip", "install"]
+    else:
+        installer = ["uv", "pip", "install", "--python", sys.executable]
+    editable = ["-e"] if origin.get("dir_info", {}).get("editable") else []
+    return shell_line(*installer, *editable, f"{source}[{extra}]")
