@@ -47,7 +47,9 @@ def refusal(status: int) -> str:
             return "it refuses this peer, whose right was withdrawn or which is in quarantine"
         case 404 | 410:
             return "it does not share the file any more"
-        case 409 | 429 | 503:
+        case 409 | 429:
             return "it is busy"
+        case 503:
+            return "it needs a new token from a tracker, or is stopping"
         case _:
             return f"its answer is not understood (status {status})"

@@ -5,28 +5,18 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 
-import pytest
 from aiohttp import web
 
 from peer.api import Limits, Progress, PsRow, State
 from peer.session.local import LocalSession
 from peer.strategy.events import WaitReason
 from testkit.peers.sessions import Peers, get, share
-from testkit.trackers.in_memory import Trackers, running
+from testkit.trackers.in_memory import Trackers
 from testkit.waiting import until
-
-NOTICED = {
-    reason.value
-    for reason in (
-        WaitReason.TOKEN_EXPIRED,
-        WaitReason.REFUSED,
-        WaitReason.NO_PEERS,
-        WaitReason.NO_PEERS_NO_TRACKER,
-    )
-}
 
 
 async def all_gone(trackers: Trackers) -> None:
@@ -123,17 +113,6 @@ async def test_a_file_removed_from_its_group_is_removed_from_the_cache(peers: Pe
     await until(lambda: engine.agent.cache.file("boats", "hull.bin") is None)
 
 
-@pytest.fixture
-async def short(tmp_path: Path) -> AsyncIterator[Peers]:
-    """Tokens that live for twelve seconds."""
-    async with running(tmp_path / "trackers", 2, changes={"token_seconds": 12.0}) as trackers:
-        made = Peers(trackers, tmp_path)
-        try:
-            yield made
-        finally:
-            await made.close_all()
-
-
 async def unreachable(trackers: Trackers) -> None:
     """Make the trackers unreachable: close their connections and accept no new ones. The trackers themselves go on
     running."""
@@ -151,73 +130,71 @@ async def reachable(trackers: Trackers) -> None:
         await web.TCPSite(node.runner, "127.0.0.1", node.port).start()
 
 
-async def test_a_download_waits_while_its_token_cannot_be_renewed(short: Peers, tmp_path: Path) -> None:
-    source = tmp_path / "hull.bin"
+@asynccontextmanager
+async def download_without_trackers(
+    peers: Peers, folder: Path
+) -> AsyncIterator[tuple[LocalSession, LocalSession]]:
+    """Yield a seeder and a peer that downloads slowly from it, while no tracker can be reached.
+
+    Afterwards the trackers return, and the download must come to its end by itself.
+    """
+    source = folder / "hull.bin"
     source.write_bytes(os.urandom(40 << 20))
-    ada = await short.open("ada", up_bytes_per_second=1 << 20)
-    ben = await short.open("ben")
+    ada, ben = await peers.open("ada", up_bytes_per_second=1 << 20), await peers.open("ben")
     await share(ada, source)
-    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there"))
-
-    async def row() -> PsRow | None:
-        return next(iter(await ben.ps()), None)
-
-    async def wait_for(state: State, seconds: float, reason: str = "") -> PsRow:
-        async with asyncio.timeout(seconds):
-            while True:
-                found = await row()
-                if found is not None and found.state is state and found.done_bytes and reason in found.reason:
-                    return found
-                await asyncio.sleep(0.02)
-
+    getting = asyncio.create_task(get(ben, "hull.bin", folder / "there"))
     try:
-        await wait_for(State.DOWNLOADING, 15)
-        # A short outage: the download continues, and `ps` shows no reason to wait.
-        before = await row()
-        await unreachable(short.trackers)
-        until_at = asyncio.get_running_loop().time() + 1.5
-        while asyncio.get_running_loop().time() < until_at:
-            seen = await row()
-            assert seen is not None
-            assert seen.reason not in NOTICED
-            await asyncio.sleep(0.05)
-        await reachable(short.trackers)
-        assert before is not None
-        assert seen.done_bytes > before.done_bytes
-        engine = ben.engine
-        assert engine is not None
-        await until(lambda: not engine.agent.trackers_unreachable)
-        # A long outage: when its token expires, the download waits, and `ps` shows the reason.
-        await unreachable(short.trackers)
-        told: list[Progress] = []
-        follower = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", on_progress=told.append))
-        waiting = await wait_for(State.WAITING, 25, WaitReason.TOKEN_EXPIRED.value)
-        await asyncio.sleep(1.0)
-        still = await row()
-        # A new `get` can follow the existing download without a tracker and without a token.
-        later = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", on_progress=told.append))
-        async with asyncio.timeout(20):  # the command first tries to reach the trackers
-            while not any(progress.state is State.WAITING for progress in told):
-                await asyncio.sleep(0.05)
-        await asyncio.sleep(2.0)
-        assert not follower.done()
-        assert not later.done()
-        for each in (follower, later):
-            each.cancel()
-        await asyncio.gather(follower, later, return_exceptions=True)
-        said = {progress.message for progress in told if progress.state is State.WAITING}
-        assert said == {WaitReason.TOKEN_EXPIRED.value}, "first it was told something else"
-        assert still is not None
-        assert still.done_bytes == waiting.done_bytes, "it got pieces without a token"
+        await row_when(ben, lambda row: row.done_bytes > 0)
+        await unreachable(peers.trackers)
+        yield ada, ben
         assert not getting.done()
-        # When the trackers are back, the download continues by itself.
-        await reachable(short.trackers)
-        moved = await wait_for(State.DOWNLOADING, 30)
-        assert moved.done_bytes >= still.done_bytes
-        assert ada.engine is not None
-        ada.engine.set_limits(Limits())
+        await reachable(peers.trackers)
+        (await ada.start_engine()).set_limits(Limits())
         await asyncio.wait_for(getting, 60)
-        assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
+        assert (folder / "there/hull.bin").read_bytes() == source.read_bytes()
     finally:
         getting.cancel()
         await asyncio.gather(getting, return_exceptions=True)
+
+
+async def row_when(session: LocalSession, holds: Callable[[PsRow], bool]) -> PsRow:
+    async with asyncio.timeout(30):
+        while not (rows := await session.ps()) or not holds(rows[0]):
+            await asyncio.sleep(0.02)
+    return rows[0]
+
+
+async def test_a_download_continues_while_the_tokens_are_valid(peers: Peers, tmp_path: Path) -> None:
+    async with download_without_trackers(peers, tmp_path) as (_, ben):
+        agent = (await ben.start_engine()).agent
+        await until(lambda: agent.trackers_unreachable)
+        (before,) = await ben.ps()
+        await row_when(ben, lambda row: row.state is State.DOWNLOADING and row.done_bytes > before.done_bytes)
+
+
+async def test_a_download_waits_while_its_token_cannot_be_renewed(peers: Peers, tmp_path: Path) -> None:
+    async with download_without_trackers(peers, tmp_path) as (ada, ben):
+        for session in (ada, ben):  # an hour passes
+            (await session.start_engine()).agent.clock.ahead_ms = -3_600_000
+        waiting = await row_when(ben, lambda row: WaitReason.TOKEN_EXPIRED.value in row.reason)
+        # A new `get` can follow the existing download without a tracker and without a token.
+        told: list[Progress] = []
+        follower = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", on_progress=told.append))
+        await until(lambda: any(progress.state is State.WAITING for progress in told))
+        said = {progress.message for progress in told if progress.state is State.WAITING}
+        assert said == {WaitReason.TOKEN_EXPIRED.value}
+        assert told[-1].done_bytes == waiting.done_bytes, "it got pieces without a token"
+    await follower
+
+
+async def test_a_download_says_so_when_the_token_of_its_seeder_ends_first(
+    peers: Peers, tmp_path: Path
+) -> None:
+    async with download_without_trackers(peers, tmp_path) as (ada, ben):
+        seeder = await ada.start_engine()
+        # As at the end of a token: the seeder has none, and its links close.
+        seeder.agent.credentials.forget_group("boats")
+        for swarm in seeder.swarms:
+            seeder.links.reopen(swarm)
+        waiting = await row_when(ben, lambda row: ada.listen_address in row.reason)
+        assert "it needs a new token from a tracker" in waiting.reason
