@@ -125,7 +125,7 @@ def main() -> int:
                     contender.share_next(source)
                 else:
                     contender.start()
-                warm_memory()
+                warm_memory(work)
                 stolen = stolen_from_now()
                 links = options.links and options.rate
                 with watched(bridge, folder / "links") if links else contextlib.nullcontext():

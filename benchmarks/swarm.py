@@ -4,12 +4,12 @@
 
 All contenders encrypt. Each round runs every contender once; medians are given. `--scale` shrinks the sizes (1 is the stated size).
 Scenarios that this machine cannot give (no root, a missing program) are skipped with the reason.
+The exit code is 1 if a contender failed.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
 import filecmp
 import mmap
 import os
@@ -138,11 +138,12 @@ def same(source: Path, target: Path) -> bool:
     )
 
 
-def warm_memory(size_bytes: int = 3 << 30) -> None:
+def warm_memory(work: Work) -> None:
     """Touch free memory right before a timed run: on virtual machines it goes back to the host within
     seconds, and touching it again costs seconds per GB."""
     free = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_AVPHYS_PAGES")
-    with mmap.mmap(-1, min(size_bytes, free // 2), mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE):
+    size_bytes = min(8 * work.size_bytes * len(work.leechers), 3 << 30, free // 2)
+    with mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE):
         pass
 
 
@@ -152,7 +153,7 @@ def run_once(kind: type[Contender], work: Work, check: bool) -> Run:
     try:
         contender.start()
         os.sync()  # what the run before left is not this one's work
-        warm_memory()
+        warm_memory(work)
         run = contender.go()
         done = time.monotonic()
         os.sync()
@@ -167,6 +168,7 @@ def run_once(kind: type[Contender], work: Work, check: bool) -> Run:
 def run_scenario(
     scenario: Scenario, kinds: list[type[Contender]], rounds: int, scale: float, base: Path
 ) -> list[dict[str, Any]]:
+    """Return a row for each contender that did not fail."""
     samples: dict[str, list[Run]] = {kind.name: [] for kind in kinds}
     failures: dict[str, str] = {}
     source_folder = base / "source"
@@ -192,7 +194,7 @@ def run_scenario(
     rows = []
     for kind in kinds:
         runs = samples[kind.name]
-        if not runs:
+        if kind.name in failures:
             continue
         last = statistics.median(run.last_seconds for run in runs)
         row: dict[str, Any] = {
@@ -227,6 +229,7 @@ def main() -> int:
     if unknown := chosen - {kind.name for scenario in SCENARIOS for kind in scenario.contenders}:
         parser.error(f"no such contender: {', '.join(sorted(unknown))}")
     rows: list[dict[str, Any]] = []
+    has_failed = False
     for scenario in SCENARIOS:
         if (only and scenario.name not in only) or (scenario.full_only and not options.full and not only):
             continue
@@ -239,15 +242,17 @@ def main() -> int:
                 print(f"{kind.name}: skipped: {reason}", file=sys.stderr)
             else:
                 kinds.append(kind)
-        with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as base, contextlib.ExitStack() as stack:
+        with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as base:
             try:
-                rows += run_scenario(scenario, kinds, rounds, options.scale, Path(base))
+                measured = run_scenario(scenario, kinds, rounds, options.scale, Path(base))
             except network_namespaces.Unavailable as reason:
                 print(f"{scenario.name}: skipped: {reason}", file=sys.stderr)
-            stack.close()
+            else:
+                rows += measured
+                has_failed |= len(measured) < len(kinds)
     if options.keep and rows:
         results.keep(options.keep, rows, note=f"scale {options.scale}, {rounds} rounds")
-    return 0
+    return 1 if has_failed else 0
 
 
 if __name__ == "__main__":

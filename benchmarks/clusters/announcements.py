@@ -20,7 +20,7 @@ USERS = 4
 PEERS_PER_USER = 250
 PIECES = 4_000_000
 MANIFEST_ID = "ab" * 32
-ADDRESS = "https://127.0.0.1:7400"
+ADDRESS = "http://127.0.0.1:7400"  # a cluster without TLS refuses https
 _ALPHABET = "abcdefghijklmnopqrstuvwxyz234567"
 
 

@@ -1,11 +1,11 @@
-"""libtorrent, tuned: `libtorrent_node.py` under the interpreter that has its bindings."""
+"""libtorrent, tuned: `libtorrent_node.py` in a process for each host."""
 
 from __future__ import annotations
 
-import functools
 import subprocess
 import sys
 import time
+from importlib.util import find_spec
 from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
@@ -25,35 +25,14 @@ open(out, 'wb').write(lt.bencode(torrent.generate()))
 """
 
 
-@functools.cache
-def interpreter() -> str | None:
-    """The first interpreter with libtorrent's bindings: `make bench`'s own environment (PyPI's newest),
-    this one, or Debian's."""
-    own = Path(__file__).parents[2] / ".venv-bench" / "bin" / "python"
-    for python in (str(own), sys.executable, "/usr/bin/python3"):
-        try:
-            if (
-                subprocess.run(
-                    [python, "-W", "ignore", "-c", "import libtorrent"], capture_output=True, check=False
-                ).returncode
-                == 0
-            ):
-                return python
-        except OSError:
-            continue
-    return None
-
-
 def piece_bytes(size_bytes: int) -> int:
     """What did best here: 1 MiB where the CPU is the limit, 256 KiB for small swarms."""
     return 1 << 20 if size_bytes >= 200 << 20 else 1 << 18
 
 
 def make_torrent(source: Path, out: Path, piece: int) -> None:
-    python = interpreter()
-    assert python
     subprocess.run(
-        [python, "-W", "ignore", "-c", MAKE, str(source), str(out), str(piece)],
+        [sys.executable, "-W", "ignore", "-c", MAKE, str(source), str(out), str(piece)],
         check=True,
         capture_output=True,
     )
@@ -64,11 +43,7 @@ class Libtorrent(Contender):
 
     @staticmethod
     def missing() -> str | None:
-        return (
-            None
-            if interpreter()
-            else "libtorrent is not installed (PyPI: libtorrent; Debian: python3-libtorrent)"
-        )
+        return None if find_spec("libtorrent") else "libtorrent is not installed: make test-tools"
 
     def start(self) -> None:
         work = self.work
@@ -80,8 +55,6 @@ class Libtorrent(Contender):
         far = f"{hosts[0].address}:{self.far_port(hosts[0], ports[0])}" if work.distance else ""
         self._go = work.folder / "go"
         self._done = []
-        python = interpreter()
-        assert python
         for number, host in enumerate(hosts):
             seeding = number < len(work.seeders)
             folder = work.source.parent if seeding else work.folder / f"leecher-{number - len(work.seeders)}"
@@ -90,7 +63,7 @@ class Libtorrent(Contender):
             reached = [far, *addresses[1:]] if far else addresses
             others = ",".join(address for index, address in enumerate(reached) if index != number)
             command = [
-                python, "-W", "ignore", str(NODE), "seed" if seeding else "leech", str(torrent), str(folder),
+                sys.executable, "-W", "ignore", str(NODE), "seed" if seeding else "leech", str(torrent), str(folder),
                 addresses[number], others, str(self._go), str(done),
             ]  # fmt: skip
             self.processes.append(Process(command, work.folder / f"node-{number}.log", prefix=host.prefix))

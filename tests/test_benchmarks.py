@@ -1,0 +1,59 @@
+"""Each benchmark runs to its end at a tiny size. No time is judged."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks.swarm import SCENARIOS, Scenario
+from testkit.processes import Process, wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+# These differ from the other scenarios only in numbers, so the contender that starts fastest is enough.
+VARIANTS = ("one-to-eight", "one-to-eight-limited", "flash-crowd", "near")
+
+
+def output_of(folder: Path, command: str) -> str:
+    """Run a benchmark, which must succeed. Skips the test if the benchmark skipped something."""
+    benchmark = Process([sys.executable, "-m", *command.split()], folder / "log")
+    try:
+        wait_until(lambda: not benchmark.is_alive, 500, command)
+    finally:
+        exit_code = benchmark.stop(30, signal.SIGINT)  # lets it end the programs that it started
+    assert exit_code == 0, benchmark.output()
+    if skipped := [line for line in benchmark.output().splitlines() if ": skipped: " in line]:
+        pytest.skip("; ".join(skipped))
+    return benchmark.output()
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
+def test_a_scenario_gives_a_row_for_each_contender(scenario: Scenario, tmp_path: Path) -> None:
+    only = "libtorrent" if scenario.name in VARIANTS else ""
+    output = output_of(
+        tmp_path,
+        f"benchmarks.swarm --only {scenario.name} --contenders={only} --rounds 1 --scale 0.01 --keep=",
+    )
+    assert output.count("'last_seconds'") == (1 if only else len(scenario.contenders))
+
+
+def test_the_same_peers_download_again(tmp_path: Path) -> None:
+    assert "median" in output_of(tmp_path, "benchmarks.rounds --mib 1 --leechers 1 --rounds 2")
+
+
+@pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
+def test_trackers_are_measured_beside_etcd(tmp_path: Path) -> None:
+    output = output_of(
+        tmp_path, "benchmarks.consensus --rounds 1 --seconds 1 --clients 2 --trials 1 --no-keep"
+    )
+    for figure in (
+        "writes_per_second",
+        "announce_calls",
+        "heartbeats",
+        "no_write_seconds",
+        "'lost_writes': 0",
+    ):
+        assert figure in output
