@@ -10,7 +10,10 @@ HOURS ?= 1
 SECONDS ?= 60
 SEED ?=
 
-.PHONY: setup wheel demo test test-slow browser torrent pictures lint simulate swarm downloads chaos chaos-nightly chaos-long revocation bench bench-full clean
+# Tests start thousands of Python processes. With this variable, each would compile the product anew.
+unexport PYTHONDONTWRITEBYTECODE
+
+.PHONY: setup wheel demo test test-slow test-tools pictures lint simulate swarm downloads chaos chaos-nightly chaos-long revocation bench bench-full clean
 
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
@@ -27,26 +30,21 @@ wheel: setup
 demo: setup
 	@$(BIN)/trimaran demo $(if $(FILE),--file "$(FILE)")
 
-test: setup browser torrent
+test: test-tools
 	$(BIN)/python -m pytest -n $(JOBS) -m "not slow"
 
-test-slow: setup browser torrent
+test-slow: test-tools
 	$(BIN)/python -m pytest -n $(JOBS) -m slow
 
-# The page is tested in chromium, which Playwright drives. Without chromium, these tests are skipped.
-browser: setup
-	@if command -v chromium >/dev/null && ! $(BIN)/python -c 'import playwright' 2>/dev/null; then \
-		$(BIN)/python -m pip install --quiet --disable-pip-version-check 'playwright>=1.50,<2' || \
-		echo "Playwright cannot be installed, so the page is not tested in a browser."; fi
+# Playwright drives chromium, and libtorrent speaks BitTorrent. Where they cannot be installed, their tests are skipped.
+$(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $< && touch $@ || \
+		echo "Playwright and libtorrent cannot be installed, so the page and BitTorrent are not tested."
 
-# Magnet links and torrent files are tested with aria2. Without aria2, these tests are skipped.
-torrent: setup
-	@if command -v aria2c >/dev/null && ! $(BIN)/python -c 'import libtorrent' 2>/dev/null; then \
-		$(BIN)/python -m pip install --quiet --disable-pip-version-check 'libtorrent>=2.0.11,<3' || \
-		echo "libtorrent cannot be installed, so magnet links and torrent files are not tested."; fi
+test-tools: $(VENV)/.test-tools
 
 # The pictures of the page in the documentation.
-pictures: browser
+pictures: test-tools
 	TRIMARAN_PICTURES=1 $(BIN)/python -m pytest tests/peer/page/test_page_in_browser.py
 
 # Simulated swarms, the long ones too (a flash crowd of 500, more seeds, an outage of an hour): some minutes.
@@ -68,16 +66,12 @@ lint: setup
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p state_machine -p cluster -p peer -p trimaran
 	$(BIN)/lint-imports
 
-# The programs to compare with, as far as this machine has or may install them; each is skipped with a reason.
-.venv-bench/.installed: setup
-	@$(PYTHON) -m venv .venv-bench && (.venv-bench/bin/python -m pip install --quiet --disable-pip-version-check libtorrent || true)
-	@touch $@
-
-bench: .venv-bench/.installed
+# docs/benchmarks.md names the programs that these need.
+bench: test-tools
 	$(BIN)/python -m benchmarks.swarm
 	$(BIN)/python -m benchmarks.consensus --rounds 2 --trials 5
 
-bench-full: .venv-bench/.installed
+bench-full: test-tools
 	$(BIN)/python -m benchmarks.swarm --full
 	$(BIN)/python -m benchmarks.consensus
 
@@ -96,4 +90,4 @@ revocation: setup
 	$(BIN)/python -m chaos_tests.revocation --keep revocation
 
 clean:
-	rm -rf $(VENV) .venv-bench .pytest_cache .mypy_cache .ruff_cache build dist
+	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache build dist

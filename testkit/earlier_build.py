@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from pathlib import Path
 
 from testkit.processes import ROOT
 
 EARLIER = "759750a"  # the last build that did not know of log levels
-MISSING = f"the history of the repository does not reach back to {EARLIER}"
+MISSING = f"git is missing, or the history of the repository does not reach back to {EARLIER}"
 
 
 def unpack(tree: Path) -> dict[str, str] | None:
-    """Write that build to a new folder. Return the variables with which Python runs it; None without the history."""
+    """Write that build to a new folder. Return the variables with which Python runs it; None without git or the history."""
+    if shutil.which("git") is None:
+        return None
     archive = subprocess.run(["git", "archive", EARLIER], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         return None

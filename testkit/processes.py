@@ -154,3 +154,12 @@ def wait_until(
             raise TimeoutError(f"{what}: not within {seconds:.0f} s")
         time.sleep(0.01)
     return time.monotonic() - begun
+
+
+def wait_until_blocked(pid: int) -> None:
+    """Wait until a program that has shown a prompt waits for the answer, or has ended. Call this before sending it a
+    signal: Python overlooks one that arrives in the moment before it begins to read."""
+    state = ["ps", "-o", "state=", "-p", str(pid)]
+    wait_until(
+        lambda: subprocess.check_output(state).startswith((b"S", b"I", b"Z")), 30, "it waits for input"
+    )

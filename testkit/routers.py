@@ -72,3 +72,8 @@ def opening_ports(router: Host, protocol: str, folder: Path) -> Iterator[None]:
 
 def forwards_a_port(router: Host) -> bool:
     return "dnat" in _run(router, "nft list chain inet filter prerouting_miniupnpd")
+
+
+def received_from_outside(router: Host) -> int:
+    """The bytes that have come in over the router's uplink."""
+    return int(_run(router, "cat /proc/net/dev").partition("eth0:")[2].split()[0])

@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable
 
 
-async def until(condition: Callable[[], object], seconds: float = 10.0, what: str = "the condition") -> float:
+async def until(condition: Callable[[], object], seconds: float = 30.0, what: str = "the condition") -> float:
     """Wait until the condition (a function, or a coroutine function) holds; returns the seconds it took.
 
-    Raises `TimeoutError` after `seconds`.
+    Raises `TimeoutError` after `seconds`. The default is long, so that a slow machine fails no test.
     """
     begun = time.monotonic()
     while True:

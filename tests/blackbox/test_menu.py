@@ -18,6 +18,8 @@ from pathlib import Path
 import pytest
 from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person
 
+from testkit.processes import wait_until_blocked
+
 _STYLES = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]|\x1b\][^\x07]*\x07")
 
 
@@ -69,6 +71,7 @@ class Terminal:
         os.close(nothing)
 
     def press_ctrl_c(self) -> None:
+        wait_until_blocked(self.pid)
         os.write(self.descriptor, b"\x03")
 
     def choose(self, title: str) -> None:
@@ -94,6 +97,7 @@ class Terminal:
 
     def close(self) -> None:
         if self.pid:
+            wait_until_blocked(self.pid)
             os.kill(self.pid, signal.SIGTERM)
             os.waitpid(self.pid, 0)
         os.close(self.descriptor)
@@ -317,6 +321,7 @@ def test_ctrl_c_leaves_the_question_for_a_password(
     told.type("half of")
     told.expect("The same again:")
     assert "half of" not in told.seen
+    wait_until_blocked(told.pid)
     os.kill(told.pid, signal.SIGTERM)
     assert told.exit_code() == 130
     assert "Traceback" not in asked.seen + told.seen

@@ -12,20 +12,24 @@ import pytest
 
 from chaos_tests import run
 from chaos_tests.faults import fault, peer_faults
+from chaos_tests.history import Recorder
 from chaos_tests.profiles import SMOKE
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
+from testkit.waiting import until
 
 
 async def test_a_run_that_breaks_off_loses_no_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its users wrote on while the watchers, from whom the checkers know the log, had hung up."""
 
     async def breaks(
-        profile: object, seed: int, cluster: TrackerCluster, *_: object
+        profile: object, seed: int, cluster: TrackerCluster, swarm: object, recorder: Recorder
     ) -> list[asyncio.Task[object]]:
-        await asyncio.sleep(1)
+        operations = recorder.history.operations
+        await until(lambda: sum(operation.end == "ok" for operation in operations) > 20)
         for node_id in cluster.node_ids:  # so that there are writes on their way
             cluster.links.users[node_id].forward.set(delay_seconds=0.3)
-        await asyncio.sleep(2)
+        before = len(operations)
+        await until(lambda: len(operations) > before + 30)
         raise RuntimeError("the rig itself")
 
     monkeypatch.setattr(run, "_under_faults", breaks)

@@ -12,7 +12,7 @@ from chaos_tests import shutdown
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = """
-import asyncio
+import asyncio, sys
 from chaos_tests import shutdown
 async def main():
     try:
@@ -20,14 +20,16 @@ async def main():
         await asyncio.sleep(60)
     finally:
         print("ending", flush=True)
-        await asyncio.sleep(0.5)
+        await asyncio.to_thread(sys.stdin.read)  # until the test has sent its signals
         print("tidy", flush=True)
 shutdown.run(main())
 """
 
 
 def test_a_signal_ends_it_once_and_repeated_ones_do_not_disturb_the_tidying() -> None:
-    program = subprocess.Popen([sys.executable, "-c", PROGRAM], stdout=subprocess.PIPE, text=True, cwd=ROOT)
+    program = subprocess.Popen(
+        [sys.executable, "-c", PROGRAM], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT
+    )
     assert program.stdout is not None
     assert program.stdout.readline() == "up\n"
     program.send_signal(signal.SIGTERM)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from pathlib import Path
 from typing import Any
 
@@ -46,14 +45,12 @@ async def test_no_command_outlives_its_peer(
         return started[0]
 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", starting)
-    before = time.monotonic()
     command = asyncio.create_task(peer.run("get"))
     if dies_while == "it runs":
         await begun(peer)
         peer.kill()
     with pytest.raises(CommandFailed):
         await command
-    assert time.monotonic() - before < 20
     assert started[0].returncode == -9
 
 

@@ -67,8 +67,8 @@ async def test_a_delay_is_not_a_bandwidth_limit(link: tuple[Link, int]) -> None:
     it.forward.set(delay_seconds=0.2)
     begun = time.monotonic()
     data = b"x" * (2 << 20)
-    assert await say(port, data) == data
-    assert 0.2 <= time.monotonic() - begun < 2.0
+    assert await asyncio.wait_for(say(port, data), 6) == data  # a delay for each chunk would take longer
+    assert time.monotonic() - begun >= 0.2
 
 
 async def test_a_throttle(link: tuple[Link, int]) -> None:

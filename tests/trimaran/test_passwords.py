@@ -6,9 +6,10 @@ import os
 import pty
 import signal
 import sys
-import time
 
 import pytest
+
+from testkit.processes import wait_until_blocked
 
 ASKING = "import asyncio\nfrom trimaran.commands.passwords import type_password\nasync def ask(): print(repr(type_password('Unseen: ')))\nasyncio.run(ask())"
 
@@ -21,7 +22,7 @@ def test_a_typed_password_is_not_shown_and_signals_end_the_question(how: int | N
     shown = b""
     while b"Unseen: " not in shown:
         shown += os.read(descriptor, 65536)
-    time.sleep(0.1)
+    wait_until_blocked(pid)
     if how is None:
         os.write(descriptor, b"hush\n")
     else:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,7 +12,7 @@ import pytest
 from testkit.network_namespaces import Host, Unavailable, limited
 from testkit.people import Person, first_answer
 from testkit.processes import wait_until
-from testkit.routers import OUTSIDE, behind, forwards_a_port, opening_ports
+from testkit.routers import OUTSIDE, behind, forwards_a_port, opening_ports, received_from_outside
 
 UPLINK_BYTES_PER_SECOND = 5_000_000
 
@@ -52,28 +51,24 @@ def test_a_file_travels_by_relay_and_then_through_a_port_of_the_router(
         assert done.returncode == 0, done.stderr
     stack.callback(ana.run, "stop")
 
-    def seconds_for(name: str, way: str) -> float:
+    def transfer(name: str, way: str) -> None:
         (tmp_path / name).write_bytes(os.urandom(20_000_000))
         ana.answer("share", str(tmp_path / name), "--group", "crew")
         wait_until(lambda: way in ana.answer("status")["reachability"], 30, way)
-        began = time.monotonic()
         ben.answer("get", f"crew/{name}", "-o", str(tmp_path / "copy"))
-        seconds = time.monotonic() - began
         assert (tmp_path / "copy" / name).read_bytes() == (tmp_path / name).read_bytes()
-        return seconds
 
     ana.answer("start")
-    relayed = seconds_for("first", "by relay")
+    transfer("first", "by relay")
     assert not forwards_a_port(router), "a port is opened only on request"
     ana.answer("stop")
     ana.answer("start", "--map-port")
-    direct = seconds_for("second", f"can reach this one at https://{router.address}:")
-    print(f"by relay {relayed:.2f} s, directly {direct:.2f} s")
-    assert relayed < 2 * direct
+    transfer("second", f"can reach this one at https://{router.address}:")
 
     # Behind the same router, the file does not pass the uplink.
+    before = received_from_outside(router)
     nearby = cho.answer("get", "crew/second", "-o", str(tmp_path / "nearby"))
-    assert nearby["seconds"] < nearby["size_bytes"] / UPLINK_BYTES_PER_SECOND
+    assert received_from_outside(router) - before < nearby["size_bytes"] / 2
     ana.answer("stop")
     assert not forwards_a_port(router)
 

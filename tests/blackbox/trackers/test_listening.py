@@ -11,7 +11,7 @@ from rig import Process, run, wait_for
 from testkit.ports import free_ports
 
 
-@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="optional: this machine has no IPv6")
 def test_a_node_serves_ipv4_and_ipv6(tmp_path: Path) -> None:
     http, raft = free_ports(2)
     folder = str(tmp_path / "n1")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import socket
 import time
 import uuid
@@ -22,15 +23,14 @@ from small_trackers import (
     problem,
 )
 
+from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
+from cluster.client.failover import ANSWER_SECONDS, ATTEMPT_SECONDS
 from cluster.client.idempotency import new_key
 from peer.errors import translate_tracker_error
 from testkit.ports import free_ports
 from trimaran.common_options import DEFAULTS
 from trimaran.output import Output
-
-SOON_SECONDS = 1.5
-"""The product's bound is 1 s; the rest is for a machine that runs other tests at the same time."""
 
 
 class Unanswering:
@@ -48,34 +48,32 @@ class Unanswering:
 
 @pytest.mark.parametrize("behave", [hang, no_leader, half_an_answer, drop])
 @pytest.mark.parametrize("verb", ["read", "write"])
-async def test_moves_on_within_a_second(
+async def test_moves_on_before_an_attempt_times_out(
     tracker: StartTracker, client: MakeClient, behave: Behaviour, verb: str
 ) -> None:
     bad, good = await tracker(behave), await tracker(done)
-    trackers = client(bad, good)
-    begin = time.monotonic()
+    trackers = client(bad, good).within(ATTEMPT_SECONDS - 0.1)
     if verb == "write":
         assert (await trackers.create_group("g")).revision == 7
     else:
         assert await trackers.health()
-    assert time.monotonic() - begin < SOON_SECONDS
     assert len(bad.seen) == 1
     assert len(good.seen) == 1
 
 
-async def test_a_dead_and_a_frozen_tracker_cost_less_than_a_second(
+def test_the_next_tracker_is_asked_within_a_second() -> None:
+    assert Candidates(["a"], random.Random(1)).patience_seconds() + ANSWER_SECONDS < 1
+
+
+async def test_a_dead_and_a_frozen_tracker_are_passed_over_and_remembered(
     tracker: StartTracker, client: MakeClient
 ) -> None:
-    good = await tracker(done)
+    good, hanging = await tracker(done), await tracker(hang)
     with Unanswering() as frozen:
-        trackers = client(f"http://127.0.0.1:{free_ports(1)[0]}", frozen, good)
-        begin = time.monotonic()
-        await trackers.create_group("g")
-        assert time.monotonic() - begin < SOON_SECONDS
-        begin = time.monotonic()
-        for number in range(20):
+        trackers = client(f"http://127.0.0.1:{free_ports(1)[0]}", frozen, hanging, good)
+        for number in range(21):
             await trackers.create_group(f"g{number}")
-        assert time.monotonic() - begin < SOON_SECONDS, "what was found out is remembered"
+    assert len(hanging.seen) < 10, "what was found out is remembered"
     assert len(good.seen) == 21
 
 
@@ -130,11 +128,9 @@ async def test_a_request_that_is_too_old_is_refused_once_and_with_its_code(
 
 async def test_nobody_there_is_definite(client: MakeClient) -> None:
     trackers = client(*(f"http://127.0.0.1:{port}" for port in free_ports(2))).within(1.0)
-    begin = time.monotonic()
     with pytest.raises(Unavailable) as caught:
-        await trackers.create_group("g")
+        await asyncio.wait_for(trackers.create_group("g"), 10)
     assert caught.value.outcome == "definite"
-    assert time.monotonic() - begin < 1.6
 
 
 async def test_without_a_leader_is_definite(tracker: StartTracker, client: MakeClient) -> None:
@@ -196,8 +192,7 @@ async def test_waits_for_an_election(tracker: StartTracker, client: MakeClient) 
         return await (no_leader if time.monotonic() < until else done)(request, body)
 
     trackers = client(*[await tracker(electing) for _ in range(3)])
-    await trackers.create_group("g")
-    assert time.monotonic() - until < 2.5
+    assert (await trackers.create_group("g")).revision == 7
 
 
 async def test_a_tracker_that_returns_is_used_again(tracker: StartTracker, client: MakeClient) -> None:

@@ -7,7 +7,6 @@ import json
 import resource
 import socket
 import ssl
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -125,10 +124,12 @@ async def test_silent_connections_keep_no_user_out(tmp_path: Path) -> None:
         _, port, tls = await site_with_tls(trackers, tmp_path)
         opened = await silent_connections(port, 600)
         try:
-            begun = time.monotonic()
             async with trackers.http.get(f"https://127.0.0.1:{port}/readyz", ssl=tls) as answer:
                 assert answer.status == 200
-            assert time.monotonic() - begun < 2
+            # The user did not have to wait until the silent connections timed out.
+            opened[-1].setblocking(False)
+            with pytest.raises(BlockingIOError):
+                opened[-1].recv(1)
         finally:
             for connection in opened:
                 connection.close()

@@ -115,9 +115,10 @@ async def test_heartbeats_stop_without_a_quorum_and_come_back(trackers: Trackers
     async with stream(trackers, trackers.ben, node=1) as opened:
         await until(lambda: opened.heartbeats >= 2)
         trackers[1].consensus.cut_off = True
-        await asyncio.sleep(0.1)
-        before = opened.heartbeats
-        await asyncio.sleep(0.3)
+        async with stream(trackers, trackers.ben, node=0) as other:  # its heartbeats are the clock
+            await until(lambda: other.heartbeats >= 3)
+            before = opened.heartbeats
+            await until(lambda: other.heartbeats >= 9)
         assert opened.heartbeats == before
         trackers[1].consensus.cut_off = False
         await until(lambda: opened.heartbeats > before)

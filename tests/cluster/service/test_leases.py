@@ -171,7 +171,8 @@ def _lives(trackers: Trackers, peer: str, node: int = 0) -> bool:
 async def test_heartbeats_at_any_node_keep_a_peer_alive_and_silence_ends_it(
     tmp_path: Path, elections: int
 ) -> None:
-    async with running(tmp_path, 3, changes=QUICK) as trackers:
+    now = 0.0  # only the test moves this clock, so a slow machine ends no lease
+    async with running(tmp_path, 3, changes=QUICK, monotonic=lambda: now) as trackers:
         anna, peer = await _seeding(trackers)
         entries = len(trackers.cluster.log)
         for number in range(20):  # two and a half leases
@@ -179,13 +180,17 @@ async def test_heartbeats_at_any_node_keep_a_peer_alive_and_silence_ends_it(
             assert not reply.json["whole_wanted"]
             if elections and number % 5 == 4:
                 trackers.cluster.elect(f"n{number % 3 + 1}")
-            await asyncio.sleep(0.05)
+            await until(lambda: not any(len(node.service.renewals) for node in trackers.nodes))
+            now += 0.05
         assert all(_lives(trackers, peer, node) for node in range(3))
         logged = trackers.cluster.log[entries:]
         assert len(logged) <= 3 * 30, "heartbeats are not logged one by one"
         assert trackers[0].service.announcer.logged + trackers[1].service.announcer.logged <= 2
 
-        await until(lambda: not _lives(trackers, peer), seconds=2.0)
+        async with asyncio.timeout(30):
+            while any(_lives(trackers, peer, node) for node in range(3)):
+                now += 0.05
+                await asyncio.sleep(0.01)
         revisions = {node.machine.revision for node in trackers.nodes}
         assert len(revisions) == 1, "gone from every node at the same revision"
         swarm = await trackers.call("GET", "/v1/groups/boats/files/hull/swarm", session=anna, node=1)
@@ -207,7 +212,7 @@ async def test_a_follower_does_not_expire_anyone(tmp_path: Path) -> None:
         trackers.cluster.elect(None)
         await asyncio.sleep(0.8)
         assert _lives(trackers, peer)
-        trackers.cluster.elect("n2")
         elected = asyncio.get_running_loop().time()
-        await until(lambda: not _lives(trackers, peer), seconds=2.0)
+        trackers.cluster.elect("n2")
+        await until(lambda: not _lives(trackers, peer))
         assert asyncio.get_running_loop().time() - elected >= 0.35, "timed from the election"

@@ -6,6 +6,7 @@ import asyncio
 import os
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from cluster.api import types as t
@@ -51,6 +52,10 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
 async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    for node in peers.trackers.nodes:  # so that no regular announcement comes during the test
+        node.service.settings = msgspec.structs.replace(
+            node.service.settings, announce_seconds=600.0, lease_seconds=1800.0
+        )
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1 << 20))
     ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
@@ -72,7 +77,7 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
         await other.client.report_peer("boats", body)
     await until(lambda: me in gone)
 
-    async with asyncio.timeout(3):  # without the report, the next announcement would come after ten seconds
+    async with asyncio.timeout(20):
         while True:
             told = await ben.engine.client.show_swarm("boats", "hull.bin", manifest_id=row.manifest_id)
             if me in {peer.peer_id for peer in told.peers}:

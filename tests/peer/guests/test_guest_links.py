@@ -132,7 +132,7 @@ async def test_an_ended_link_cuts_its_transfers_and_counts_no_more(
         await answer.content.readexactly(1000)
         await ana.end_guest_link(link.url)
         with pytest.raises(aiohttp.ClientError):
-            async with asyncio.timeout(2):
+            async with asyncio.timeout(30):
                 await answer.read()
     assert await status(http, link.url) == 404
     assert await status(http, other.url) == 200

@@ -6,7 +6,6 @@ import asyncio
 import os
 import resource
 import socket
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -40,7 +39,7 @@ async def test_a_withdrawn_right_also_drops_the_bytes_in_the_kernels_buffer(
     theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, PIECE // 4)
     line.feed(seeder.piece(1, more))
     await until(lambda: len(seeder.server.uploads) == 1)
-    await asyncio.sleep(0.2)
+    await until(line.theirs.transport.get_write_buffer_size, what="the kernel's buffer is full")
     seeder.access.revocations.add("boats", EPOCH + 1, user="b")
     seeder.server.recheck()
     assert await line.ended() < PIECE // 4
@@ -83,10 +82,8 @@ async def test_a_peer_that_stops_reading_loses_its_slot(
     line.feed(seeder.piece(1, more))
     other.feed(seeder.piece(2, token=seeder.token("another")))
     await until(lambda: len(seeder.server.uploads) == 2)
-    began = time.monotonic()
     assert (await other.answer())[2] == seeder.data(2)
-    await until(lambda: not len(seeder.server.uploads))
-    assert time.monotonic() - began < 3.0
+    await until(lambda: not len(seeder.server.uploads), 10)
     assert await line.ended() < PIECE
     assert seeder.server.slots.sending == 0
 

@@ -292,7 +292,7 @@ def test_files_with_one_piece_and_with_none() -> None:
     assert empty.run_until_done(10)
 
 
-@pytest.mark.skipif(not LONG, reason="about a minute; `make swarm` runs it")
+@pytest.mark.skipif(not LONG, reason="optional: about a minute; `make swarm` runs it")
 @pytest.mark.timeout(1200)
 def test_500_leechers_that_start_together() -> None:
     swarm = Swarm(8 * MIB)

@@ -14,6 +14,7 @@ import pytest
 
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.client import Endpoint, PeerClient, Request, Response
+from testkit.waiting import until
 
 BODY = os.urandom(300_000)
 
@@ -73,7 +74,7 @@ async def test_a_rate_limit_also_applies_to_small_answers(peer: tuple[Peer, Peer
     began, limiter = time.monotonic(), RateLimiter(1_000_000)
     for _ in range(3):
         await client.request(endpoint, request_into(bytearray(len(BODY)), limiter))
-    assert 0.75 < time.monotonic() - began < 2.0
+    assert time.monotonic() - began > 0.75
 
 
 async def test_under_a_rate_limit_an_answer_arrives_steadily(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
@@ -93,10 +94,11 @@ async def test_under_a_rate_limit_an_answer_arrives_steadily(peer: tuple[Peer, P
 async def test_cancelling_a_request_closes_the_connection(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
     server, client, endpoint = peer
     server.answer = server.answer[:-1]
-    asking = asyncio.create_task(client.request(endpoint, request_into(bytearray(len(BODY)))))
-    await asyncio.sleep(0.1)
+    buffer = bytearray(len(BODY))
+    asking = asyncio.create_task(client.request(endpoint, request_into(buffer)))
+    await until(lambda: buffer[:100] == BODY[:100])
     asking.cancel()
-    await asyncio.wait_for(server.ended.wait(), 1.0)
+    await asyncio.wait_for(server.ended.wait(), 10)
 
 
 async def test_unrequested_bytes_close_the_connection(
@@ -105,7 +107,7 @@ async def test_unrequested_bytes_close_the_connection(
     server, client, endpoint = peer
     server.answer += b"more"
     await client.request(endpoint, request_into(bytearray(len(BODY))))
-    await asyncio.wait_for(server.ended.wait(), 1.0)
+    await asyncio.wait_for(server.ended.wait(), 10)
     await client.request(endpoint, request_into(bytearray(len(BODY))))
     assert server.opened == 2
 

@@ -50,7 +50,7 @@ async def test_one_peer_finds_the_port_that_another_left(
     try:
         liar, _ = await asyncio.get_running_loop().create_datagram_endpoint(Nonsense, local_addr=(ip, 0))
     except OSError:
-        pytest.skip("this machine has no IPv6")
+        pytest.skip("optional: this machine has no IPv6")
     found: list[str] = []
     with private_dht(Host("loopback", host), tmp_path / "dht.log") as (_, port):
         dht = Dht([liar.get_extra_info("sockname")[:2], (ip, port)])
