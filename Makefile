@@ -85,8 +85,9 @@ chaos-nightly: setup
 chaos-long: setup
 	$(BIN)/python -m chaos_tests.run long --seconds $$(($(HOURS) * 3600)) $(if $(SEED),--seed $(SEED))
 
-# From the acknowledgement of a removal to the last byte served: 50 kicks and other withdrawals, then a blackout.
+# The whole table of access. Then the time from the acknowledgement of a removal to the last byte served, and a blackout.
 revocation: setup
+	TRIMARAN_FULL=1 $(BIN)/python -m pytest -n $(JOBS) tests/access
 	$(BIN)/python -m chaos_tests.revocation --keep revocation
 
 clean:

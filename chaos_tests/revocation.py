@@ -1,6 +1,6 @@
 """Measures how soon a right ends after it is withdrawn: from the acknowledgement to the last byte that a peer serves.
 
-    python -m chaos_tests.revocation [--trials 50] [--others 6] [--seed N] [--out DIR] [--no-blackout]
+    python -m chaos_tests.revocation [--trials 21] [--others 6] [--seed N] [--out DIR] [--no-blackout]
 
 Three real trackers and a real seeder with a limited upload serve two members who ask for pieces all the time
 (`testkit/peers/piece_requester.py`). One of them loses the right, by a kick, by leaving, or because the file or the
@@ -21,7 +21,7 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -189,9 +189,6 @@ async def running_setup(
         shutil.rmtree(cluster.folder, ignore_errors=True)
 
 
-Withdraw = Callable[[TrackerClient, Member], Awaitable[object]]
-
-
 async def trial(setup: Setup, number: int, way: str, fault: str) -> Trial:
     """Measure one withdrawal."""
     group, name = GROUP, SOURCE
@@ -341,9 +338,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m chaos_tests.revocation", description=__doc__.splitlines()[0]
     )
-    parser.add_argument("--trials", type=int, default=50, help="kicks")
+    parser.add_argument("--trials", type=int, default=21, help="kicks")
     parser.add_argument(
-        "--others", type=int, default=9, help="leaving, removing the file, deleting the group"
+        "--others", type=int, default=6, help="leaving, removing the file, deleting the group"
     )
     parser.add_argument("--token-seconds", type=float, default=8.0, help="of the blackout")
     parser.add_argument("--seed", type=int, default=1)

@@ -62,6 +62,14 @@ REJECTIONS_LEVEL: Final = 2
 USER_TOKENS_LEVEL: Final = 2
 
 
+# From this level on, the state knows since when a group has had a file, and has allowed guest links.
+GUEST_GRANTS_LEVEL: Final = 3
+
+
+# From this level on, a new password and the removal of a peer end the group links that the user made.
+STOLEN_LINKS_LEVEL: Final = 3
+
+
 class NewerLogError(ValueError):
     """The log, or a snapshot, was written by a newer version. This node must stop until it is upgraded."""
 

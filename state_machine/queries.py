@@ -6,6 +6,7 @@ the answer must be up to date.
 
 from __future__ import annotations
 
+import hashlib
 import heapq
 import hmac
 from collections.abc import Iterable, Iterator
@@ -215,6 +216,18 @@ def show_group(state: State, group: str, caller: str) -> GroupInfo | None:
 def allows_guest_links(state: State, group: str) -> bool:
     row = state.groups.get(group)
     return row is not None and row.guest_links
+
+
+def guest_grant(state: State, group: str, name: str, user: str, session_id: str) -> str | None:
+    """Return the grant of a user to give a file to guests, in hex; None if the user may not.
+
+    It is a hash of when each condition began. So a grant that has ended never returns, even if its conditions do.
+    """
+    row, member, file = state.groups.get(group), state.members.get(group, user), state.files.get(group, name)
+    if row is None or member is None or file is None or not row.guest_links:
+        return None
+    beginnings = f"{session_id} {member.epoch} {row.guest_links_revision} {file.first_revision}"
+    return hashlib.sha256(beginnings.encode()).hexdigest()[:32]
 
 
 def fallback_secret(state: State, group: str) -> str:

@@ -120,14 +120,17 @@ def _crashed(error: BaseException, home: Path) -> TrimaranError:
     import traceback
     from datetime import UTC, datetime
 
+    from cluster.api.safe_logs import without_secrets
     from peer.api import Exit, TrimaranError
 
+    details = without_secrets("".join(traceback.format_exception(error)))
     name = f"crash-{datetime.now(UTC):%Y%m%dT%H%M%S%fZ}.log"
     hint = "No crash log could be written."
     for folder in (home, Path("/tmp")):  # noqa: S108 - see above
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (folder / name).write_text("".join(traceback.format_exception(error)), encoding="utf-8")
+            (folder / name).touch(mode=0o600, exist_ok=False)
+            (folder / name).write_text(details, encoding="utf-8", errors="backslashreplace")
         except OSError:
             continue
         hint = f"The details are in {folder / name}; please report them."

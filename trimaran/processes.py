@@ -37,6 +37,7 @@ class BackgroundCommand:
         self._log = log
         self.ready: dict[str, Any] = {}  # the document
         with log.open("ab") as stderr:
+            os.fchmod(stderr.fileno(), 0o600)
             self._process = subprocess.Popen(  # noqa: S603 - our own command
                 module_command("trimaran", *arguments, "--json"),
                 stdin=subprocess.DEVNULL,

@@ -416,7 +416,10 @@ class FilesAnswer(Answer, frozen=True, kw_only=True):
 
 
 class FileAnswer(Answer, frozen=True, kw_only=True):
+    """`guest_grant` is set when a file is read that the caller may give to guests. A guest link ends when it changes."""
+
     file: FileView
+    guest_grant: str | None = None
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):

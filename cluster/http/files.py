@@ -53,7 +53,10 @@ async def show_file(service: Service, request: Request) -> t.FileAnswer:
     info = queries.show_file(service.machine.state, request.group, request.params["name"])
     if info is None:
         raise file_not_found(request)
-    return t.FileAnswer(file=file_view(info))
+    grant = queries.guest_grant(
+        service.machine.state, info.group, info.name, request.user, request.session.session_id
+    )
+    return t.FileAnswer(file=file_view(info), guest_grant=grant)
 
 
 async def publish_file(service: Service, request: Request) -> t.FileAnswer:

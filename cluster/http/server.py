@@ -21,10 +21,10 @@ from itertools import islice
 from typing import Any, Final
 
 from aiohttp import web
-from aiohttp.http_exceptions import HttpProcessingError
 
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakePace, network_of, shake_hands
+from cluster.api.safe_logs import server_log
 from cluster.http.dispatcher import HANDLERS, Dispatcher
 from cluster.service.budget import SLICE_BYTES
 from cluster.service.service import Service
@@ -44,6 +44,7 @@ def make_runner(service: Service) -> web.ServerRunner:
     """Return a server for all routes. The caller adds its sites, which are the addresses to listen on."""
     server = _Server(
         service,
+        logger=server_log(log.name),
         access_log=None,
         keepalive_timeout=service.settings.idle_seconds,
         max_line_size=8_190,
@@ -131,10 +132,6 @@ class _Server(web.Server):
         if self._strangers.release(connection):
             self._close(self._users.take(connection, user))
 
-    def __call__(self) -> web.RequestHandler:
-        """Create the handler of a new connection. asyncio calls this."""
-        return _Connection(self, loop=self._loop, **self._kwargs)
-
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
         transport.set_write_buffer_limits(SLICE_BYTES)  # the default for TLS is eight times as much
@@ -161,12 +158,3 @@ class _Server(web.Server):
                 break
             del self._silent[connection]
             self._close(connection)
-
-
-class _Connection(web.RequestHandler):
-    def log_exception(self, *args: Any, **kw: Any) -> None:
-        """Log malformed requests at the level debug only, because port scanners send many of them."""
-        if isinstance(kw.get("exc_info"), HttpProcessingError | ConnectionError):
-            self.logger.debug(*args, **kw)
-        else:
-            super().log_exception(*args, **kw)

@@ -61,7 +61,7 @@ class Descriptions:
             info = _info(link, swarm.manifest.layout, await self._sha1_hashes(link, swarm, on_progress))
             if seed:
                 await asyncio.to_thread(
-                    write_durably, self._seeding.torrent_file(link), bencode({b"info": info})
+                    write_durably, self._seeding.torrent_file(link), bencode({b"info": info}), mode=0o600
                 )
             link.torrent, link.info_hash, link.is_seeded = str(torrent), _sha1(bencode(info)).hex(), seed
             await asyncio.to_thread(write_durably, torrent, _torrent(link, info, url), mode=0o600)

@@ -3,6 +3,9 @@
 A link has a secret of its own, and stands for one version of a file. It ends with its time, with the right of its maker,
 and when this peer no longer shares the file. `PeerSession` makes, lists and ends links here, and `server.py` looks up the
 link of each request. An ended link is forgotten, and cannot count again.
+
+The peer may have been off when a right ended. So each link keeps the grant that the trackers named when it was made
+(`state_machine/queries.py` `guest_grant`). After a start, it is served only when they have named the same grant again.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from msgspec import Struct
 
 from cluster.client.errors import TrackerError
 from peer.api import Exit, GuestAddress, GuestLinkReport, Limits, PeerSettings, State, TrimaranError
-from peer.errors import translate_tracker_error
+from peer.errors import is_refusal, translate_tracker_error
 from peer.home.state_db import ShareKey, StateDatabase
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.storage.content import SourceChangedError
@@ -32,6 +35,7 @@ log = logging.getLogger("trimaran.peer.guests")
 
 LINKS_MAX: Final = 1000
 SECRET_BYTES: Final = 16
+RETRY_SECONDS: Final = 1.0  # while no tracker confirms a grant
 _SETTING: Final = "guest-links"
 
 
@@ -52,6 +56,7 @@ class GuestLink(Struct, kw_only=True):
     metalink: str | None = None
     info_hash: str = ""  # of its torrent, in hex
     is_seeded: bool = False  # by BitTorrent's own protocol
+    grant: str | None = None  # None with trackers or homes of earlier builds
 
     @property
     def link_id(self) -> str:
@@ -99,7 +104,10 @@ class GuestLinks:
         self.address = address or saved.address
         self.url = saved.url
         self._links = {link.secret: link for link in saved.links}
-        self._is_allowed: dict[str, bool] = {}  # by group; unknown until a tracker told it
+        # Secrets of links: those that are not served until their grant is confirmed, and those to ask about.
+        self._unconfirmed = set(self._links)
+        self._to_confirm: set[str] = set()
+        self._is_confirmation_due = asyncio.Event()
         self._is_saved = True
         self._saving = asyncio.Lock()
         self.on_change: Callable[[], None] = lambda: None
@@ -123,7 +131,7 @@ class GuestLinks:
         if (
             self._links.get(link.secret) is not link
             or self._has_ended(link)
-            or not self._is_allowed.get(link.group)
+            or link.secret in self._unconfirmed
             or self._context.agent.credentials.token(link.group)
             is None  # this user may be no member any more
             or swarm is None
@@ -139,14 +147,16 @@ class GuestLinks:
         return (
             link.expires_ms <= time.time() * 1000
             or link.made_by != self._context.user
-            or self._is_allowed.get(link.group) is False
+            or self._context.agent.credentials.session_error is not None
             or record is None
             or record.state is State.WAITING  # the file is not in the group any more, or this user is not
         )
 
     def check(self) -> None:
         """Forget the links that have ended. Called whenever a right may have changed, and about once a second."""
-        ended = [link for link in self if self._has_ended(link)]
+        self._forget([link for link in self if self._has_ended(link)])
+
+    def _forget(self, ended: list[GuestLink]) -> None:
         for link in ended:
             del self._links[link.secret]
             self._is_saved = False
@@ -157,8 +167,42 @@ class GuestLinks:
 
     def set_allowed(self, group: str, allowed: bool) -> None:
         """The owner of a group allows guest links, or does not. Called whenever a tracker tells it."""
-        self._is_allowed[group] = allowed
-        self.check()
+        links = [link for link in self if link.group == group]
+        self._confirm_soon(links)  # events may have been missed
+        if not allowed:
+            # Only the grant ends a link, because this news may be older than the link.
+            self._unconfirmed.update(link.secret for link in links)
+            self._forget([link for link in links if link.grant is None])
+
+    def _confirm_soon(self, links: list[GuestLink]) -> None:
+        self._to_confirm.update(link.secret for link in links)
+        self._is_confirmation_due.set()
+
+    async def keep_confirming(self) -> None:
+        """Ask the trackers for the grants that are due, one at a time, until cancelled."""
+        while True:
+            await self._is_confirmation_due.wait()
+            while self._to_confirm:
+                if (link := self._links.get(self._to_confirm.pop())) is not None:
+                    await self._confirm(link)
+            self._is_confirmation_due.clear()
+            self.on_change()
+
+    async def _confirm(self, link: GuestLink) -> None:
+        try:
+            is_granted = (
+                await self._context.client.show_file(link.group, link.name)
+            ).guest_grant == link.grant
+        except TrackerError as error:
+            if not is_refusal(error):
+                self._to_confirm.add(link.secret)
+                await asyncio.sleep(RETRY_SECONDS)
+                return
+            is_granted = False
+        if not is_granted and link.secret in self._links:
+            self._forget([link])
+        if link.secret not in self._to_confirm:  # else there is news that this answer may not know
+            self._unconfirmed.discard(link.secret)
 
     # --- making and ending ----------------------------------------------------------------------
 
@@ -167,17 +211,18 @@ class GuestLinks:
         context = self._context
         try:
             await context.agent.ensure_token(group)
-            self.set_allowed(group, (await context.client.list_revocations(group)).guest_links)
-            file = (await context.client.show_file(group, name)).file
+            answer = await context.client.show_file(group, name)
+            is_allowed = (await context.client.list_revocations(group)).guest_links
         except TrackerError as error:
             raise translate_tracker_error(error) from error
-        if not self._is_allowed[group]:
+        if not is_allowed:
             raise TrimaranError(
                 f"The owner of {group} has not allowed guest links.",
                 exit_code=Exit.DENIED,
                 code="guest-links-off",
                 hint=f"The owner can allow them: trimaran group links {group} on",
             )
+        file = answer.file
         record = context.catalog.records.get((group, name, file.manifest_id))
         if record is None or record.state is not State.COMPLETE:
             raise TrimaranError(
@@ -205,8 +250,10 @@ class GuestLinks:
             made_by=context.user,
             made_ms=now_ms,
             expires_ms=now_ms + valid_seconds * 1000,
+            grant=answer.guest_grant,
         )
         self._links[link.secret] = link
+        self._confirm_soon([link])  # the event that ends it may have come before this answer
         self._is_saved = False
         if not await self._save():
             self._links.pop(link.secret, None)
@@ -258,7 +305,7 @@ class GuestLinks:
 
     async def stop(self) -> None:
         """Save how much was fetched."""
-        if self._links:
+        if self._links or not self._is_saved:
             await self._save()
 
     def report(self, link: GuestLink) -> GuestLinkReport:

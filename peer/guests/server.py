@@ -36,7 +36,7 @@ from peer.guests.descriptions import Descriptions
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.guests.seeding import Seeding
 from peer.manifest import Layout, Span
-from peer.sharing.connections import LimitedServer
+from peer.sharing.connections import SERVER_NAME, LimitedServer
 from peer.sharing.uploads import Uploads, reset
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
@@ -61,6 +61,7 @@ class GuestServer:
     def __init__(self, context: GuestContext, links: GuestLinks, uploads: Uploads) -> None:
         self._context = context
         self._links = links
+        self._had_links = len(links) > 0
         self._uploads = uploads
         self._transfers: dict[asyncio.Transport, GuestLink] = {}
         self._runner: web.ServerRunner | None = None
@@ -85,13 +86,15 @@ class GuestServer:
             await self._save_address()
 
     async def keep_open(self) -> None:
-        """Open the server if there are links. Try again while another program has its port."""
-        while len(self._links):
+        """Open the server if there were links at the start. Try again while another program has its port."""
+        is_wanted = self._had_links  # their guests are told if they have ended meanwhile
+        while is_wanted:
             try:
                 await self.open()
             except TrimaranError as error:
                 log.warning("guest links do not work: %s", error.message)
                 await asyncio.sleep(RETRY_SECONDS)
+                is_wanted = len(self._links) > 0
             else:
                 return
 
@@ -217,9 +220,17 @@ class GuestServer:
             "Content-Security-Policy": "default-src 'none'; sandbox",
             "Content-Type": "application/octet-stream",
             "ETag": tag,
+            "Server": SERVER_NAME,
             "Vary": "Accept",
             "X-Content-Type-Options": "nosniff",
         }
+        # RFC 9110, 13.2.2. Only If-None-Match accepts a weak tag.
+        if "If-Match" in request.headers and not _tags(request, "If-Match") & {"*", tag}:
+            return _plain(412, "This is another version of the file.")
+        if _tags(request, "If-None-Match") & {"*", tag, f"W/{tag}"}:
+            return web.Response(
+                status=304, headers={name: headers[name] for name in ("Cache-Control", "ETag", "Vary")}
+            )
         asked = _RANGE.fullmatch(request.headers.get("Range", "").strip())
         is_part = asked is not None and asked[0] != "bytes=-" and size_bytes > 0
         if is_part and request.headers.get("If-Range", tag) == tag:
@@ -314,6 +325,10 @@ def _entries(layout: Layout, folder: list[str]) -> list[tuple[str, int, bool]]:
             name, slash, _ = path.removeprefix(prefix).partition("/")
             found[name, bool(slash)] = found.get((name, bool(slash)), 0) + size_bytes
     return [(name, size_bytes, is_folder) for (name, is_folder), size_bytes in sorted(found.items())]
+
+
+def _tags(request: web.BaseRequest, header: str) -> set[str]:
+    return {tag.strip() for line in request.headers.getall(header, ()) for tag in line.split(",")}
 
 
 def _is_browser(request: web.BaseRequest) -> bool:

@@ -36,6 +36,7 @@ class SignIn(Struct, frozen=True):
     session: str
     expires_at: str = ""
     since_seconds: float = 0.0  # by this machine's clock
+    is_refused: bool = False  # by the trackers, when the peer asked them last
 
 
 def load_sign_in(home: Path) -> SignIn | None:
@@ -83,6 +84,12 @@ class Identity:
                 return False
             self._save_sign_in(SignIn(sign_in.user, session, expires_at, time.time()))
             return True
+
+    def note_refusal(self, sign_in: SignIn) -> None:
+        """Save that the trackers refuse `sign_in`, unless it was replaced meanwhile. Blocks. Raises OSError."""
+        with self._sign_in_lock:
+            if self.sign_in is sign_in:
+                self._save_sign_in(msgspec.structs.replace(sign_in, is_refused=True))
 
     def _save_sign_in(self, sign_in: SignIn | None) -> None:
         if sign_in is None:

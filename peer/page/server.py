@@ -1,6 +1,6 @@
 """The server of the page: HTTP on 127.0.0.1, for the browsers of this machine's user.
 
-`LocalSession` starts it when the user opens the page, and again with each `trimaran peer run`.
+`LocalSession` starts it when the user opens the page.
 
     GET  /                          the page and its files
     POST /api/enter                 {"code"} → {"token"}
@@ -22,14 +22,13 @@ import orjson
 from aiohttp import web
 
 from peer.api import Exit, TrimaranError
-from peer.home.state_db import StateDatabase
 from peer.page.access import PageAccess
 from peer.page.actions import Actions, PageSession, Perform
 from peer.page.board import Board
 from peer.page.dropped_files import save_copy
 from peer.page.followed import FollowedDocuments
 from peer.page.groups import GroupDocuments
-from peer.page.site import HEADERS, json_answer, json_body, local_site, refuse, require_this_user
+from peer.page.site import HEADERS, json_answer, json_body, local_site, refuse, site_runner
 from peer.page.transfers import TransferDocuments
 
 log = logging.getLogger("trimaran.peer.page")
@@ -43,8 +42,11 @@ RETRY_SECONDS: Final = 5.0  # after an unexpected error
 class PageServer:
     """`perform` performs a verb of `session`."""
 
-    def __init__(self, session: PageSession, database: StateDatabase, perform: Perform) -> None:
-        self._access = PageAccess(database)
+    def __init__(self, session: PageSession, perform: Perform) -> None:
+        self._access = PageAccess()
+        self._streams: set[web.RequestHandler] = set()  # connections on which events are sent
+        self._port = 0
+        self._opening = asyncio.Lock()
         self._board = Board()
         self._actions = Actions(self._board, session, perform)
         self._documents = (
@@ -59,17 +61,10 @@ class PageServer:
 
     async def open(self) -> str:
         """Start the server if it does not run. Return the page's address, with a new code. Raises TrimaranError."""
-        if self._runner is None:
-            await self._start()
-        return f"http://127.0.0.1:{self._access.port}/#{self._access.new_code()}"
-
-    async def restore(self) -> None:
-        """Start the server again if the page was open before, so that its tabs go on."""
-        if self._access.port and self._runner is None:
-            try:
+        async with self._opening:
+            if self._runner is None:
                 await self._start()
-            except TrimaranError as error:
-                log.warning("the page is not served: %s", error.message)
+        return f"http://127.0.0.1:{self._port}/#{self._access.new_code()}"
 
     async def _start(self) -> None:
         app = local_site("index.html", self._access.is_valid)
@@ -77,15 +72,20 @@ class PageServer:
         app.router.add_get("/api/events", self._send_events)
         app.router.add_post("/api/do/{action}", self._do)
         app.router.add_put("/api/files/{group}/{name}", self._save_copy)
-        runner = web.AppRunner(app, access_log=None, auto_decompress=False, shutdown_timeout=0.1)
+        runner = site_runner(app, shutdown_seconds=0.1)
         await runner.setup()
         try:
-            port = await _listen(runner, self._access.port)
-            await self._access.save_port(port)
+            self._port = await _listen(runner)
         except BaseException:
             await runner.cleanup()
             raise
         self._runner = runner
+
+    def end_access(self) -> None:
+        """End all codes and tokens, because the sign-in for which they were made has ended."""
+        self._access.end_all()
+        for stream in self._streams:
+            stream.force_close()
 
     async def stop(self) -> None:
         await self._actions.stop()
@@ -99,9 +99,8 @@ class PageServer:
     # --- who may ask ----------------------------------------------------------------------------
 
     async def _enter(self, request: web.Request) -> web.Response:
-        await require_this_user(request)
         code = (await json_body(request)).get("code")
-        token = await self._access.enter(code) if isinstance(code, str) else None
+        token = self._access.enter(code) if isinstance(code, str) else None
         if token is None:
             hint = "Open the page again, in a terminal: trimaran open"
             return refuse(403, "code-used", "This address was used already, or is too old.", hint)
@@ -124,6 +123,7 @@ class PageServer:
         if not self._reading:
             self._reading = [asyncio.create_task(_keep_reading(each)) for each in self._documents]
         tab = self._board.open_tab()
+        self._streams.add(request.protocol)
         try:
             while True:
                 try:
@@ -136,6 +136,7 @@ class PageServer:
         except ConnectionError:
             return response  # the tab was closed
         finally:
+            self._streams.discard(request.protocol)
             self._board.close_tab(tab)
             if not self._board.has_tabs:
                 self._stop_reading()
@@ -155,10 +156,10 @@ async def _keep_reading(documents: TransferDocuments | GroupDocuments | Followed
             await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _listen(runner: web.AppRunner, preferred: int) -> int:
-    """Listen on the preferred port, on one of the usual ports, or on any. Return the port."""
+async def _listen(runner: web.AppRunner) -> int:
+    """Listen on one of the usual ports, or on any. Return the port."""
     usual = range(PORT_FIRST, PORT_FIRST + PORTS)
-    for port in dict.fromkeys([preferred or PORT_FIRST, *usual, 0]):
+    for port in (*usual, 0):
         site = web.TCPSite(runner, "127.0.0.1", port)
         try:
             await site.start()

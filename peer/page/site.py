@@ -2,7 +2,7 @@
 
 Every web site that the user visits can send requests to 127.0.0.1. Therefore requests need a token (`access.py`), must
 name this machine as their `Host` (else a site could point its own name to 127.0.0.1), and must not come from another
-site.
+site, or from another user of this machine.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import msgspec
 import orjson
 from aiohttp import web
 
+from cluster.api.safe_logs import server_log
 from peer.api import Exit, TrimaranError
 from peer.page.access import is_of_this_user
 from peer.page.actions import described
@@ -60,7 +61,7 @@ def local_site(first_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        refusal = _refusal(request, is_valid)
+        refusal = await _refusal(request, is_valid)
         if refusal is None:
             try:
                 response = await handler(request)
@@ -86,8 +87,19 @@ def local_site(first_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
     return app
 
 
-def _refusal(request: web.Request, is_valid: Callable[[str], bool]) -> web.Response | None:
+def site_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRunner:
+    """Return the runner of a site. When it stops, requests have `shutdown_seconds` to finish."""
+    logger = server_log("trimaran.peer.page")
+    return web.AppRunner(
+        app, logger=logger, access_log=None, auto_decompress=False, shutdown_timeout=shutdown_seconds
+    )
+
+
+async def _refusal(request: web.Request, is_valid: Callable[[str], bool]) -> web.Response | None:
     """Return the answer to a request that is not allowed."""
+    client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
+    if not (client and server and await asyncio.to_thread(is_of_this_user, client, server)):
+        return refuse(403, "other-user", "This page answers only programs of the user who runs this peer.")
     host = request.headers.get("Host", "")
     try:
         is_local = urlsplit(f"//{host}").hostname in _HOSTS
@@ -104,15 +116,6 @@ def _refusal(request: web.Request, is_valid: Callable[[str], bool]) -> web.Respo
     if request.path != "/api/enter" and not (kind == "Bearer" and is_valid(token)):
         return refuse(401, "not-entered", "This browser has not been let in.", "In a terminal: trimaran open")
     return None
-
-
-async def require_this_user(request: web.Request) -> None:
-    """Raise TrimaranError for a request from another user of this machine."""
-    client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
-    if not (client and server and await asyncio.to_thread(is_of_this_user, client[1], server[1])):
-        raise TrimaranError(
-            "This page belongs to another user of this computer.", exit_code=Exit.DENIED, code="other-user"
-        )
 
 
 async def json_body(request: web.Request) -> dict[str, Any]:

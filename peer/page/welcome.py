@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from peer.page.site import json_answer, json_body, local_site, require_this_user
+from peer.page.site import json_answer, json_body, local_site, site_runner
 
 
 async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str], Awaitable[str]]) -> None:
@@ -21,7 +21,6 @@ async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str],
     has_begun, one_at_a_time = asyncio.Event(), asyncio.Lock()
 
     async def answer(request: web.Request) -> web.Response:
-        await require_this_user(request)
         body = await json_body(request)
         name, link = body.get("name"), body.get("link")
         if not (isinstance(name, str) and name and isinstance(link, str)):
@@ -35,7 +34,7 @@ async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str],
 
     app = local_site("welcome.html", lambda token: token.isascii() and secrets.compare_digest(token, code))
     app.router.add_post("/api/begin", answer)
-    runner = web.AppRunner(app, access_log=None, auto_decompress=False, shutdown_timeout=2.0)
+    runner = site_runner(app, shutdown_seconds=2.0)
     await runner.setup()
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -18,7 +18,7 @@ import asyncio
 import errno
 import os
 import socket
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
@@ -132,6 +132,7 @@ class Engine:
             user=self.user,
         )
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
+        self.on_session_ended: Callable[[], None] = lambda: None
         self.listen_address = ""
         self.port_mapping: PortMapping | None = None
         self._limits = Limits()
@@ -155,6 +156,7 @@ class Engine:
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
         self.run_in_background(self._trial_fetch.run(self.listen_address))
+        self.run_in_background(self.guest_links.keep_confirming())
         await self.agent.start()
         await self.downloads.restore(resume=resume)
         if resume:
@@ -254,6 +256,8 @@ class Engine:
 
     def serving_report(self) -> str:
         """Return what is known of whether other peers can download from this one, as sentences for the user."""
+        if self.identity.sign_in is not None and self.identity.sign_in.is_refused:
+            return "This peer serves nobody, because its session has ended."
         return f"{self.agent.reachability.report} {self._trial_fetch.report}".strip()
 
     # --- for the piece server -------------------------------------------------------------------
@@ -325,6 +329,10 @@ class Engine:
         self.links.close_unauthorized()
         self.downloads.rights_changed()
         self.guest_links.check()
+
+    def session_ended(self) -> None:
+        self.rights_changed()
+        self.on_session_ended()
 
     def join_requests_changed(self) -> None:
         self.settings.on_join_requests()

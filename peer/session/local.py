@@ -53,6 +53,7 @@ from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.session.remote import remote_session
 from peer.sharing.connections import raise_descriptor_limit
+from peer.tracker.saved_rights import forget_saved_rights
 from peer.tracker.trackers import Trackers
 
 OPEN_SECONDS_MAX: Final = 5.0
@@ -108,7 +109,7 @@ class LocalSession(AccountSession):
         self._control_server = control_socket.ControlServer(home, self._answer_call)
         self._engine_lock = asyncio.Lock()
         self._limits_lock = asyncio.Lock()
-        self._page = PageServer(self, self.database, self._answer_call)
+        self._page = PageServer(self, self._answer_call)
         self.is_peer_run = False
         self._is_serving = False  # whether `serve_forever` was called
         self._is_closing = False
@@ -142,6 +143,7 @@ class LocalSession(AccountSession):
             if self.engine is None:
                 trackers = self._trackers_for_engine()
                 engine = Engine(self._settings, self._home, self.database, self.identity, trackers)
+                engine.on_session_ended = self._page.end_access
                 try:
                     await engine.start(resume=resume)
                 except BaseException:
@@ -158,11 +160,14 @@ class LocalSession(AccountSession):
                 await engine.stop()
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
-        """Restart the engine if it runs, because an engine belongs to one signed-in user."""
-        was_running = self.engine is not None
+        """Restart the engine if it runs, because an engine belongs to one sign-in. So do the page's tokens."""
+        was_running = self.engine is not None or self._is_serving
+        self._page.end_access()
         await self._stop_engine()
         await super()._set_sign_in(sign_in)
-        if was_running and sign_in is not None:
+        if sign_in is None:
+            await asyncio.to_thread(forget_saved_rights, self.database)
+        elif was_running:
             await self.start_engine(resume=True)
 
     # --- trackers -------------------------------------------------------------------------------
@@ -360,8 +365,6 @@ class LocalSession(AccountSession):
         await engine.downloads.resume_all()
         engine.follower.start()
         engine.run_in_background(engine.guest_server.keep_open())
-        if is_peer_run:
-            await self._page.restore()
         if on_ready is not None:
             on_ready()
         await asyncio.Event().wait()

@@ -25,9 +25,11 @@ from aiohttp import web
 from cluster.api.certificates import peer_id_of
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, network_of, shake_hands
+from cluster.api.safe_logs import server_log
 
 log = logging.getLogger("trimaran.peer.connections")
 
+SERVER_NAME: Final = "Trimaran"
 CONNECTIONS_MAX: Final = 1024
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 STRANGER_SECONDS_MAX: Final = 30.0  # then a connection without a valid token is closed
@@ -46,7 +48,7 @@ class LimitedServer(web.Server):
         self, handler: Any, *, tls: ssl.SSLContext | None, slots_max: int = CONNECTIONS_MAX, **options: Any
     ) -> None:
         # aiohttp would unpack a compressed body of any size, also that of a refused request.
-        super().__init__(handler, auto_decompress=False, **options)
+        super().__init__(handler, auto_decompress=False, logger=server_log(log.name), **options)
         self._tls = tls
         slots = min(slots_max, connections_max())
         self._handshakes = Acceptor(self._shake_hands, pending_max=slots // 8, log=log)
@@ -58,6 +60,10 @@ class LimitedServer(web.Server):
         # Connections through a relay: the IP address of the caller.
         self._relayed: dict[web.RequestHandler, str] = {}
         self._socket: socket.socket | None = None
+
+    def __call__(self) -> web.RequestHandler:
+        """Create the handler of a new connection. asyncio calls this."""
+        return _Connection(self, loop=self._loop, **self._kwargs)
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
         """Accept connections; returns the address in use. Raises OSError."""
@@ -130,6 +136,15 @@ class LimitedServer(web.Server):
     def _end_deadline(self, connection: web.RequestHandler) -> None:
         if (deadline := self._deadlines.pop(connection, None)) is not None:
             deadline.cancel()
+
+
+class _Connection(web.RequestHandler):
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        """Name no versions, also in the answers that aiohttp itself gives to malformed requests."""
+        resp.headers["Server"] = SERVER_NAME
+        return await super().finish_response(request, resp, start_time)
 
 
 def connections_max() -> int:

@@ -213,6 +213,7 @@ class PieceServer:
             manifest_id, resource, index = match.groups()
             route = self.routes.get((request.method, resource, index is not None))
             if route is not None:
+                await self._authorizer.wait_while_held(self._authenticate(request).group)
                 return await route(request, manifest_id, int(index or 0))
         elif (request.method, request.raw_path) == ("GET", HELLO_PATH):
             return _json(200, {"peer_id": self._peer_id})

@@ -7,6 +7,7 @@ whether or not a tracker answers.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
@@ -37,6 +38,24 @@ class Authorizer:
         self.on_unknown_key: Callable[[], None] = lambda: None  # called for a token that names an unknown key
         self._wall_ms = wall_ms
         self._known: OrderedDict[str, Claims] = OrderedDict()  # by token
+        self._held: dict[str, asyncio.Event] = {}  # by group
+
+    def hold(self, group: str) -> None:
+        """Let the requests of a group wait: rights may have ended while this peer did not watch it."""
+        self._held.setdefault(group, asyncio.Event())
+
+    def release(self, group: str) -> None:
+        """The trackers have listed the group's revocations, or they cannot be asked."""
+        if (held := self._held.pop(group, None)) is not None:
+            held.set()
+
+    def release_all(self) -> None:
+        for group in list(self._held):
+            self.release(group)
+
+    async def wait_while_held(self, group: str) -> None:
+        if (held := self._held.get(group)) is not None:
+            await held.wait()
 
     def set_keys(self, keys: Iterable[VerifyingKey]) -> None:
         """Replace the keys, and forget which tokens were valid."""
@@ -78,6 +97,7 @@ class Authorizer:
         """Return whether claims that `check` returned are still valid, for this version of a file if one is given."""
         return (
             claims.expires_at_ms > self._wall_ms()
+            and claims.key_id in self.keys
             and not self.revocations.covers(claims, manifest_id)
             and not self.is_quarantined(claims.group, claims.peer_id)
         )

@@ -47,6 +47,7 @@ class TrackerAgent:
     ) -> None:
         self.clock = clock
         self._events = events
+        self._authorizer = authorizer
         self._tasks: set[asyncio.Task[None]] = set()
         self._heard_at = float("-inf")
         self.trackers_unreachable = False
@@ -135,8 +136,11 @@ class TrackerAgent:
             self._events.trackers_reachable()
 
     async def _keep_checking_silence(self) -> None:
+        started_at = time.monotonic()
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             if not self.trackers_unreachable and time.monotonic() - self._heard_at > SILENCE_SECONDS_MAX:
                 self.trackers_unreachable = True
                 self._events.trackers_unreachable()
+            if self.trackers_unreachable and time.monotonic() - started_at > SILENCE_SECONDS_MAX:
+                self._authorizer.release_all()  # the saved rights count until a tracker answers

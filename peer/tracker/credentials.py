@@ -58,13 +58,28 @@ class Credentials:
     # --- session --------------------------------------------------------------------------------
 
     def ended_session(self, error: TrackerError) -> bool:
-        """Return whether an error means that the session has ended. If so, remember it, and send no more requests."""
+        """Return whether an error means that the session has ended. If so, send no more requests, and serve nobody.
+
+        Without a session this peer hears of no revocation, so it cannot tell who still has a right.
+        """
         if error.code != "unauthenticated":
             return False
         if self.session_error is None:
             self.session_error = error
             log.warning("the session has ended; sign in again to go on sharing")
+            self._rights.end()
+            self._events.session_ended()
+            self._run_in_background(self._note_refusal())
         return True
+
+    async def _note_refusal(self) -> None:
+        """Let `status` know of the refusal, also when no tracker answers."""
+        await self._rights.setting.save()
+        if (sign_in := self._identity.sign_in) is not None:
+            try:
+                await asyncio.to_thread(self._identity.note_refusal, sign_in)
+            except OSError as error:
+                log.warning("the end of the session could not be saved: %s", error)
 
     def renew_session_soon(self) -> None:
         """A signing key was retired, perhaps because its node was removed. A session that it signed would end with it."""

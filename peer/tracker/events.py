@@ -20,6 +20,9 @@ class TrackerEvents(Protocol):
     def rights_changed(self) -> None:
         """Tokens may have become valid or invalid. Also called about once a second, because tokens expire."""
 
+    def session_ended(self) -> None:
+        """The trackers refuse this peer. It has no rights any more, and accepts no token."""
+
     def token_renewed(self, group: str) -> None:
         """This peer has a new token for the group."""
 

@@ -100,10 +100,12 @@ class GroupWatch:
     def join_group(self, group: str) -> None:
         if group not in self.groups:
             self.groups.add(group)
+            self._authorizer.hold(group)
             self._groups_changed.set()
 
     def leave_group(self, group: str) -> None:
         self.groups.discard(group)
+        self._authorizer.release(group)
         self._lost_groups.add(group)
         self._cached_groups.discard(group)
         self._groups_changed.set()
@@ -125,6 +127,7 @@ class GroupWatch:
                 self._credentials.renew_all_tokens()
                 self._cached_groups.clear()  # events were missed, so the files are listed again
             except TrackerError as error:
+                self._authorizer.release_all()
                 if self._credentials.ended_session(error):
                     return
                 failures += 1
@@ -155,6 +158,7 @@ class GroupWatch:
             self._rights.set_fallback_secret(group, revocations.fallback_secret)
             self._events.guest_links_allowed(group, revocations.guest_links)
             self._authorizer.quarantined[group] = frozenset(peer.peer_id for peer in quarantine.peers)
+            self._authorizer.release(group)
         self._events.rights_changed()
         for group in self.groups.intersection(groups) - self._cached_groups:
             self._cached_groups.add(group)

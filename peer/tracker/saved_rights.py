@@ -43,6 +43,11 @@ class _Content(Struct):
     fallback_secrets: dict[str, str] = {}  # by group
 
 
+def forget_saved_rights(database: StateDatabase) -> None:
+    """Delete the rights of a peer that does not run. Blocks. Raises OSError."""
+    database.put_setting(_SETTING, msgspec.msgpack.encode(_Content()))
+
+
 class SavedRights:
     """Starts with the saved rights, or empty if they belong to another user."""
 
@@ -50,6 +55,7 @@ class SavedRights:
         self._authorizer = authorizer
         self.setting = SavedSetting(database, _SETTING, lambda: msgspec.msgpack.encode(self._content))
         self._content = self._load(user)
+        self._has_ended = False
         self._use_keys()
         for group, revocations in self._content.revocations.items():
             self._use_revocations(group, revocations)
@@ -63,6 +69,16 @@ class SavedRights:
                     return content
         return _Content(user=user)
 
+    def end(self) -> None:
+        """Forget all rights, and take none from answers that are still on their way.
+
+        Without signing keys no token is valid here. So the peer serves nobody, also after a start without trackers.
+        """
+        self._has_ended = True
+        self._content = _Content(user=self._content.user)
+        self._use_keys()
+        self.setting.mark_changed()
+
     # --- tokens of this peer --------------------------------------------------------------------
 
     @property
@@ -71,6 +87,8 @@ class SavedRights:
         return self._content.tokens
 
     def put_token(self, group: str, token: SavedToken) -> None:
+        if self._has_ended:
+            return
         self._content.tokens[group] = token
         self.setting.mark_changed()
 
@@ -84,7 +102,7 @@ class SavedRights:
         return self._content.fallback_secrets.get(group, "")
 
     def set_fallback_secret(self, group: str, secret: str) -> None:
-        if secret != self.fallback_secret(group):
+        if secret != self.fallback_secret(group) and not self._has_ended:
             self._content.fallback_secrets[group] = secret
             self.setting.mark_changed()
 
@@ -92,6 +110,8 @@ class SavedRights:
 
     def set_keys(self, keys: list[t.SigningKeyView]) -> None:
         """Replace the cluster's signing keys."""
+        if self._has_ended:
+            return
         self._content.keys = keys
         self._use_keys()
         self.setting.mark_changed()

@@ -12,6 +12,7 @@ from typing import Any
 from state_machine import limits
 from state_machine.commands import PublishFile, RemoveFile
 from state_machine.draft import Draft
+from state_machine.levels import GUEST_GRANTS_LEVEL
 from state_machine.names import file_name_bytes, is_sha256, name_fault, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import File, Member, OldVersion, file_key, revocation_key, swarm_key
@@ -97,7 +98,9 @@ def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
             "Remove another file from the group first.",
         )
 
+    first_revision = draft.revision if state.level >= GUEST_GRANTS_LEVEL else None
     if before is not None:
+        first_revision = before.first_revision
         _keep_old_version(state, draft, group, name, before, command.manifest_id)
     file = File(
         command.kind,
@@ -109,6 +112,7 @@ def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
         command.actor,
         command.at_ms,
         draft.revision,
+        first_revision,
     )
     state.put_file(group, name, file)
     # The same content may have been removed lately. Older tokens of members are valid for it again.

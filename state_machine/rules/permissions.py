@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from state_machine.draft import Draft
-from state_machine.levels import USER_TOKENS_LEVEL
+from state_machine.levels import STOLEN_LINKS_LEVEL, USER_TOKENS_LEVEL
 from state_machine.names import quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import Member, Revocation, group_link_id, revocation_key
@@ -85,6 +85,7 @@ def revoke_tokens_of_user(
     """Void the tokens that all peers of a user got until now, in every group, because a session of the user ended.
 
     New tokens are valid: they carry the new `tokens_epoch`. Peers whose session goes on get them at once.
+    Unless the user just signed out, the session may have been a thief's. So the links that the user made end, too.
     """
     if state.level < USER_TOKENS_LEVEL or not expires_ms:
         return
@@ -99,6 +100,8 @@ def revoke_tokens_of_user(
         draft.emit("tokens.revoked", f"/groups/{group}/members/{user}", value)
         if not is_logout:  # each change leaves the peers behind that are off
             change_fallback_secret(state, draft, group)
+            if state.level >= STOLEN_LINKS_LEVEL:
+                end_group_links(state, draft, group, made_by=user)
 
 
 def end_group_links(state: State, draft: Draft, group: str, *, made_by: str = "", link_id: str = "") -> int:

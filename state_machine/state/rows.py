@@ -39,6 +39,7 @@ class Group(Row, frozen=True, gc=False):
     group_id: int  # revision of the group's creation: distinguishes groups that had the same name
     guest_links: bool = False  # whether members may give files to people outside the group
     fallback_seed: bytes = b""  # see `SetFallback`; empty while the owner does not allow it
+    guest_links_revision: int | None = None  # at which `guest_links` changed last; None if not since level 3
 
 
 class Member(Row, frozen=True, gc=False):
@@ -93,6 +94,7 @@ class File(Row, frozen=True, gc=False):
     shared_by: str
     shared_ms: int
     revision: int
+    first_revision: int | None = None  # of the file's first version; None if that was before level 3
 
 
 class OldVersion(Row, frozen=True, gc=False):

@@ -146,18 +146,22 @@ class NaiveModel:
             return "not_found"
         self.users[x.user].off = False
 
-    def revoke_user(self, user: str, expires_ms: int) -> None:
+    def revoke_user(self, user: str, expires_ms: int, is_logout: bool = False) -> None:
         if self.level >= 2 and expires_ms:
             for group in self.groups:
                 if self.member(group, user):
                     self.revoke(group, user, "", expires_ms)
+                    if self.level >= 3 and not is_logout:
+                        self.groups[group].links = [
+                            link for link in self.groups[group].links if link.by != user
+                        ]
 
     def RevokeSession(self, x: c.RevokeSession) -> str | None:
         if x.user not in self.users:
             return "not_found"
         if (x.user, x.session_id) not in self.ended_sessions:
             self.ended_sessions[x.user, x.session_id] = x.expires_ms
-            self.revoke_user(x.user, x.token_expiry_ms)
+            self.revoke_user(x.user, x.token_expiry_ms, is_logout=True)
 
     def SetPolicy(self, x: c.SetPolicy) -> None:
         if self.policy != x.registration:

@@ -11,6 +11,8 @@ import os
 from io import TextIOWrapper
 from pathlib import Path
 
+from cluster.api.safe_logs import SafeFormatter
+
 FILE_BYTES_MAX = 4 << 20
 OLDER_FILES_MAX = 1
 _FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
@@ -39,7 +41,7 @@ def log_to_home(home: Path) -> None:
         )
     except OSError:
         handler = logging.NullHandler()
-    handler.setFormatter(logging.Formatter(_FORMAT))
+    handler.setFormatter(SafeFormatter(_FORMAT))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)

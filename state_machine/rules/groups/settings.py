@@ -11,6 +11,7 @@ from state_machine.commands import (
     SetFallback,
 )
 from state_machine.draft import Draft
+from state_machine.levels import GUEST_GRANTS_LEVEL
 from state_machine.outcomes import Refused
 from state_machine.rules.permissions import (
     require_owner,
@@ -29,7 +30,8 @@ def allow_guest_links(state: State, command: AllowGuestLinks, draft: Draft) -> A
     assert row is not None
     if row.guest_links == allowed:
         return None
-    state.put_group(group, replace(row, guest_links=allowed))
+    revision = draft.revision if state.level >= GUEST_GRANTS_LEVEL else None
+    state.put_group(group, replace(row, guest_links=allowed, guest_links_revision=revision))
     draft.emit("guest_links.changed", f"/groups/{group}/guest-links", {"allowed": allowed})
     log_action(state, draft, group, command.at_ms, command.actor, "guest links", "on" if allowed else "off")
     return None

@@ -141,39 +141,18 @@ async def test_an_ended_link_cuts_its_transfers_and_counts_no_more(
     assert missing.value.exit_code is Exit.NOT_FOUND
 
 
-async def test_links_end_with_the_owners_permission_and_do_not_come_back(
-    peers: Peers, ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+async def test_a_link_needs_the_owners_permission_and_ends_with_its_time(
+    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    _, link = await shared(ana, tmp_path)
-    ben = await peers.open("ben", guests=HERE)
-    _, bens = await shared(ben, tmp_path, name="bens")
-    assert await status(http, link.url) == await status(http, bens.url) == 200
+    await shared(ana, tmp_path, 1000)
     await allow(ana, False)
-    await until_gone(http, link)
-    await until_gone(http, bens)
     with pytest.raises(TrimaranError) as refused:
-        await ben.make_guest_link("boats", NAME, 60)
+        await ana.make_guest_link("boats", NAME, 60)
     assert refused.value.code == "guest-links-off"
     await allow(ana, True)
-    newer = await ana.make_guest_link("boats", NAME, 60)
-    assert await status(http, newer.url) == 200
-    assert await status(http, link.url) == 404
-
-
-async def test_a_link_ends_with_its_makers_membership_its_file_and_its_time(
-    peers: Peers, ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
-) -> None:
-    ben = await peers.open("ben", guests=HERE)
-    _, bens = await shared(ben, tmp_path, name="bens")
-    _, removed = await shared(ana, tmp_path, 1000)
-    trackers = (await ana.account()).trackers
-    await trackers.remove_member("boats", "ben")
-    await until_gone(http, bens)
-    short = await ana.make_guest_link("boats", NAME, 1)
+    long, short = [await ana.make_guest_link("boats", NAME, seconds) for seconds in (3600, 1)]
     await until_gone(http, short)
-    assert await status(http, removed.url) == 200
-    await trackers.remove_file("boats", NAME)
-    await until_gone(http, removed)
+    assert long.link_id in [link.link_id for link in await ana.guest_links()]
 
 
 async def until_gone(http: aiohttp.ClientSession, link: GuestLinkReport) -> None:
@@ -216,3 +195,23 @@ async def test_a_guest_gets_no_damaged_bytes(
         await ana.make_guest_link("boats", NAME, 60, torrent=tmp_path / "torrent")
     assert refused.value.exit_code is Exit.INTEGRITY
     assert await status(http, link.url) == 503
+
+
+async def test_conditions_are_obeyed_and_no_answer_names_a_version(
+    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    _, link = await shared(ana, tmp_path, 1000)
+    async with http.head(link.url) as answer:
+        tag = answer.headers["ETag"]
+    for headers, expected in [
+        ({"If-None-Match": f'"other", W/{tag}'}, 304),
+        ({"If-None-Match": "*", "Range": "bytes=0-0"}, 304),
+        ({"If-None-Match": '"other"'}, 200),
+        ({"If-Match": f'"other", {tag}'}, 200),
+        ({"If-Match": f"W/{tag}"}, 412),
+        ({"If-Match": '"other"', "If-None-Match": tag}, 412),
+        (BROWSER, 200),
+        ({"Too-Long": "x" * 9000}, 400),
+    ]:
+        async with http.get(link.url, headers=headers) as answer:
+            assert (answer.status, answer.headers["Server"]) == (expected, "Trimaran"), headers

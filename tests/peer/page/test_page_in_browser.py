@@ -174,8 +174,9 @@ async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser
     await peers.close(ben)
     await page.get_by_text("The peer does not answer.").wait_for()
     ben = await peers.add("ben")
-    await ben.open_page()
-    await until(lambda: page.get_by_text("The peer does not answer.").is_hidden())
+    address = await ben.open_page()
+    await page.get_by_text("To open it, type in a terminal").wait_for()  # its token ended with the peer
+    page = await browser.open(address)
 
     await page.get_by_role("link", name="Trackers").click()
     await page.get_by_text("All 3 trackers answer.").wait_for()

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import socket
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import urldefrag
+from urllib.parse import urldefrag, urlsplit
 
 import aiohttp
 import pytest
 
+from peer.page.access import is_of_this_user
+from peer.page.welcome import welcome
 from peer.session.local import LocalSession
 from testkit.peers.sessions import Peers
-from testkit.ports import free_ports
 
 
 class Client:
@@ -57,30 +61,58 @@ async def test_a_code_lets_one_browser_in_once(ana: LocalSession, http: aiohttp.
     assert (await first.ask("POST", "/api/do/peers", json={"group": "boats", "name": "no"}))[0] == 404
 
 
-@pytest.mark.skipif(
-    not Path("/proc/net/tcp").exists(), reason="the system does not tell whose a connection is"
-)
-async def test_a_code_is_of_no_use_to_another_user_of_the_machine(
-    ana: LocalSession, http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
+async def status_for(user_id: int, host: str, page: Client, request: str) -> int:
+    """Send a request with the page's code and token, over a socket of this user of the machine."""
+    os.seteuid(user_id)
+    try:
+        opened = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
+    finally:
+        os.seteuid(0)
+    opened.connect((host, urlsplit(page.site).port))
+    reader, writer = await asyncio.open_connection(sock=opened)
+    body = f'{{"code": "{page.code}"}}'
+    head = (
+        f"Host: 127.0.0.1\r\nAuthorization: Bearer {page.token or page.code}\r\nContent-Length: {len(body)}"
+    )
+    writer.write(f"{request} HTTP/1.1\r\n{head}\r\n\r\n{body}".encode())
+    status = int((await reader.readline()).split()[1])
+    writer.close()
+    return status
+
+
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
+@pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1"])
+async def test_every_request_of_another_user_of_the_machine_is_refused(
+    ana: LocalSession, http: aiohttp.ClientSession, host: str
 ) -> None:
-    page = Client(http, await ana.open_page())
-    own_id = os.getuid()
-    monkeypatch.setattr(os, "getuid", lambda: own_id + 1)
-    assert await page.enter() == 403
-    monkeypatch.undo()
-    assert await page.enter() == 200, "and the code is not spent"
+    if ":" in host and not socket.has_dualstack_ipv6():
+        pytest.skip("needs IPv6")
+    address = asyncio.get_running_loop().create_future()
+    welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: ana.open_page()))
+    first, page = Client(http, await address), Client(http, await ana.open_page())
+    assert await status_for(5002, host, page, "POST /api/enter") == 403
+    assert await page.enter() == 200, "the code is not spent"
+    for site, request, own_status in [
+        (page, "GET /api/events", 200),
+        (page, "PUT /api/files/boats/note", 200),
+        (page, "GET /", 200),
+        (first, "GET /", 200),
+        (first, "POST /api/begin", 400),
+    ]:
+        assert await status_for(5002, host, site, request) == 403, request
+        assert await status_for(0, host, site, request) == own_status, request
+    welcoming.cancel()
 
 
-async def test_a_tab_stays_let_in_when_the_peer_restarts(peers: Peers, http: aiohttp.ClientSession) -> None:
-    ana = await peers.open("ana")
-    with pytest.MonkeyPatch.context() as patch:  # not the port that the peer would choose the second time
-        patch.setattr("peer.page.server.PORT_FIRST", free_ports(1)[0])
-        page = Client(http, await ana.open_page())
-    await page.enter()
-    await peers.close(ana)
-    ana = await peers.open("ana")
-    assert Client(http, await ana.open_page()).site == page.site
-    assert (await page.ask("POST", "/api/do/limits", json={"change": None}))[0] == 200
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells whose a connection is")
+def test_a_connection_whose_user_is_not_known_is_refused() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        server = listener.getsockname()
+        with socket.create_connection(server) as opened:
+            client = opened.getsockname()
+            assert is_of_this_user(client, server)
+            assert not is_of_this_user(("127.0.0.2", client[1]), server)
+        assert not is_of_this_user(client, server), "it was closed"
 
 
 @pytest.mark.parametrize(

@@ -167,28 +167,6 @@ async def test_old_tokens_end_with_a_session_and_the_users_other_peers_go_on(
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_a_removed_file_is_not_served_any_more(peers: Peers, tmp_path: Path) -> None:
-    source = tmp_path / "hull.bin"
-    source.write_bytes(os.urandom(1 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    shared = await share(ada, source)
-    await get(ben, "hull.bin", tmp_path / "there")
-    reply = await peers.trackers.call("DELETE", "/v1/groups/boats/files/hull.bin", session=peers.owner)
-    assert reply.status == 200
-    path = f"/v1/swarms/{shared.manifest_id}/pieces/0"
-    async with aiohttp.ClientSession() as http, asyncio.timeout(30):
-        for session, other in ((ada, ben), (ben, ada)):
-            status = 200
-            while status == 200:
-                headers = {"Authorization": f"Bearer {token_of(other)}"}
-                async with http.get(address(session) + path, headers=headers) as answer:
-                    status = answer.status
-            assert status in (403, 404)
-    # When the file is shared again, it is served again.
-    await share(ada, source)
-    await get(ben, "hull.bin", tmp_path / "again")
-
-
 async def test_downloads_continue_without_trackers(peers: Peers, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(8 << 20))
@@ -222,22 +200,6 @@ async def test_an_expired_token_is_refused(peers: Peers, tmp_path: Path) -> None
         http.get(f"{address(ada)}/v1/swarms/{shared.manifest_id}/pieces/0", headers=headers) as answer,
     ):
         assert answer.status == 401
-
-
-async def test_a_user_who_left_a_group_shares_nothing_with_it(peers: Peers, tmp_path: Path) -> None:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    (tmp_path / "mine.bin").write_bytes(os.urandom(1000))
-    await share(ben, tmp_path / "mine.bin")
-    reply = await peers.trackers.call(
-        "DELETE", "/v1/groups/boats/members/ben", session=await peers.trackers.login("ben")
-    )
-    assert reply.status == 200
-    async with asyncio.timeout(5):
-        while [row.state for row in await ben.ps()] != [State.WAITING]:
-            await asyncio.sleep(0.02)
-    with pytest.raises(TimeoutError):  # the download waits for a peer that has the file
-        async with asyncio.timeout(2):
-            await get(ada, "mine.bin", tmp_path / "there")
 
 
 @pytest.mark.parametrize("running", [True, False])

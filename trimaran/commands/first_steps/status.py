@@ -55,7 +55,7 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
             groups = [group.name for group in (await trackers.list_own_groups()).groups if group.role]
             requests = await waiting_requests(account)
     except TrackerError as error:
-        is_signed_in = error.code != "unauthenticated"
+        is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
 
     document: dict[str, Any] = {
         "user": sign_in.user,

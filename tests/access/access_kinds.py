@@ -1,0 +1,138 @@
+"""The rows of the table of access. Each function gets one kind of access, and returns a probe that tries to use it."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import aiohttp
+from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
+
+from cluster.api import certificates
+from cluster.api import types as t
+from cluster.api.group_links import hash_of, new_secret
+from cluster.client.client import TrackerClient
+from peer.api import TrimaranError
+from peer.session.local import open_session
+from peer.trackerless.fallback import load_fallback
+from testkit.peers.piece_requester import Member
+from testkit.peers.processes import PASSWORD
+from testkit.waiting import until
+
+# Whether the access works now; None if the answer is "try again later".
+Probe = Callable[[], Awaitable[bool | None]]
+
+
+async def session(world: World) -> Probe:
+    world.revokers.append(world.laptop.trackers.logout)
+    return lambda: is_accepted(world.laptop.trackers.whoami())
+
+
+async def token(world: World) -> Probe:
+    return lambda: _is_served(world, world.ana, world.laptop)
+
+
+async def serving(world: World) -> Probe:
+    return lambda: _is_served(world, world.ben, world.cho)
+
+
+async def _is_served(world: World, peer: ServingPeer, member: Member) -> bool:
+    """Whether the member gets a piece or the manifest."""
+    swarm = f"https://{peer.session.listen_address}/v1/swarms/{world.file.manifest_id}"
+    headers, tls = {"Authorization": f"Bearer {member.token}", "Connection": "close"}, member.tls()
+    for part in ("pieces/0", "manifest"):
+        with suppress(aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):  # the answer was cut
+            async with world.http.get(f"{swarm}/{part}", headers=headers, ssl=tls) as answer:
+                if answer.ok:
+                    return True
+                assert answer.status in (401, 403, 404)
+    return False
+
+
+async def group_link(world: World) -> Probe:
+    secret, numbers = new_secret(), itertools.count()
+    link = await world.laptop.trackers.create_link(
+        GROUP, t.GroupLinkBody(secret_hash=hash_of(secret), uses=100)
+    )
+    world.revokers.append(lambda: world.owner.revoke_link(GROUP, link.link_id))
+    return lambda: is_accepted(
+        world.stranger.register_by_link(GROUP, secret, f"new{next(numbers)}", PASSWORD)
+    )
+
+
+async def guest_link(world: World) -> Probe:
+    link = await world.ben.session.make_guest_link(GROUP, FILE, 3600)
+
+    async def unlink() -> None:
+        command = await open_session(world.ben.settings)
+        with suppress(TrimaranError):  # signing out has ended it already
+            await command.end_guest_link(link.link_id)
+        await command.close()
+
+    async def probe() -> bool | None:
+        try:
+            async with world.http.head(link.url) as answer:
+                return {200: True, 404: False, 503: None}[answer.status]
+        except aiohttp.ClientConnectionError:  # a peer without links opens no port for guests
+            return None if await world.ben.session.guest_links() else False
+
+    world.revokers.append(unlink)
+    return probe
+
+
+async def pages_token(world: World) -> Probe:
+    site, code = (await world.ben.session.open_page()).split("#")
+    async with world.http.post(f"{site}api/enter", json={"code": code}) as answer:
+        headers = {"Authorization": f"Bearer {(await answer.json())['token']}", "Connection": "close"}
+
+    async def probe() -> bool:
+        site, _ = (await world.ben.session.open_page()).split("#")
+        async with world.http.post(f"{site}api/do/limits", json={"change": None}, headers=headers) as answer:
+            return {200: True, 401: False}[answer.status]
+
+    return probe
+
+
+async def operator(world: World) -> Probe:
+    certificate, key, node = (
+        world.folder / "ben.pem",
+        world.folder / "ben.key",
+        world.trackers.nodes["n1"].config.folder,
+    )
+    request = certificates.make_request(certificates.load_or_make_key(key), "ben")
+    async with TrackerClient(
+        [world.url], ca=world.ca, client_certificate=(node.certificate, node.key)
+    ) as client:
+        made = await client.create_operator(t.OperatorBody(name="ben", csr_pem=request))
+    certificate.write_text(made.certificate_pem)
+    world.revokers.append(lambda: world.operator.revoke_operator(made.key))
+    bens = TrackerClient([world.url], ca=world.ca, client_certificate=(certificate, key))
+    world.stack.push_async_callback(bens.close)
+    return lambda: is_accepted(bens.list_users())
+
+
+async def fallback_secret(world: World) -> Probe:
+    """Whether ana would meet ben with the secret that he has now, if the trackers were lost."""
+
+    def secret_of(peer: ServingPeer) -> bytes | None:
+        with suppress(TrimaranError):
+            return load_fallback(peer.home, peer.user, GROUP)[0].secret
+        return None
+
+    await until(lambda: secret_of(world.ben), WAIT_SECONDS, "ben has the secret")
+    bens = secret_of(world.ben)
+    return lambda: asyncio.to_thread(lambda: secret_of(world.ana) == bens)
+
+
+KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
+    "session": session,
+    "token": token,
+    "group link": group_link,
+    "guest link": guest_link,
+    "page's token": pages_token,
+    "operator": operator,
+    "fallback secret": fallback_secret,
+    "serving": serving,
+}

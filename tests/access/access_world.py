@@ -1,0 +1,202 @@
+"""The columns of the table of access: a real tracker and two real peers with TLS, the acts, and how each is undone.
+
+ana owns the group, and ben is an admin. Both have a peer that serves the same file. The acts are against ben, or against
+what he uses. ben also has a laptop, which goes on asking after its rights have ended. cho is a member who loses nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import msgspec
+import pytest
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from cluster.client.errors import ApiProblem
+from cluster.node.config import load_config
+from cluster.node.node import open_node
+from peer.api import GuestAddress, PeerSettings
+from peer.home.identity import load_sign_in
+from peer.session.local import LocalSession, open_session
+from state_machine.levels import LEVEL
+from testkit.peers.piece_requester import Member
+from testkit.peers.processes import PASSWORD
+from testkit.peers.sessions import share
+from testkit.ports import free_ports
+from testkit.trackers.processes import Trackers
+from testkit.waiting import until
+
+GROUP, FILE = "boats", "hull.bin"
+WAIT_SECONDS = 30.0
+QUICK_HASHES = {"TRIMARAN_SERVICE_HASH_MEMORY_KIB": "8", "TRIMARAN_SERVICE_HASH_PASSES": "1"}
+
+
+async def is_accepted(request: Awaitable[object]) -> bool:
+    """Whether the tracker accepts a request. Any failure but a refusal of access is raised."""
+    try:
+        await request
+    except ApiProblem as error:
+        if error.status not in (401, 403):
+            raise
+        return False
+    return True
+
+
+class ServingPeer:
+    """A home, and the peer that runs in it."""
+
+    def __init__(self, user: str, folder: Path, tracker: str, ca: Path) -> None:
+        self.user, self.home, self.password = user, folder / user, PASSWORD
+        self.home.mkdir()
+        self.settings = PeerSettings(
+            home=self.home,
+            trackers=(tracker,),
+            ca=Path(shutil.copy(ca, self.home)),
+            listen="127.0.0.1:0",
+            guests=GuestAddress(listen=f"127.0.0.1:{free_ports(1)[0]}"),
+        )
+        self._running = AsyncExitStack()
+
+    async def start(self, *, signs_in: bool = False) -> None:
+        session = await open_session(self.settings)
+        assert isinstance(session, LocalSession)
+        self.session = session
+        self._running.push_async_callback(session.close)
+        if signs_in:
+            await session.login(self.user, self.password)
+        ready = asyncio.Event()
+        self._running.callback(asyncio.create_task(session.serve_forever(ready.set, is_peer_run=True)).cancel)
+        await asyncio.wait_for(ready.wait(), WAIT_SECONDS)
+
+    async def stop(self) -> None:
+        await self._running.aclose()
+
+
+class World:
+    """`stack` ends all that `start` begins."""
+
+    def __init__(self, folder: Path, stack: AsyncExitStack) -> None:
+        self.folder, self.stack = folder, stack
+        self.trackers = Trackers(folder / "trackers", 1)
+        assert self.trackers.ca is not None
+        self.url, self.ca = self.trackers.urls[0], self.trackers.ca
+        self.peers = self.ana, self.ben = [
+            ServingPeer(user, folder, self.url, self.ca) for user in ("ana", "ben")
+        ]
+        # What the act "revoke" does: each kind of access adds its own way to take it back.
+        self.revokers: list[Callable[[], Awaitable[Any]]] = []
+
+    async def start(self) -> None:
+        await self._start_tracker()
+        self.http = await self.stack.enter_async_context(aiohttp.ClientSession())
+        self.owner = (await self._new_member("ana")).trackers
+        self.laptop, self.cho = await self._new_member("ben"), await self._new_member("cho")
+        await self._create_group()
+        await self.laptop.renew(GROUP)
+        (self.folder / FILE).write_bytes(os.urandom(100_000))
+        for peer in self.peers:
+            self.stack.push_async_callback(peer.stop)
+            await peer.start(signs_in=True)
+            await share(peer.session, self.folder / FILE)
+        self.file = (await self.owner.show_file(GROUP, FILE)).file
+
+    async def _start_tracker(self) -> None:
+        config = load_config(self.trackers.nodes["n1"].folder, environment=QUICK_HASHES)
+        self.tracker = await self.stack.enter_async_context(AsyncExitStack())
+        await self.tracker.enter_async_context(open_node(config, pytest.fail))
+        self.stack.push_async_callback(self.trackers.close)
+        self.stranger, self.operator = self.trackers.client(), self.trackers.client(operator=True)
+
+        async def is_ready() -> bool:
+            status = await self.stranger.status()
+            return (
+                status.ready and status.log_level == LEVEL and await is_accepted(self.operator.list_nodes())
+            )
+
+        await until(is_ready, WAIT_SECONDS, "the tracker is ready")
+
+    async def _new_member(self, user: str) -> Member:
+        member = Member(user, self.folder / "members", self.ca, [self.url])
+        self.stack.push_async_callback(member.close)
+        await member.sign_up()
+        return member
+
+    async def _create_group(self) -> None:
+        await self.owner.create_group(GROUP)
+        await self.owner.allow_guest_links(GROUP, True)
+        await self.owner.allow_fallback(GROUP, True)
+        await self.cho.join(GROUP, self.owner)
+        await self._admit_ben()
+
+    async def _admit_ben(self) -> None:
+        await self.laptop.trackers.request_join(GROUP)
+        await self.owner.put_member(GROUP, "ben", "accept")
+        await self.owner.put_member(GROUP, "ben", "promote")
+
+    async def _publish(self) -> None:
+        await self.owner.publish_file(
+            GROUP, FILE, msgspec.convert(self.file, t.FileBody, from_attributes=True)
+        )
+
+    def client_of(self, peer: ServingPeer) -> TrackerClient:
+        """A client with the session of a peer, which does not notice its use."""
+        sign_in = load_sign_in(peer.home)
+        assert sign_in is not None
+        return self.stranger.as_session(sign_in.session)
+
+    async def act(self, act: str) -> None:
+        bens_phone = self.stranger.as_session((await self.stranger.login("ben", PASSWORD)).session)
+        match act:
+            case "kick":
+                await self.owner.remove_member(GROUP, "ben")
+            case "leave":
+                await bens_phone.remove_member(GROUP, "ben")
+            case "group deleted":
+                await self.owner.delete_group(GROUP)
+            case "disable":
+                await self.operator.disable_user("ben")
+            case "password change":
+                self.ben.password = "one that ben chose"
+                await bens_phone.change_password(PASSWORD, self.ben.password)
+            case "password reset":
+                self.ben.password = "one that an operator chose"
+                await self.operator.reset_password("ben", self.ben.password)
+            case "peer remove":
+                for peer in (await bens_phone.list_peers()).peers:
+                    await bens_phone.remove_peer(peer.peer_id)
+            case "links off":
+                await self.owner.allow_guest_links(GROUP, False)
+            case "file removed":
+                await self.owner.remove_file(GROUP, FILE)
+            case "CA rotation":
+                key_pem = (await self.operator.next_ca(self.url)).key_pem
+                for publish in (False, True):
+                    await self.operator.use_ca(self.url, key_pem, publish=publish)
+            case "revoke":
+                for revoke in self.revokers:
+                    await revoke()
+            case _:
+                raise NotImplementedError(act)
+
+    async def undo(self, act: str) -> None:
+        """Restore at the tracker what can be restored. The caller signs the peers in again."""
+        match act:
+            case "kick" | "leave":
+                await self._admit_ben()
+            case "group deleted":
+                await self._create_group()
+                await self._publish()
+            case "disable":
+                await self.operator.enable_user("ben")
+            case "links off":
+                await self.owner.allow_guest_links(GROUP, True)
+            case "file removed":
+                await self._publish()

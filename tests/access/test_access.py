@@ -1,0 +1,163 @@
+"""The table of access holds. One case tries a whole column, with the serving peers in one state.
+
+The suite runs each column in one state. `make revocation` runs each in all states.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+
+import aiohttp
+import pytest
+from access_kinds import KINDS, Probe
+from access_table import ACTS, STATES, TABLE, markdown
+from access_world import FILE, GROUP, WAIT_SECONDS, World, is_accepted
+from fastbencode import bdecode
+
+from peer.api import LimitsChange
+from peer.home.identity import load_sign_in
+from testkit.peers.piece_requester import PieceRequester
+from testkit.peers.sessions import share
+from testkit.waiting import until
+from trimaran.commands.first_steps.status import read_status
+from trimaran.common_options import CommonOptions
+
+ALL = list(itertools.product(ACTS, STATES))
+SAMPLE = list(zip(ACTS, itertools.cycle(("off", "signed out", "off", "running", "running"))))
+# A tracker refuses at once. These kinds end a moment later: a running peer must hear of the act first.
+BY_PEERS = {"token", "serving", "guest link"}
+BY_NEWS = {"page's token", "fallback secret", "relay connection"}  # even if the peer has just started
+
+
+@pytest.fixture
+async def world(tmp_path: Path) -> AsyncIterator[World]:
+    async with AsyncExitStack() as stack:
+        world = World(tmp_path, stack)
+        await world.start()
+        yield world
+
+
+async def expect(probes: dict[str, Probe], refused: set[str], when: str, *, at_once: bool = False) -> None:
+    """Wait until exactly these kinds are refused. With `at_once`, peers must refuse the very first request."""
+
+    async def is_right(kind: str) -> bool:
+        deadline = asyncio.get_running_loop().time() + WAIT_SECONDS
+        while (works := await probes[kind]()) is not (kind not in refused):
+            is_too_late = works and kind not in (BY_NEWS if at_once else BY_NEWS | BY_PEERS)
+            if is_too_late or asyncio.get_running_loop().time() > deadline:
+                return False
+            await asyncio.sleep(0.1)
+        return True
+
+    for kinds, fault in ((sorted(refused), "not refused"), (sorted(probes.keys() - refused), "not working")):
+        results = await asyncio.gather(*map(is_right, kinds))
+        wrong = [kind for kind, right in zip(kinds, results, strict=True) if not right]
+        assert not wrong, f"{fault} {when}: {wrong}"
+
+
+@pytest.mark.parametrize(("act", "state"), ALL if os.environ.get("TRIMARAN_FULL") else SAMPLE)
+async def test_an_act_ends_what_the_table_says_and_nothing_else(world: World, act: str, state: str) -> None:
+    ended = {kind for kind, row in TABLE.items() if {act, state} & set(row.ends)}
+    paused = {kind for kind, row in TABLE.items() if {act, state} & set(row.pauses)}
+    probes = {kind: await KINDS[kind](world) for kind in TABLE}
+    await expect(probes, set(), "at first")
+
+    for peer in world.peers:
+        if state == "off":
+            await peer.stop()
+        elif state == "signed out":
+            await world.client_of(peer).logout()
+            await world.laptop.renew(GROUP)  # signing out voids all tokens of a user
+    await world.act(act)
+    if state == "off":
+        for peer in reversed(world.peers):
+            shutil.copytree(peer.home, peer.home.with_suffix(".unaware"))
+            await peer.start()
+    await expect(probes, ended | paused, "after the act", at_once=state == "off")
+
+    if state == "off":  # once more, as peers that were off until the act was undone
+        for peer in world.peers:
+            await peer.stop()
+            shutil.rmtree(peer.home)
+            peer.home.with_suffix(".unaware").rename(peer.home)
+    await world.undo(act)
+    for peer in world.peers:
+        is_signed_in = await is_accepted(world.client_of(peer).whoami())
+        if state == "off":
+            await peer.start(signs_in=not is_signed_in)
+        elif not is_signed_in:
+            await peer.session.login(peer.user, peer.password)
+    await share(world.ana.session, world.folder / FILE)  # so that a new group has the file, too
+    await expect(probes, ended, "after the act was undone", at_once=True)
+
+
+def test_the_documents_print_the_table() -> None:
+    page = (Path(__file__).parents[2] / "docs/concepts/rights.md").read_text(encoding="utf-8")
+    assert f"\n\n{markdown()}\n\n" in page, "paste the output of: python tests/access/access_table.py"
+    assert KINDS.keys() == TABLE.keys()
+    assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} <= {*ACTS, *STATES[1:]}
+
+
+async def test_a_refused_peer_cuts_its_running_transfers(world: World) -> None:
+    ben = world.ben.session
+    link = await ben.make_guest_link(GROUP, FILE, 3600)
+    await ben.limits(LimitsChange(up_bytes_per_second=1024))
+    member = PieceRequester(
+        ben.listen_address, world.file.manifest_id, 1, lambda: world.cho.token, world.cho.tls()
+    )
+    world.stack.push_async_callback(member.stop)
+    async with world.http.get(link.url) as guest:
+        await until(lambda: member.bytes, WAIT_SECONDS)
+        await world.act("disable")
+        with pytest.raises(aiohttp.ClientError):
+            await asyncio.wait_for(guest.read(), WAIT_SECONDS)
+    await until(lambda: member.cut and member.refused, WAIT_SECONDS)
+
+
+async def test_a_refused_peer_seeds_no_torrent(world: World) -> None:
+    pytest.importorskip("libtorrent")
+    link = await world.ben.session.make_guest_link(
+        GROUP, FILE, 3600, torrent=world.folder / "torrent", seed=True
+    )
+    announce = link.url.rpartition("/")[0].replace("/s/", "/announce/")
+
+    async def seeders_port() -> int:
+        async with world.http.get(announce) as answer:
+            return int.from_bytes(bdecode(await answer.read())[b"peers"][4:])
+
+    async def is_closed() -> bool:
+        with suppress(ConnectionError):
+            (await asyncio.open_connection("127.0.0.1", port))[1].close()
+            return False
+        return True
+
+    await until(seeders_port, WAIT_SECONDS)
+    port = await seeders_port()
+    assert not await is_closed()
+    await world.act("disable")
+    await until(is_closed, WAIT_SECONDS)
+
+
+async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world: World) -> None:
+    probes = {kind: await KINDS[kind](world) for kind in ("token", "serving", "guest link")}
+    await expect(probes, set(), "at first")
+    await world.client_of(world.ben).logout()
+    await world.laptop.renew(GROUP)
+    await expect(probes, {"serving", "guest link"}, "after the refusal")
+    await until(lambda: (sign_in := load_sign_in(world.ben.home)) and sign_in.is_refused, WAIT_SECONDS)
+    for peer in world.peers:
+        await peer.stop()
+    await world.tracker.aclose()
+    for peer in world.peers:
+        await peer.start()
+    options = CommonOptions(home=str(world.ben.home), trackers=world.url, ca=str(world.ca))
+    document, lines = await read_status(options)
+    assert not document["signed_in"]
+    assert "shares and gets nothing" in " ".join(lines)
+    await expect(probes, {"serving", "guest link"}, "without trackers", at_once=True)

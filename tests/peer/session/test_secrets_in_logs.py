@@ -1,0 +1,87 @@
+"""No secret reaches a log, and strangers cannot fill one."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from cluster.node.process import configure_log
+from peer.api import GuestAddress
+from testkit.peers.sessions import Peers, share
+from trimaran.cli.log import log_to_home
+from trimaran.errors import user_error
+
+SECRET = secrets.token_urlsafe(16)
+MALFORMED = [
+    f"GET /s/{SECRET}/a b HTTP/1.1\r\nHost: x",
+    f"GET http://[/s/{SECRET} HTTP/1.1\r\nHost: x",
+    f"GET http://x:{SECRET}/ HTTP/1.1\r\nHost: x",
+    f"GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {SECRET}\0",
+    f"GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {SECRET * 500}",
+    f"GET /api/events HTTP/1.0\r\nHost: localhost\r\nAuthorization: Bearer {SECRET}\xff",
+    f"POST /api/enter HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n{SECRET}",
+]
+
+
+@pytest.mark.parametrize("server", ["guests", "pieces", "page", "tracker"])
+async def test_malformed_requests_leave_nothing_in_the_log(
+    peers: Peers, tmp_path: Path, caplog: pytest.LogCaptureFixture, server: str
+) -> None:
+    ana = await peers.open("ana", guests=GuestAddress(listen="127.0.0.1:0"))
+    await (await ana.account()).trackers.allow_guest_links("boats", True)
+    (tmp_path / "note").write_text("text")
+    await share(ana, tmp_path / "note")
+    urls = {
+        "guests": (await ana.make_guest_link("boats", "note", 60)).url,
+        "pieces": f"http://{ana.listen_address}",
+        "page": await ana.open_page(),
+        "tracker": peers.trackers[0].url,
+    }
+    caplog.set_level(logging.DEBUG)
+    caplog.clear()
+    for request in MALFORMED:
+        reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(urls[server]).port)
+        writer.write(f"{request}\r\n\r\n".encode("latin-1"))
+        with suppress(ConnectionError):
+            await asyncio.wait_for(reader.readline(), 20)
+        writer.close()
+    assert SECRET not in caplog.text
+    assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+@pytest.mark.parametrize(
+    "quoted",
+    [
+        "http://host:1/s/{}/film",
+        "http://host:1/announce/{}",
+        "https://host:7000/join#{}",
+        "http://127.0.0.1:7080/#{}",
+        "trimaran:film/{}",
+        "Bearer {}",
+        "eyJhbGciOiJFZERTQSJ9.e30.{}",
+        "-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----",
+    ],
+)
+def test_an_error_that_quotes_a_secret_is_logged_without_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], quoted: str
+) -> None:
+    secret = secrets.token_hex(11)
+    error = ValueError(quoted.format(secret))
+    monkeypatch.setattr(logging.root, "handlers", [])
+    configure_log("warning")
+    logging.root.error("%s", error, exc_info=error)
+    log_to_home(tmp_path)
+    logging.root.error("%s", error, exc_info=error)
+    logging.root.handlers[0].close()
+    user_error(error, tmp_path)
+    logs = list(tmp_path.glob("*.log"))
+    for text in [capsys.readouterr().err, *(log.read_text() for log in logs)]:
+        assert "ValueError" in text
+        assert secret not in text
+    assert [log.stat().st_mode & 0o777 for log in logs] == [0o600, 0o600]
