@@ -318,9 +318,6 @@ class PeerSession(Protocol):
 
     # Accounts. These methods use only the trackers and the home; they start no peer.
     async def register(self, user: str, password: str, invitation: str = "") -> WhoReport: ...
-    async def register_by_link(self, user: str, password: str, group: str, secret: str) -> bool:
-        """Register, and enter a group with a link. Return whether the user has only asked to join it."""
-
     async def login(self, user: str, password: str) -> WhoReport: ...
     async def logout(self) -> int:
         """Sign out. Return the trackers' revision after the change, as all methods do that return an `int`."""

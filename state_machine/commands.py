@@ -15,6 +15,7 @@ from typing import Literal
 
 import msgspec
 
+from .invites import InvitedNode, NodeInvite
 from .limits import Quota
 
 
@@ -144,7 +145,7 @@ class RejectAllRequests(Command, frozen=True, tag="group.reject_all"):
 
 class LeaveGroup(Command, frozen=True, tag="group.leave"):
     """Leave a group. If the owner leaves, the member who has been admin for longest becomes the owner; without
-    admins, the member who joined first. When the last member leaves, the group is deleted."""
+    admins, the member who joined first. Disabled users come last. When the last member leaves, the group is deleted."""
 
     group: str
     actor: str
@@ -406,6 +407,41 @@ class Prune(Command, frozen=True, tag="prune"):
     before_ms: int
 
 
+class CreateNodeInvite(Command, frozen=True, tag="node.invite"):
+    secret_hash: str  # hex SHA-256
+    invite: NodeInvite
+
+
+class UseNodeInvite(Command, frozen=True, tag="node.join"):
+    """Bind an invite to a node, and register its user, in one step. If the name is taken, the invite can still be used."""
+
+    secret_hash: str
+    ca_pin: str  # of the CA whose key the node is about to get
+    node: InvitedNode
+    account: tuple[str, str] | None  # name and password hash of a new user
+    address: str  # of the caller, for the log of acts
+    at_ms: int
+
+
+class EndNodeInvites(Command, frozen=True, tag="node.uninvite"):
+    link_id: str | None  # None: all of them
+
+
+class ForgetNode(Command, frozen=True, tag="node.forget"):
+    """End the tracker links of a removed node, and the rights that its user had as its owner."""
+
+    node_id: str
+
+
+class ClaimTracker(Command, frozen=True, tag="node.claim"):
+    """Note once that a node runs in a user's home. The first claim closes the registration, unless a policy was chosen."""
+
+    node_id: str
+    user: str
+    is_founder: bool
+    invitation_hash: str | None  # with which the user registers at the first start
+
+
 class PutOperator(Command, frozen=True, tag="operator.put"):
     """List an operator by the key of the certificate, or change when the certificate ends."""
 
@@ -479,6 +515,11 @@ AnyCommand = (
     | PutSigningKey
     | RetireSigningKey
     | Prune
+    | CreateNodeInvite
+    | UseNodeInvite
+    | EndNodeInvites
+    | ForgetNode
+    | ClaimTracker
     | PutOperator
     | RevokeOperator
     | RecordAct

@@ -39,6 +39,11 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.AssignGroup: 2,
     c.SetFallback: 2,
     c.SetQuota: 2,
+    c.CreateNodeInvite: 3,
+    c.UseNodeInvite: 3,
+    c.EndNodeInvites: 3,
+    c.ForgetNode: 3,
+    c.ClaimTracker: 3,
 }
 
 
@@ -68,6 +73,14 @@ GUEST_GRANTS_LEVEL: Final = 3
 
 # From this level on, a new password and the removal of a peer end the group links that the user made.
 STOLEN_LINKS_LEVEL: Final = 3
+
+
+# From this level on, group links outlast a change of the policy.
+LASTING_LINKS_LEVEL: Final = 3
+
+
+# From this level on, a group goes to a disabled user only if nobody else is left.
+ENABLED_OWNERS_LEVEL: Final = 3
 
 
 class NewerLogError(ValueError):

@@ -69,6 +69,8 @@ OPERATOR_ACTS_MAX: Final = 10_000  # kept; the oldest are dropped first
 OPERATOR_TEXT_CHARS_MAX: Final = 256  # of a name, an address, or the subject of an act
 REVOKED_SESSIONS_MAX: Final = 1_000_000
 INVITATIONS_MAX: Final = 10_000
+NODE_INVITES_MAX: Final = 1_000  # invites and tracker links that are open
+NODE_START_MS_MAX: Final = 7 * 24 * 3600 * 1000  # from the end of a used invite until its node must have run
 
 Quota = Literal["users", "groups_per_user", "files_per_group"]  # the limits that operators can lower
 

@@ -36,7 +36,7 @@ class LinkError(ValueError):
 
 
 class TrackerLink(NamedTuple):
-    tracker: str  # the URL of the node that made the link, and alone knows its secret
+    tracker: str  # the URL of the node that made the link
     secret: str
     pin: str
 

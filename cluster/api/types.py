@@ -92,17 +92,47 @@ class AddNodeBody(Body, frozen=True, kw_only=True):
     key_fingerprint: str
 
 
+INVITE_SECONDS = 3600  # short, because an invite or a tracker link yields the key of the cluster's CA
+InviteSeconds = Annotated[int, Meta(ge=1, le=30 * 86_400)]
+
+
 class InviteBody(Body, frozen=True, kw_only=True):
     id: NodeId
     raft: Address
-    valid_seconds: int = 86_400
+    valid_seconds: InviteSeconds = INVITE_SECONDS
 
 
 class InviteAnswer(Answer, frozen=True, kw_only=True):
     invite: str  # the content of the invite file, with a secret that can be used once
 
 
-class JoinBody(Body, frozen=True, kw_only=True):
+class TrackerLinkBody(Body, frozen=True, kw_only=True):
+    secret_hash: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]  # hex SHA-256 of the link's secret
+    valid_seconds: InviteSeconds = INVITE_SECONDS
+
+
+class TrackerLinkAnswer(Answer, frozen=True, kw_only=True):
+    link_id: str
+    expires_at: str
+
+
+class TrackerLinkView(Struct, frozen=True, kw_only=True):
+    link_id: str
+    made_by: str
+    expires_at: str
+    used_by: str | None  # a node that has the CA's key, and is no member yet
+
+
+class TrackerLinksAnswer(Answer, frozen=True, kw_only=True):
+    links: list[TrackerLinkView]
+
+
+class NewAccount(Body, frozen=True, kw_only=True):
+    user: UserName
+    password: Password
+
+
+class JoinBody(Body, frozen=True, kw_only=True, omit_defaults=True):
     """Sent by `tracker init --join`. The secret of the invite authenticates the request."""
 
     id: NodeId
@@ -111,6 +141,7 @@ class JoinBody(Body, frozen=True, kw_only=True):
     raft: Address
     csr_pem: str  # certificate request for the node's own key
     peer_ca_csr_pem: str  # certificate request for the node's peer authority, which certifies peers
+    account: NewAccount | None = None  # is registered in the same step
 
 
 class JoinAnswer(Answer, frozen=True, kw_only=True):
@@ -334,6 +365,7 @@ class GroupLinkBody(Body, frozen=True, kw_only=True):
 class GroupLinkAnswer(Answer, frozen=True, kw_only=True):
     link_id: str
     expires_at: str
+    makes_accounts: bool = True  # False: only people who have an account can use it
 
 
 class GroupLinkView(Struct, frozen=True, kw_only=True):

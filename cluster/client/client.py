@@ -151,9 +151,20 @@ class TrackerClient:
     async def remove_node(self, node_id: str) -> t.RemoveNodeAnswer:
         return await self._ask("remove_node", t.RemoveNodeAnswer, {"id": node_id})
 
-    async def invite_node(self, node_id: str, raft: str, *, valid_seconds: int = 86_400) -> t.InviteAnswer:
+    async def invite_node(
+        self, node_id: str, raft: str, *, valid_seconds: int = t.INVITE_SECONDS
+    ) -> t.InviteAnswer:
         body = t.InviteBody(id=node_id, raft=raft, valid_seconds=valid_seconds)
         return await self._ask("invite_node", t.InviteAnswer, body=body)
+
+    async def create_tracker_link(self, body: t.TrackerLinkBody) -> t.TrackerLinkAnswer:
+        return await self._ask("create_tracker_link", t.TrackerLinkAnswer, body=body)
+
+    async def list_tracker_links(self) -> t.TrackerLinksAnswer:
+        return await self._ask("list_tracker_links", t.TrackerLinksAnswer)
+
+    async def revoke_tracker_link(self, link_id: str) -> t.LinksEndedAnswer:
+        return await self._ask("revoke_tracker_link", t.LinksEndedAnswer, {"link_id": link_id})
 
     async def join_node(self, body: t.JoinBody) -> t.JoinAnswer:
         return await self._ask("join_node", t.JoinAnswer, body=body)

@@ -24,7 +24,7 @@ from cluster.api import problems as kinds
 from cluster.api.routes import BY_NAME, ROUTES, Access, Route
 from cluster.api.types import Answer
 from cluster.http import files, group_links, groups, health, nodes, swarms, tokens, users, watch
-from cluster.http.operating import ca_rotation, operators, people
+from cluster.http.operating import ca_rotation, invites, operators, people
 from cluster.service.budget import SLICE_BYTES, Budget, RateLimit
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request, check_request_id
@@ -42,6 +42,7 @@ HANDLERS: dict[str, Handler] = {
         group_links,
         groups,
         health,
+        invites,
         nodes,
         operators,
         people,

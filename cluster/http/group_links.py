@@ -19,6 +19,7 @@ from state_machine.commands import (
     RegisterByLink,
     RevokeGroupLinks,
 )
+from state_machine.rules.tracker_owners import may_invite_newcomers
 from state_machine.state.rows import group_link_id
 from state_machine.timestamps import rfc3339
 
@@ -54,7 +55,10 @@ async def create_link(service: Service, request: Request) -> t.GroupLinkAnswer:
     )
     outcome = await service.write(request, command)
     return t.GroupLinkAnswer(
-        link_id=group_link_id(body.secret_hash), expires_at=rfc3339(expires_ms), revision=outcome.revision
+        link_id=group_link_id(body.secret_hash),
+        expires_at=rfc3339(expires_ms),
+        makes_accounts=may_invite_newcomers(service.machine.state, request.user),
+        revision=outcome.revision,
     )
 
 
@@ -80,6 +84,10 @@ async def register_by_link(service: Service, request: Request) -> t.EntryAnswer:
         body.password, user=body.user, request_id=request.request_id, is_registration=True
     )
     hashed = secret_hash(body.secret)
+    link = service.machine.state.group_links.get(request.group, hashed)
+    # The owner's own links work also while other nodes wait for their upgrade.
+    if not (link and service.claim and link.made_by == service.claim.user):
+        await service.claim_tracker()
     command = RegisterByLink(body.user, password_hash, request.group, hashed, service.wall_ms())
     request_hash = request.request_hash({"password": password_hash, "secret": hashed})
     return await _use_link(service, request, command, registration_caller(body.user), request_hash)

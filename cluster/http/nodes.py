@@ -1,4 +1,4 @@
-"""Handlers for the nodes of the cluster: status, membership, leadership and invites. `dispatcher.py` calls them."""
+"""Handlers for the nodes of the cluster: status, membership, leadership and snapshots. `dispatcher.py` calls them."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from cluster.api import types as t
 from cluster.api.snapshot_file import SnapshotDescription, encode
 from cluster.consensus import MembershipError, MembershipUnknownError, NodeInfo
 from cluster.http.operating.operators import revoke_operators_of
-from cluster.http.swarms import problem_of_authority
-from cluster.service.authority import AuthorityError
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -121,27 +119,6 @@ async def transfer_leadership(service: Service, request: Request) -> t.Done:
     return t.Done()
 
 
-async def invite_node(service: Service, request: Request) -> t.InviteAnswer:
-    if service.authority is None:
-        raise _no_authority()
-    await (
-        service.barrier()
-    )  # a node without a quorum could not add the invited one, or belongs to a cluster that was lost
-    try:
-        return t.InviteAnswer(invite=await service.authority.invite_node(request.body))
-    except AuthorityError as error:
-        raise problem_of_authority(error) from None
-
-
-async def join_node(service: Service, request: Request) -> t.JoinAnswer:
-    if service.authority is None:
-        raise _no_authority()
-    try:
-        return await service.authority.join_node(request.body)
-    except AuthorityError as error:
-        raise problem_of_authority(error) from None
-
-
 async def download_snapshot(service: Service, request: Request) -> web.StreamResponse:
     """Send the state with all changes that were confirmed before the request, while newer ones are applied."""
     await service.barrier()
@@ -173,14 +150,6 @@ async def confirm_snapshot(service: Service, request: Request) -> t.Done:
     return t.Done(revision=service.machine.revision)
 
 
-def _no_authority() -> ProblemError:
-    return ProblemError(
-        kinds.UNSUPPORTED,
-        "This cluster runs without certificates (--insecure), so no node can join it with an invite.",
-        hint="Set the cluster up without --insecure.",
-    )
-
-
 HANDLERS = (
     status,
     show_ca,
@@ -188,8 +157,6 @@ HANDLERS = (
     add_node,
     remove_node,
     transfer_leadership,
-    invite_node,
-    join_node,
     download_snapshot,
     confirm_snapshot,
 )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from aiohttp import web
@@ -14,6 +15,7 @@ from aiohttp import web
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.network.addresses import host_and_port
+from cluster.api.tokens import SessionClaims
 from cluster.http.files import file_not_found
 from cluster.http.groups import carry_out, require_member
 from cluster.http.users import session_expiry_ms, signed_session
@@ -26,6 +28,7 @@ from state_machine import names, queries
 from state_machine.commands import Announcement, Fact, LiftQuarantine, PutPeer, RemovePeer, ReportPeer
 from state_machine.outcomes import AnnounceValue
 from state_machine.queries import SwarmPeerInfo
+from state_machine.rules.tracker_owners import is_stranger
 from state_machine.timestamps import rfc3339
 
 # A peer of an insecure cluster has no certificate to renew. It binds itself again after this time.
@@ -211,16 +214,36 @@ async def check_peer(service: Service, request: Request) -> t.PeerCheckAnswer:
     return t.PeerCheckAnswer(addresses=checks, now_ms=service.wall_ms())
 
 
+def _may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> bool:
+    state, user = service.machine.state, session.user
+    return (
+        service.sessions.is_valid(session)
+        and service.wall_ms() < session.expires_at_ms
+        and peer_id in state.peers_by_user.get(user, ())
+        and any(state.members.get(group, user) for group in state.groups_by_user.get(user, ()))
+        and not is_stranger(state, user)
+        # Without a quorum this node hears of no removal. It goes on only for as long as the peers' tokens do.
+        and service.consensus.quorum_age_seconds() < service.settings.token_seconds
+    )
+
+
 async def relay_peer(service: Service, request: Request) -> web.StreamResponse:
-    """Tell a peer of each connection for it, until its session ends."""
+    """Tell a peer of each connection for it, for as long as it may use the relay."""
     peer_id = await _require_own_peer(service, request)
-    with service.relay.waiting(peer_id, request.user) as peer:
+    is_allowed = partial(_may_use_relay, service, request.session, peer_id)
+    if not is_allowed():
+        raise ProblemError(
+            kinds.DENIED,
+            "The relay is only for invited users who are in a group.",
+            hint="Join a group first.",
+        )
+    with service.relay.waiting(peer_id, request.user, is_allowed) as peer:
         response = web.StreamResponse(
             headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"}
         )
         response.force_close()
         await response.prepare(request.http_request)
-        while service.sessions.is_valid(request.session):
+        while service.relay.serves(peer):
             message: t.RelayMessage | None = t.RelayMessage()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RELAY_HEARTBEAT_SECONDS):

@@ -25,6 +25,7 @@ from state_machine.timestamps import rfc3339
 
 async def register(service: Service, request: Request) -> t.RegisterAnswer:
     body: t.RegisterBody = request.body
+    await service.claim_tracker()
     password_hash = await service.passwords.hash(
         body.password, user=body.user, request_id=request.request_id, is_registration=True
     )

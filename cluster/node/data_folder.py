@@ -7,7 +7,7 @@ cluster.json    the cluster's id and    ca/ca.key        its key: this node may 
                 its first members       tls/             this node's certificates and keys
 begun           this node has run       operator/        an operator's certificate and key
 trackers.txt    the URLs of all members, for operators while this node does not run
-lock            locked while it runs    invites/         hashes of invites made here
+lock            locked while it runs    owner.json       the user, if this is a home's tracker
 raft/           log and snapshots       signing/         keys that sign sessions and tokens
 """
 
@@ -20,6 +20,7 @@ import msgspec
 
 from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError
+from state_machine.commands import ClaimTracker
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +54,8 @@ class DataFolder:
         return self.path / "raft"
 
     @property
-    def invites(self) -> Path:
-        return self.path / "invites"
+    def owner(self) -> Path:
+        return self.path / "owner.json"
 
     @property
     def ca(self) -> Path:
@@ -116,3 +117,13 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
             ) from error
         except msgspec.DecodeError as error:
             raise ConfigError(f"{folder.cluster} is damaged: {error}", field="data_dir") from error
+
+
+def load_claim(folder: DataFolder) -> ClaimTracker | None:
+    """Read `owner.json`; None for a node that runs in no home. Raises `ConfigError`."""
+    try:
+        return msgspec.json.decode(folder.owner.read_bytes(), type=ClaimTracker)
+    except FileNotFoundError:
+        return None
+    except (OSError, msgspec.DecodeError) as error:
+        raise ConfigError(f"{folder.owner} cannot be read: {error}", field="data_dir") from error

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
 from cluster.consensus import NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig, parse_config, render
@@ -101,14 +103,21 @@ async def init_join(
     return config
 
 
-async def join_cluster(config: NodeConfig, *, inviter: str, ca_pem: str, secret: str) -> None:
-    """Create the data folder of a node that joins the cluster of `inviter`, the URL of the node that knows the secret.
+async def join_cluster(
+    config: NodeConfig, *, inviter: str, ca_pem: str, secret: str, account: t.NewAccount | None = None
+) -> None:
+    """Create the data folder of a node that joins the cluster of `inviter`, the URL of a node.
 
     Raises `ConfigError`, and `TrackerError` when the inviter refuses or cannot be reached. After each of them it may be
-    called again with the same folder.
+    called again with the same folder. Only an unknown outcome leaves files: the keys to which the invite may be bound.
     """
     folder = config.folder
     check_is_new(folder)
+    made = [
+        path
+        for path in (folder.ca, folder.key, folder.peer_authority_key, folder.key.parent, folder.path)
+        if not path.exists()
+    ]
     _create_private(folder)
     write_durably(folder.ca, ca_pem.encode())
     # Use the same keys at every attempt, because the invite admits one key only.
@@ -121,9 +130,16 @@ async def join_cluster(config: NodeConfig, *, inviter: str, ca_pem: str, secret:
         raft=str(config.raft),
         csr_pem=certificates.make_request(key, config.node_id),
         peer_ca_csr_pem=certificates.make_request(peer_key, config.node_id),
+        account=account,
     )
-    async with TrackerClient([inviter], ca=folder.ca, write_deadline_seconds=JOIN_SECONDS) as client:
-        answer = await client.join_node(body)
+    try:
+        async with TrackerClient([inviter], ca=folder.ca, write_deadline_seconds=JOIN_SECONDS) as client:
+            answer = await client.join_node(body)
+    except TrackerError as error:
+        for path in made if error.outcome == "definite" else []:
+            with suppress(OSError):
+                (path.rmdir if path.is_dir() else path.unlink)()
+        raise
     if answer.ca_key_pem:
         write_durably(folder.ca_key, answer.ca_key_pem.encode(), mode=0o600)
     write_durably(folder.certificate, answer.certificate_pem.encode())

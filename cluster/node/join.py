@@ -2,7 +2,7 @@
 
 `node.py` creates a `NodeAuthority` and gives it to the tracker service, which calls it through the interface in
 `cluster/service/authority.py`. The authority certifies peers, makes invites, and certifies nodes that redeem one.
-`certificates/authority.py` signs, `invites.py` checks invites, and `init.py` runs on the machine that joins.
+`certificates/authority.py` signs, and `init.py` runs on the machine that joins.
 
 A node becomes a member only once it runs: `NodeAdmission` waits until the node, proven by its key, answers at its Raft
 address, and then adds it. So a mistyped address, or a machine that is never started, leaves nothing in the membership.
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from cryptography.x509 import Certificate
 
@@ -21,17 +21,24 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.certificates import CertificateError, SSLInfo
+from cluster.api.group_links import pin_of
 from cluster.consensus import Consensus, MembershipError, NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.node.config import certificate_hosts, host_port, http_url
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
-from cluster.node.invites import Invites, make_invite, wall_ms
+from cluster.node.invites import Invite
 from cluster.service.authority import AuthorityError, Operator
+from cluster.service.problems import ProblemError
+from state_machine.commands import EndNodeInvites
+from state_machine.state.rows import group_link_id
+
+if TYPE_CHECKING:
+    from cluster.service.service import Service
 
 _log = logging.getLogger("trimaran.joining")
 
-RETRY_SECONDS = 1.0
+RETRY_SECONDS = 0.5
 CONNECT_SECONDS = 2.0
 ADD_SECONDS = 10.0  # then asked again: an answer may have been lost with a connection
 
@@ -47,19 +54,15 @@ class NodeAuthority:
         http: str,
         cluster_id: str,
         consensus: Consensus,
-        now_ms: Callable[[], int] = wall_ms,
     ) -> None:
         self._folder = folder
         self._node_id = node_id
         self._http = http
         self._cluster_id = cluster_id
         self.consensus = consensus
-        self._now_ms = now_ms
-        self._invites = Invites(folder.invites, now_ms)
         self._peer_authority: PeerAuthority | None = None
         self._ca_pem = folder.ca.read_text()
         self._authorities = self._read_authorities()
-        self.admission = NodeAdmission(folder, self._invites, consensus)
 
     def reload(self) -> None:
         """Read the certificates again, after they were renewed."""
@@ -109,25 +112,30 @@ class NodeAuthority:
             raise AuthorityError(str(error), field="csr_pem") from error
         return issued.pem, int(issued.expires_at.timestamp() * 1000)
 
-    async def invite_node(self, body: t.InviteBody) -> str:
+    async def signing_pin(self) -> str:
+        return pin_of((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
+
+    def invite_file(self, body: t.InviteBody, secret: str, expires_ms: int) -> tuple[str, str]:
         if any(node.info.node_id == body.id for node in self.consensus.status().nodes):
             raise AuthorityError(f"the cluster already has a node {body.id}", field="id")
-        return await asyncio.to_thread(
-            make_invite,
-            self._folder,
+        try:
+            raft = str(host_port(body.raft, field="raft", source="raft"))
+        except ConfigError as error:
+            raise AuthorityError(str(error), field="raft") from error
+        invite = Invite(
+            node_id=body.id,
+            raft=raft,
             cluster_id=self._cluster_id,
             inviter=self._http,
-            node_id=body.id,
-            raft=body.raft,
-            valid_seconds=body.valid_seconds,
-            now_ms=self._now_ms,
+            ca_pem=self._ca_pem,
+            secret=secret,
+            expires_at_ms=expires_ms,
         )
+        return invite.encode(), raft
 
-    async def join_node(self, body: t.JoinBody) -> t.JoinAnswer:
+    async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
         members = [node.info for node in self.consensus.status().nodes]
-        answer = await asyncio.to_thread(self._certify_node, body, members)
-        self.admission.start()
-        return answer
+        return await asyncio.to_thread(self._certify_node, body, members)
 
     def _certify_node(self, body: t.JoinBody, members: list[NodeInfo]) -> t.JoinAnswer:
         authority = tls.load_cluster_authority(self._folder)
@@ -139,8 +147,6 @@ class NodeAuthority:
             raise AuthorityError(str(error), field="csr_pem") from error
         except ConfigError as error:
             raise AuthorityError(str(error), field=error.field) from error
-        # Check the secret first: without it, a caller must not learn the members of the cluster.
-        self._invites.redeem(body, fingerprint)
         if any(node.node_id == body.id and node.key_fingerprint != fingerprint for node in members):
             raise AuthorityError(f"the cluster already has a node {body.id} with another key", field="id")
         try:
@@ -160,45 +166,33 @@ class NodeAuthority:
 
 
 class NodeAdmission:
-    """Adds nodes that redeemed an invite to the membership, in the background."""
+    """Adds the nodes that have used an invite to the membership, while this node is the leader."""
 
-    def __init__(self, folder: DataFolder, invites: Invites, consensus: Consensus) -> None:
+    def __init__(self, folder: DataFolder, service: Service) -> None:
         self._folder = folder
-        self._invites = invites
-        self._consensus = consensus
-        self._task: asyncio.Task[None] | None = None
-        self._has_new_node = False  # since the pending nodes were last read
+        self._service = service
+        self._consensus = service.consensus
 
-    def start(self) -> None:
-        """Add all pending nodes, trying until each is a member. Called when this node starts, and for each new one."""
-        self._has_new_node = True
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._admit_all(), name="trimaran admitting")
-
-    async def wait(self) -> None:
-        """Wait until no node is pending."""
-        if self._task is not None:
-            await asyncio.shield(self._task)
-
-    async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-
-    async def _admit_all(self) -> None:
+    async def keep_admitting(self) -> None:
+        """Runs until it is cancelled."""
         while True:
-            self._has_new_node = False
+            await asyncio.sleep(RETRY_SECONDS)
             try:
-                pending = await asyncio.to_thread(self._invites.pending_nodes)
-                if not pending and not self._has_new_node:  # a node may have joined while this was read
-                    return
-                for name, node in pending:
-                    if await self._answers(node) and await self._add(node):
-                        await asyncio.to_thread(self._invites.mark_admitted, name)
-            except (OSError, CertificateError) as error:
+                if self._consensus.is_leader():
+                    await self.admit()
+            except (OSError, CertificateError, ProblemError) as error:
                 _log.warning("invited nodes cannot be added now; this node tries again: %s", error)
-            if not self._has_new_node:
-                await asyncio.sleep(RETRY_SECONDS)
+
+    async def admit(self) -> None:
+        """Add each invited node that answers. Its invite then ends, so that it cannot come back after a removal."""
+        machine = self._service.machine
+        for hashed, invite in list(machine.state.node_invites.items()):
+            if (used := invite.used_by) is None:
+                continue
+            node = NodeInfo(used.node_id, used.raft, used.http, used.key_fingerprint)
+            # The invite may be revoked while the node is called.
+            if await self._answers(node) and hashed in machine.state.node_invites and await self._add(node):
+                await self._service.write_idempotent(EndNodeInvites(group_link_id(hashed)))
 
     async def _add(self, node: NodeInfo) -> bool:
         """Whether the leader confirms that the node is a member. This node's own log may still be cut back."""

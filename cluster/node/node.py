@@ -31,9 +31,9 @@ from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError,
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings, service_settings
-from cluster.node.data_folder import ClusterIdentity, DataFolder
+from cluster.node.data_folder import ClusterIdentity, DataFolder, load_claim
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
-from cluster.node.join import NodeAuthority
+from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
     LoopExceptionHandler,
@@ -150,7 +150,9 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             cluster_id=cluster.cluster_id,
             consensus=consensus,
         )
-    service = Service(consensus, machine, service_settings(config, cluster.cluster_id), authority)
+    service = Service(
+        consensus, machine, service_settings(config, cluster.cluster_id), authority, claim=load_claim(folder)
+    )
     service.metrics.register(FolderMetrics(folder))
     machine.subscribe(service.hub.publish, lambda: freeze_restored_state(service.hub.restored))
     runner = make_runner(service)
@@ -165,6 +167,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     except ConsensusStartError as error:
         listener.close()
         raise NodeError(str(error)) from error
+    admitting = asyncio.create_task(NodeAdmission(folder, service).keep_admitting())
     noting = asyncio.create_task(_note_trackers(folder, consensus))
     moving = asyncio.create_task(_propose_addresses(credentials.node, consensus))
     try:
@@ -185,16 +188,15 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             service.ca_rotation = renewal
             renewal.start()
             operators.start()
-            authority.admission.start()
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), config.data_dir)
         await renewal.stop()
         await operators.stop()
-        if authority is not None:
-            await authority.admission.stop()
+        admitting.cancel()
         await _transfer_leadership(consensus)
         await service.stop()
         await site.stop()
     finally:
+        admitting.cancel()
         noting.cancel()
         moving.cancel()
         listener.close()

@@ -34,6 +34,7 @@ class Operator:
 
     name: str
     key: str
+    node_id: str | None = None  # of a member node that acts like an operator, without a key in the list
 
 
 class Authority(Protocol):
@@ -66,14 +67,14 @@ class Authority(Protocol):
         Returns the peer's certificate and that of its issuer in PEM, and the expiry in Unix epoch ms.
         """
 
-    async def invite_node(self, body: t.InviteBody) -> str:
-        """Return the content of an invite file, which can be used once. Raises `AuthorityError`."""
+    async def signing_pin(self) -> str:
+        """Return the pin of the CA whose key this node has. Raises `AuthorityError` if it has none."""
 
-    async def join_node(self, body: t.JoinBody) -> t.JoinAnswer:
-        """Check the invite's secret and certify the node, which becomes a member once it runs.
+    def invite_file(self, body: t.InviteBody, secret: str, expires_ms: int) -> tuple[str, str]:
+        """Return the content of an invite file, and the Raft address in it. Raises `AuthorityError`."""
 
-        Raises `AuthorityError`.
-        """
+    async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
+        """Return all that a new node needs, with the CA's key. The caller checks the invite. Raises `AuthorityError`."""
 
 
 class CaRotation(Protocol):

@@ -40,10 +40,19 @@ from cluster.service.settings import ServiceSettings
 from cluster.service.signing_keys import KeyRing, NodeKeys
 from cluster.service.watch.hub import WatchHub
 from state_machine import codec, outcomes, queries
-from state_machine.commands import AnnouncePeers, AnyCommand, Prune, RaiseLevel, RetireSigningKey
+from state_machine.commands import (
+    AnnouncePeers,
+    AnyCommand,
+    ClaimTracker,
+    ForgetNode,
+    Prune,
+    RaiseLevel,
+    RetireSigningKey,
+)
 from state_machine.levels import level_of
 from state_machine.machine import StateMachine
 from state_machine.outcomes import AnnounceValue
+from state_machine.rules.node_invites import nodes_with_rights
 
 log = logging.getLogger("cluster.service")
 
@@ -65,6 +74,7 @@ class Service:
         settings: ServiceSettings,
         authority: Authority | None = None,  # None in an insecure cluster
         *,
+        claim: ClaimTracker | None = None,  # of a node that runs in a user's home
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -72,6 +82,7 @@ class Service:
         self.machine = machine
         self.settings = settings
         self.authority = authority
+        self.claim = claim
         self.ca_rotation: CaRotation | None = None  # set by a node that has certificates
         self.wall_ms = wall_ms
         self.monotonic = monotonic
@@ -114,6 +125,7 @@ class Service:
         self._tasks.add("renewal", self.renewals.renew, settings.renew_seconds)
         self._tasks.add("expiry", self._expiry_round, lease_round)
         self._tasks.add("log level", self._log_level_round, RAISE_SECONDS)
+        self._tasks.add("rights of nodes", self._node_rights_round, RAISE_SECONDS)
         self._tasks.add("clock", self._clock_round, _CLOCK_SECONDS)
         self._tasks.add("prune", self._prune_round, settings.prune_seconds)
         self._tasks.add("comparison", self._comparison_round, _COMPARISON_SECONDS)
@@ -138,6 +150,7 @@ class Service:
 
     async def _sweep_round(self) -> None:
         self.hub.remove_closed()
+        self.relay.sweep()
         for sweep in self._sweeps:
             sweep()
 
@@ -171,6 +184,25 @@ class Service:
             common = common_level(self.consensus)
             if common > self.machine.log_level:
                 await self._try_write(RaiseLevel(min(common, self.machine.log_level_max)))
+
+    async def _node_rights_round(self) -> None:
+        """Enter this node's owner, and end the rights that came from removed nodes."""
+        if (claim := self._open_claim()) and self.machine.log_level >= level_of(claim):
+            await self._try_write(claim)
+        if self.consensus.is_leader():
+            for node_id in nodes_with_rights(self.machine.state) - self.members():
+                await self._try_write(ForgetNode(node_id))
+
+    def _open_claim(self) -> ClaimTracker | None:
+        return None if self.consensus.node_id in self.machine.state.tracker_owners else self.claim
+
+    async def claim_tracker(self) -> None:
+        """Call this before making an account, so that a home's tracker is never open, not even at its first start.
+
+        Raises `ProblemError` while the cluster cannot note the claim.
+        """
+        if claim := self._open_claim():
+            await self.write_idempotent(claim)
 
     async def _clock_round(self) -> None:
         error = self.clock_error()

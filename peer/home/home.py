@@ -33,6 +33,7 @@ from msgspec import Struct
 from cluster.api.durable_files import write_durably
 from peer.api import Exit, TrimaranError
 from peer.manifest import Manifest, ManifestError
+from state_machine.names import name_fault
 
 SESSION_FILE = "session.json"
 UNUSED_SECONDS = 86_400.0  # a manifest that no share or download needs is deleted after so long
@@ -173,11 +174,36 @@ class HomeCluster(Struct, frozen=True, kw_only=True):
 def home_cluster(home: Path, trackers: Sequence[str]) -> HomeCluster | None:
     """Return the cluster that a home belongs to; None before the first sign-in. Also None if the `trackers` of the
     settings belong to another cluster."""
+    cluster = _load_cluster(home)
+    return None if cluster is None or set(trackers).isdisjoint(cluster.trackers) else cluster
+
+
+def check_home_is_of(home: Path, trackers: Sequence[str], user: str) -> None:
+    """Raise TrimaranError if the home belongs to another user. A new account could not sign in from this home, and
+    its name would be taken for ever."""
+    if name_fault(user, "user") is not None:
+        return  # the trackers refuse the name, and say what is wrong with it
+    cluster = home_cluster(home, trackers)
+    if cluster is not None and cluster.user != user:
+        raise TrimaranError(
+            f"The home {home} belongs to {cluster.user}. No account was made.",
+            exit_code=Exit.CONFLICT,
+            code="home-of-another-user",
+            hint=f"Name a home for {user} with --home DIR, or with TRIMARAN_HOME for all commands of this terminal.",
+        )
+
+
+def user_of_home(home: Path) -> str | None:
+    """Return the user who signed in on this home last; None before the first sign-in."""
+    cluster = _load_cluster(home)
+    return None if cluster is None else cluster.user
+
+
+def _load_cluster(home: Path) -> HomeCluster | None:
     try:
-        cluster = msgspec.json.decode((home / _CLUSTER_FILE).read_bytes(), type=HomeCluster)
+        return msgspec.json.decode((home / _CLUSTER_FILE).read_bytes(), type=HomeCluster)
     except (OSError, msgspec.DecodeError):
         return None
-    return None if set(trackers).isdisjoint(cluster.trackers) else cluster
 
 
 def has_signed_in(home: Path) -> bool:

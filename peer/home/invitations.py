@@ -21,6 +21,7 @@ class NewLink(NamedTuple):
     link: GroupLink
     link_id: str
     expires_at: str
+    makes_accounts: bool  # False: only people who have an account can use it
 
 
 async def make_link(
@@ -48,7 +49,7 @@ async def make_link(
     link = GroupLink(tracker, group, new_secret(), pin_of(await account.trackers.show_ca()))
     body = GroupLinkBody(secret_hash=hash_of(link.secret), uses=uses, valid_seconds=valid_seconds, ask=ask)
     answer = await account.trackers.create_link(group, body)
-    return NewLink(link, answer.link_id, answer.expires_at)
+    return NewLink(link, answer.link_id, answer.expires_at, answer.makes_accounts)
 
 
 async def enter_by_link(account: Account, text: str) -> tuple[str, bool]:

@@ -137,7 +137,7 @@ class Actions:
             made = await make_link(await self._session.account(), at.group)
         except TrackerError as error:
             raise translate_tracker_error(error) from error
-        return {"link": str(made.link), "expires_at": made.expires_at}
+        return {"link": str(made.link), "expires_at": made.expires_at, "makes_accounts": made.makes_accounts}
 
     async def _enter(self, at: LinkArguments) -> Any:
         try:

@@ -17,17 +17,14 @@ from cluster.api.types import SessionAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.api import (
-    Exit,
     PeerSettings,
-    TrimaranError,
     WhoReport,
 )
 from peer.errors import is_unanswered, not_signed_in, translate_tracker_error
-from peer.home.home import Home, HomeCluster, home_cluster, learnt_trackers
+from peer.home.home import Home, HomeCluster, check_home_is_of, home_cluster, learnt_trackers
 from peer.home.identity import Identity, SignIn
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import StateDatabase
-from state_machine.names import name_fault
 
 log = logging.getLogger("trimaran.peer")
 
@@ -80,7 +77,7 @@ class AccountSession:
         return self.identity.sign_in
 
     async def register(self, user: str, password: str, invitation: str = "") -> WhoReport:
-        self._check_home_is_of(user)
+        check_home_is_of(self._home.folder, self._settings.trackers, user)
         try:
             await self._pending_writes.once(
                 f"register/{user}",
@@ -89,31 +86,6 @@ class AccountSession:
         except TrackerError as error:
             raise translate_tracker_error(error) from error
         return WhoReport(user=user, peer_id=self.identity.peer_id)
-
-    async def register_by_link(self, user: str, password: str, group: str, secret: str) -> bool:
-        self._check_home_is_of(user)
-        try:
-            answer = await self._pending_writes.once(
-                f"register/{user}/{group}",
-                lambda key: self._tracker_client().register_by_link(group, secret, user, password, key=key),
-            )
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
-        return answer.asked
-
-    def _check_home_is_of(self, user: str) -> None:
-        """Raise TrimaranError if the home belongs to another user. A new account could not sign in from this home, and
-        its name would be taken for ever."""
-        if name_fault(user, "user") is not None:
-            return  # the trackers refuse the name, and say what is wrong with it
-        cluster = home_cluster(self._home.folder, self._settings.trackers)
-        if cluster is not None and cluster.user != user:
-            raise TrimaranError(
-                f"The home {self._home.folder} belongs to {cluster.user}. No account was made.",
-                exit_code=Exit.CONFLICT,
-                code="home-of-another-user",
-                hint=f"Name a home for {user} with --home DIR, or with TRIMARAN_HOME for all commands of this terminal.",
-            )
 
     async def login(self, user: str, password: str) -> WhoReport:
         try:

@@ -28,6 +28,7 @@ log = logging.getLogger("trimaran.peer.trackers")
 CONNECT_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 60.0
+DENIED_SECONDS_MAX: Final = 5.0  # the user is in no group, and needs the relay soon after joining one
 
 
 class RelayedAddress:
@@ -40,6 +41,7 @@ class RelayedAddress:
         self._events = events
         self._keeping: asyncio.Task[None] | None = None
         self._answering: set[asyncio.Task[None]] = set()
+        self._retry_seconds_max = RETRY_SECONDS_MAX
         self.error = ""  # why no tracker passes connections on, and what to do
 
     @property
@@ -77,7 +79,7 @@ class RelayedAddress:
             else:
                 self._announcer.set_relayed_addresses([])
                 failures += 1
-                await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX))
+                await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, self._retry_seconds_max))
 
     async def _use(self, tracker: str) -> bool:
         """Have a tracker pass connections on, until it fails. Return whether it ever did."""
@@ -96,6 +98,7 @@ class RelayedAddress:
                     answering.add_done_callback(self._answering.discard)
         except TrackerError as error:
             self.error = f"{error.message} {error.hint}".strip()
+            self._retry_seconds_max = DENIED_SECONDS_MAX if error.code == "denied" else RETRY_SECONDS_MAX
             log.info("a tracker passes no connections on: %s", error.message)
         return is_used
 

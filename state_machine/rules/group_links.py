@@ -22,6 +22,7 @@ from state_machine.state.state import State
 from .groups.join_requests import add_request, drop_request
 from .groups.members import add_member, log_action
 from .permissions import end_group_links, require_admin
+from .tracker_owners import may_invite_newcomers
 from .users import add_user, check_new_user
 
 
@@ -96,6 +97,13 @@ def register_by_link(state: State, command: RegisterByLink, draft: Draft) -> Any
     link = _usable_link(state, draft, command.group, command.secret_hash, command.at_ms)
     if isinstance(link, Refused):
         return link
+    if not may_invite_newcomers(state, link.made_by):
+        return draft.refuse(
+            Code.DENIED,
+            "that link works only for people who have an account at its tracker",
+            "secret",
+            "Ask the tracker's owner for a link to one of their groups. After that, use this link again.",
+        )
     refused = check_new_user(state, draft, command.user, command.password_hash)
     if refused is not None:
         return refused

@@ -57,6 +57,7 @@ def revoke_operator(state: State, command: RevokeOperator, draft: Draft) -> Any:
         return draft.refuse(Code.NOT_FOUND, f"there is no operator {quoted(command.key)}", "key")
     if not operator.revoked_ms:
         state.operators.put(command.key, replace(operator, revoked_ms=max(1, command.at_ms)))
+        state.drop_node_invites(lambda _, invite: invite.maker_key == command.key)
         draft.touch()
     return None
 

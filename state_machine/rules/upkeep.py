@@ -60,6 +60,7 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
         state.signing_keys.drop(key_id)
     callers = state.requests.prune(before_ms)
     pruned = len(revocations) + len(sessions) + len(invitations) + len(links) + len(rejections) + len(keys)
+    pruned += state.drop_node_invites(lambda _, invite: invite.kept_until_ms < before_ms)
     if pruned or callers:
         draft.touch()
     return {"pruned": pruned}

@@ -23,6 +23,7 @@ from state_machine.commands import (
     SetQuota,
 )
 from state_machine.draft import Draft
+from state_machine.levels import LASTING_LINKS_LEVEL
 from state_machine.names import is_sha256, name_fault, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import Invitation, RevokedSession, User
@@ -32,6 +33,7 @@ from .groups.join_requests import drop_request
 from .groups.members import take_leave
 from .permissions import end_group_links, revoke_tokens_of_user
 from .swarms import end_lease
+from .tracker_owners import forget_user, note_invited
 
 SESSION_ID_CHARS_MAX = 128
 _DELETED = "deleted"  # in place of a session id: the sessions of a deleted user
@@ -104,6 +106,7 @@ def add_user(state: State, draft: Draft, user: str, password_hash: str, at_ms: i
     # A session of a deleted user must not count for the next user of that name.
     epoch = draft.revision if state.revoked_sessions.get(user, _DELETED) is not None else 1
     state.users.put(user, User(password_hash, epoch, at_ms))
+    note_invited(state, draft, user)
     draft.emit("user.registered", f"/users/{user}", {})
 
 
@@ -176,6 +179,7 @@ def delete_user(state: State, command: DeleteUser, draft: Draft) -> Any:
     state.revoked_sessions.drop_all(name)
     state.revoked_sessions.put(name, _DELETED, RevokedSession(command.session_expiry_ms))
     state.users.drop(name)
+    forget_user(state, name)
     draft.emit("user.sessions_voided", f"/users/{name}/sessions", {"session_epoch": user.session_epoch + 1})
     return None
 
@@ -216,8 +220,9 @@ def set_policy(state: State, command: SetPolicy, draft: Draft) -> Any:
     if state.registration != command.registration:
         state.registration = command.registration
         draft.touch()
-        for group in sorted(group for group, _ in state.group_links.items()):
-            end_group_links(state, draft, group)  # they were made for the former policy
+        if state.level < LASTING_LINKS_LEVEL:
+            for group in sorted(group for group, _ in state.group_links.items()):
+                end_group_links(state, draft, group)
     return None
 
 

@@ -185,6 +185,13 @@ class OperatorAct(Row, frozen=True, gc=False):
     subject: str
 
 
+class TrackerOwner(Row, frozen=True, gc=False):
+    """The user in whose home a tracker runs. The row's key is the node's id."""
+
+    user: str | None  # None after the user was deleted, or the node removed
+    is_founder: bool  # began the cluster, and stays an owner when it moves to other machines
+
+
 # Names hold no "/" (`names.py`), so the keys below are unique.
 
 

@@ -8,12 +8,13 @@ derived data by calling the same methods.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 
 import msgspec
 
 from state_machine import limits
+from state_machine.invites import NodeInvite
 from state_machine.levels import FIRST_LEVEL
 
 from .answered_requests import AnsweredRequests
@@ -35,6 +36,7 @@ from .rows import (
     Revocation,
     RevokedSession,
     SigningKey,
+    TrackerOwner,
     User,
     Witnesses,
     file_key,
@@ -85,6 +87,9 @@ class State:
         self.operators: Table[Operator] = Table(16)  # by key
         self.operator_acts: Table[OperatorAct] = Table(16)  # by number, modulo their largest number of rows
         self.quotas: Table[int] = Table(16)  # those that an operator has set
+        self.node_invites: Table[NodeInvite] = Table(16)  # by the hash of the secret
+        self.tracker_owners: Table[TrackerOwner] = Table(16)  # by node id
+        self.invited_users: Table[int] = Table(16)  # who came into a closed cluster: the revision of that
         self.requests = AnsweredRequests()
 
         # Derived from the tables; not in snapshots.
@@ -161,6 +166,13 @@ class State:
         """Add an act in place of the oldest, once there are `limits.OPERATOR_ACTS_MAX`."""
         self.operator_acts.put(str(act.number % limits.OPERATOR_ACTS_MAX), act)
         self.next_act = max(self.next_act, act.number + 1)
+
+    def drop_node_invites(self, ends: Callable[[str, NodeInvite], bool]) -> int:
+        """Remove the invites for whose key and row `ends` is true. Return how many."""
+        ended = [key for key, invite in self.node_invites.items() if ends(key, invite)]
+        for key in ended:
+            self.node_invites.drop(key)
+        return len(ended)
 
     # --- files ----------------------------------------------------------------------------------
 
@@ -363,6 +375,9 @@ TABLES: Final[dict[str, type[object]]] = {
     "operators": Operator,
     "operator_acts": OperatorAct,
     "quotas": int,
+    "node_invites": NodeInvite,
+    "tracker_owners": TrackerOwner,
+    "invited_users": int,
 }
 
 

@@ -55,6 +55,9 @@ class NaiveModel:
             return None
         return next((m for m in self.groups[group].members if m.user == user), None)
 
+    def cannot_own(self, user: str) -> bool:
+        return self.level >= 3 and self.users[user].disabled
+
     def role(self, group: str, user: str) -> str | None:
         member = self.member(group, user)
         return member.role if member else None
@@ -164,7 +167,7 @@ class NaiveModel:
             self.revoke_user(x.user, x.token_expiry_ms, is_logout=True)
 
     def SetPolicy(self, x: c.SetPolicy) -> None:
-        if self.policy != x.registration:
+        if self.policy != x.registration and self.level < 3:
             for group in self.groups.values():
                 group.links = []
         self.policy = x.registration
@@ -310,6 +313,8 @@ class NaiveModel:
         heir = self.member(x.group, x.user)
         if heir is None:
             return "not_found"
+        if self.cannot_own(x.user):
+            return "conflict"
         owner = next(m for m in self.groups[x.group].members if m.role == "owner")
         if heir is not owner:
             owner.role, owner.role_epoch = "admin", self.next
@@ -350,6 +355,7 @@ class NaiveModel:
         self.log(x, x.actor, "leave", x.actor)
         if role == "owner":
             members = self.groups[x.group].members  # in the order of joining
+            members = [m for m in members if not self.cannot_own(m.user)] or members
             admins = [m for m in members if m.role == "admin"]
             heir = sorted(admins, key=lambda m: m.role_epoch)[0] if admins else members[0]
             heir.role, heir.role_epoch = "owner", self.next
@@ -402,7 +408,7 @@ class NaiveModel:
         assert owner is not None
         if heir is None:
             return "not_found"
-        if heir is owner:
+        if heir is owner or self.cannot_own(x.user):
             return "conflict"
         owner.role, owner.role_epoch = "admin", self.next
         heir.role, heir.role_epoch = "owner", self.next

@@ -77,3 +77,27 @@ def test_the_log_names_the_link_and_its_maker(machine: StateMachine) -> None:
     run(machine, c.EnterGroup("g", OTHER, "bob", 2))
     entry = queries.group_log(machine.state, "g")[-1]
     assert (entry.actor, entry.action, entry.subject) == ("bob", "enter", "link bbbbbbbb of adm")
+
+
+def test_closing_the_registration_ends_no_link(machine: StateMachine) -> None:
+    run(machine, c.RaiseLevel(3))
+    run(machine, c.SetPolicy("invitation"))
+    assert isinstance(run(machine, c.RegisterByLink("ben", "h", "g", SECRET, 2)), Applied)
+
+
+@pytest.mark.parametrize(
+    ("command", "owner"),
+    [
+        (c.LeaveGroup("g", "ann", 2, 9), "mem"),
+        (c.DeleteUser("ann", 2, 9, 9), "mem"),
+        (c.TransferGroup("g", "adm", "ann", 2), "ann"),
+        (c.AssignGroup("g", "adm", 2), "ann"),
+    ],
+)
+@pytest.mark.parametrize("level", [2, 3])
+def test_from_level_3_on_no_group_goes_to_a_disabled_user(
+    machine: StateMachine, command: c.AnyCommand, owner: str, level: int
+) -> None:
+    for each in (c.RaiseLevel(level), c.DisableUser("adm", 2, 9), command):
+        run(machine, each)
+    assert queries.list_members(machine.state, "g")[0].user == (owner if level == 3 else "adm")

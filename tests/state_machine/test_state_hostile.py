@@ -87,6 +87,8 @@ def _value(kind: Any) -> st.SearchStrategy[Any]:
         return st.tuples(*(_value(arg) for arg in args))
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         return st.builds(kind, **{f.name: _value(f.type) for f in msgspec.structs.fields(kind)})
+    if type(None) in args:
+        return st.none() | _value(args[0])
     return st.sampled_from(args)  # a Literal
 
 

@@ -31,6 +31,7 @@ from state_worlds import (
 
 from state_machine import codec, queries
 from state_machine import commands as c
+from state_machine.invites import NodeInvite
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
@@ -184,6 +185,10 @@ def test_a_snapshot_holds_the_rows_of_every_table() -> None:
         c.RequestJoin("g", "fay", 9),
         c.RejectRequest("g", "fay", "ann", 9),
         c.SetQuota("users", 100),
+        c.CreateNodeInvite("7" * 64, NodeInvite("node n1", None, "n1", "pin", 99, ("n2", "h:1"))),
+        c.ClaimTracker("n1", "gus", True, "7" * 64),
+        c.SetPolicy("invitation"),
+        c.RegisterUser("gus", "h", 9, "7" * 64),
     ]
     for command in commands:
         outcome = run(machine, command)

@@ -37,9 +37,13 @@ def kept_account(home: Path) -> KeptAccount | None:
 def keep_new_account(home: Path, user: str) -> KeptAccount:
     """Choose a random password for `user`, and keep both in the home, before any tracker learns them."""
     account = KeptAccount(user, secrets.token_urlsafe(24))
+    keep_account(home, account)
+    return account
+
+
+def keep_account(home: Path, account: KeptAccount) -> None:
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_durably(home / _FILE, msgspec.json.encode(account), mode=0o600)
-    return account
 
 
 def forget_account(home: Path) -> None:
@@ -69,5 +73,7 @@ async def sign_in_if_needed(session: PeerSession, home: Path) -> None:
     except TrimaranError as error:
         if error.code != "bad-credentials" or sign_in is not None:
             raise
-        await session.register(account.user, account.password)
+        await session.register(
+            account.user, account.password, invitation=account.password
+        )  # see `tracker.py`
         await session.login(account.user, account.password)

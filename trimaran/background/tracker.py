@@ -20,6 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from trimaran.background.account import kept_account
 from trimaran.common_options import CommonOptions, kept_ca
 from trimaran.operator_access import note_folder
 from trimaran.processes import free_port
@@ -27,6 +28,7 @@ from trimaran.settings import replace_trackers
 
 if TYPE_CHECKING:
     from cluster.api.group_links import TrackerLink
+    from cluster.api.types import NewAccount
     from cluster.node.config import NodeConfig
     from cluster.node.local_cluster import LocalCluster
 
@@ -63,8 +65,10 @@ def create_tracker(common: CommonOptions, port: int = 0) -> CommonOptions:
     return replace(common, trackers=",".join(_urls(config.http)))
 
 
-async def join_as_tracker(common: CommonOptions, link: TrackerLink, port: int = 0) -> CommonOptions:
-    """Create the home's tracker as a further node of a cluster whose CA the home keeps. Returns the options with it.
+async def join_as_tracker(
+    common: CommonOptions, link: TrackerLink, account: NewAccount | None, port: int = 0
+) -> CommonOptions:
+    """Create the home's tracker as a further node of the cluster, and register `account`. Returns the options with it.
 
     The cluster admits the node when it runs. Raises `ConfigError` and `TrackerError`; then it may be called again.
     """
@@ -75,8 +79,9 @@ async def join_as_tracker(common: CommonOptions, link: TrackerLink, port: int = 
     machine = re.sub(r"[^a-z0-9]+", "-", socket.gethostname().partition(".")[0].lower()).strip("-")[:40]
     node_id = f"{machine or 'node'}-{hash_of(link.secret)[:4]}"  # two machines may have the same name
     config = _new_node(common, node_id, own_address(http_address(link.tracker).host), port)
+    assert common.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
-        config, inviter=link.tracker, ca_pem=kept_ca(common.home_folder).read_text(), secret=link.secret
+        config, inviter=link.tracker, ca_pem=common.ca_file.read_text(), secret=link.secret, account=account
     )
     note_folder(common, config.data_dir)
     return replace(common, trackers=",".join(dict.fromkeys([*common.tracker_urls, *_urls(config.http)])))
@@ -148,6 +153,27 @@ def own_address(towards: str = _FAR_AWAY) -> str:
             return "127.0.0.1"
 
 
+def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
+    """Tell the tracker whose it is, which closes it to strangers. At the first start, the kept password is the invitation."""
+    import msgspec
+
+    from cluster.api.durable_files import write_durably
+    from cluster.api.group_links import hash_of
+    from peer.errors import not_signed_in
+    from peer.home.home import user_of_home
+    from state_machine.commands import ClaimTracker
+
+    if config.folder.owner.exists():
+        return
+    user, invitation_hash = user_of_home(home), None
+    if user is None and (account := kept_account(home)) is not None:
+        user, invitation_hash = account.user, hash_of(account.password) if is_founder else None
+    if user is None:
+        raise not_signed_in()
+    claim = ClaimTracker(config.node_id, user, is_founder, invitation_hash)
+    write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
+
+
 async def _start(home: Path) -> LocalCluster:
     """Start the home's tracker. The only one of its cluster is then ready; others may need machines that are off."""
     from cluster.node.config import load_config
@@ -160,6 +186,7 @@ async def _start(home: Path) -> LocalCluster:
     is_alone = first_members == {config.node_id} and (
         not noted.exists() or len(noted.read_text().split()) < 2
     )
+    _write_claim(home, config, is_founder=first_members == {config.node_id})
     cluster = LocalCluster([config])
     try:
         await cluster.start(with_quorum=is_alone)

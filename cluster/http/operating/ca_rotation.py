@@ -15,10 +15,13 @@ from cluster.service.authority import AuthorityError, CaRotation
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
+from state_machine.commands import EndNodeInvites
 
 
 async def next_ca(service: Service, request: Request) -> t.CaKeyAnswer:
     with _rotation(service) as rotation:
+        if len(service.machine.state.node_invites):
+            await service.write_idempotent(EndNodeInvites(None))
         return t.CaKeyAnswer(key_pem=await rotation.next_ca())
 
 

@@ -26,12 +26,22 @@ from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import PutOperator, RecordAct, RevokeOperator
 from state_machine.levels import OPERATORS_LEVEL
+from state_machine.state.rows import group_link_id
 
 log = logging.getLogger("cluster.operators")
 
 LOCAL_PROGRAM = Operator("a program on this machine", "")
 # A member node may use these routes like an operator: it has all data anyway.
-_FOR_NODES = frozenset({"create_operator", "list_operators", "operators_log"})
+_FOR_NODES = frozenset(
+    {
+        "create_operator",
+        "list_operators",
+        "operators_log",
+        "create_tracker_link",
+        "list_tracker_links",
+        "revoke_tracker_link",
+    }
+)
 _LOGGED_READS = frozenset({"download_snapshot", "export_user"})  # they have personal data
 _SUBJECT_FIELDS = ("id", "to", "registration", "name", "value")  # of bodies: what the act was about
 
@@ -61,10 +71,10 @@ async def check_operator(service: Service, request: Request) -> Operator:
     if key is not None and request.route.name in _FOR_NODES:
         for node in service.consensus.status().nodes:
             if node.info.key_fingerprint == key:
-                return Operator(f"node {node.info.node_id}", "")
+                return Operator(f"node {node.info.node_id}", "", node.info.node_id)
         raise ProblemError(
             kinds.OPERATORS_ONLY,
-            "This node is not a member of the cluster, so it cannot make operators.",
+            "This node is not a member of the cluster, so it has no rights in it.",
             hint="Use the data folder of a member. See the members: trimaran cluster status",
         )
     raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
@@ -83,6 +93,8 @@ async def record_act(service: Service, request: Request) -> None:
     subject = " ".join(
         [*request.params.values(), *(str(fields[field]) for field in _SUBJECT_FIELDS if fields.get(field))]
     )
+    if isinstance(request.body, t.TrackerLinkBody):
+        subject = group_link_id(request.body.secret_hash)
     who, address = request.operator, plain_address(request.http_request.remote or "")
     log.info("operator %s at %s: %s %s", who.name, address, name, subject)
     command = RecordAct(who.key, who.name, address, name, subject, service.wall_ms())

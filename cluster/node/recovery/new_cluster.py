@@ -63,7 +63,6 @@ async def recover(data_dir: Path, flags: Mapping[str, Any], environment: Mapping
     with lock_folder(folder):
         kept, prepared = interrupted_recovery(folder, old.cluster_id), folder.path / "raft.new"
         shutil.rmtree(prepared, ignore_errors=True)
-        shutil.rmtree(folder.invites, ignore_errors=True)  # they were for the old cluster
         cluster = await _begin(config, authority, old, prepared)
         if kept.exists():  # an earlier attempt was interrupted behind this point
             shutil.rmtree(folder.raft, ignore_errors=True)

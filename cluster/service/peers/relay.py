@@ -7,6 +7,8 @@ waiting peer, that peer is told, and opens a connection to this node. The relay 
 
 TLS runs from peer to peer inside. So the relay sees which addresses exchange how many bytes, and cannot read or change
 anything. Members' rights are checked by the peers, as on direct connections.
+
+A connection ends at the quota of the waiting peer's user, and with that peer's right to the relay.
 """
 
 from __future__ import annotations
@@ -61,9 +63,11 @@ class _User:
         return self._bytes < self._settings.relay_user_bytes_per_day
 
     async def count(self, count: int) -> None:
-        """Count bytes that were passed on, and wait as long as the user's rate demands."""
+        """Count bytes before they are passed on, and wait as the user's rate demands. Raises OSError at the quota."""
         now = asyncio.get_running_loop().time()
         self._bytes += count
+        if self._bytes > self._settings.relay_user_bytes_per_day:
+            raise ConnectionAbortedError("the quota is used up")
         self._free_at = max(self._free_at, now) + count / self._settings.relay_user_bytes_per_second
         if self._free_at > now + _BURST_SECONDS:
             await asyncio.sleep(self._free_at - now)
@@ -72,8 +76,9 @@ class _User:
 class WaitingPeer:
     """A peer that waits for connections. The handler of its request sends it the `messages`, until there is None."""
 
-    def __init__(self, user: str) -> None:
+    def __init__(self, user: str, is_allowed: Callable[[], bool]) -> None:
         self.user = user
+        self.is_allowed = is_allowed
         self.messages: asyncio.Queue[t.RelayMessage | None] = asyncio.Queue()
 
 
@@ -91,7 +96,7 @@ class Relay:
         connections_max = min(settings.relay_connections_max, max(1, descriptors // 16))
         self._is_on = settings.relay_connections_max > 0 and not settings.insecure
         self._slots: ConnectionSlots[_Joined] = ConnectionSlots(max(1, connections_max))
-        self._joined: set[_Joined] = set()
+        self._joined: dict[_Joined, WaitingPeer] = {}
 
     def stop(self) -> None:
         """End all connections. The waiting peers turn to another node."""
@@ -100,11 +105,24 @@ class Relay:
         for joined in self._joined:
             joined.cancel()
 
+    def serves(self, peer: WaitingPeer) -> bool:
+        """Whether the peer still has the right to the relay, and its user some quota."""
+        return peer.is_allowed() and self._users[peer.user].has_quota(asyncio.get_running_loop().time())
+
+    def sweep(self) -> None:
+        """End the connections of the peers that are no longer served. Call it several times a second."""
+        ended = {peer for peer in set(self._joined.values()) if not self.serves(peer)}
+        for peer in ended:
+            peer.messages.put_nowait(None)
+        for joined, peer in self._joined.items():
+            if peer in ended:
+                joined.cancel()
+
     # --- peers that wait for connections --------------------------------------------------------
 
     @contextmanager
-    def waiting(self, peer_id: str, user: str) -> Iterator[WaitingPeer]:
-        """Pass connections on to a peer inside the `with` block. Raises `ProblemError`."""
+    def waiting(self, peer_id: str, user: str, is_allowed: Callable[[], bool]) -> Iterator[WaitingPeer]:
+        """Pass connections on to a peer inside the `with` block. They last while `is_allowed`. Raises `ProblemError`."""
         if not self._is_on:
             raise ProblemError(
                 kinds.UNSUPPORTED,
@@ -117,7 +135,7 @@ class Relay:
                 "This node has passed on as much for you as it does in one day.",
                 retry_after_seconds=3600.0,
             )
-        peer = WaitingPeer(user)
+        peer = WaitingPeer(user, is_allowed)
         peer.messages.put_nowait(t.RelayMessage(address=self._address()))
         if (before := self._peers.get(peer_id)) is not None:  # the peer has lost that request
             before.messages.put_nowait(None)
@@ -167,19 +185,19 @@ class Relay:
     def _call(self, caller: socket.socket, address: str, peer_id: str) -> None:
         """Join a caller and a waiting peer. Who has the most connections loses one when there are too many."""
         peer = self._peers.get(peer_id)
-        if peer is None or not self._users[peer.user].has_quota(asyncio.get_running_loop().time()):
+        if peer is None or not self.serves(peer):
             caller.close()
             return
         user = self._users[peer.user]
         joined = asyncio.create_task(self._join(caller, peer, address, user))
-        self._joined.add(joined)
+        self._joined[joined] = peer
         for loser in (user.slots.take(joined, network_of(address)), self._slots.take(joined, peer.user)):
             if loser is not None:
                 loser.cancel()
 
         def ended(task: _Joined) -> None:
             caller.close()
-            self._joined.discard(task)
+            del self._joined[task]
             user.slots.release(task)
             self._slots.release(task)
 
@@ -221,8 +239,8 @@ async def _pass_on(one: socket.socket, other: socket.socket, count: Callable[[in
     async def pass_on(source: socket.socket, target: socket.socket) -> None:
         while data := await loop.sock_recv(source, _CHUNK_BYTES):
             idle.reschedule(loop.time() + IDLE_SECONDS)
-            await loop.sock_sendall(target, data)
             await count(len(data))
+            await loop.sock_sendall(target, data)
         target.shutdown(socket.SHUT_WR)
 
     for each in (one, other):
@@ -231,5 +249,5 @@ async def _pass_on(one: socket.socket, other: socket.socket, count: Callable[[in
         async with asyncio.timeout(IDLE_SECONDS) as idle, asyncio.TaskGroup() as directions:
             directions.create_task(pass_on(one, other))
             directions.create_task(pass_on(other, one))
-    except* OSError:  # one of the two is gone, or both are silent (TimeoutError)
+    except* OSError:  # one of the two is gone, both are silent (TimeoutError), or the quota is used up
         pass

@@ -144,7 +144,8 @@ function Invite({ group }) {
     return html`<section class="card" aria-label="Invite"><h3>Send this link to one person</h3>
       <div class="row"><input readonly value=${made.link} aria-label="Link" onFocus=${(event) => event.target.select()}/>
         <button class="main" onClick=${copy}>${isCopied ? "Copied" : "Copy"}</button></div>
-      <p class="quiet">It lets one person into ${group.name}, until ${day(made.expires_at)}. They install Trimaran, and type: <code>trimaran join</code></p></section>`;
+      <p class="quiet">It lets one person into ${group.name}, until ${day(made.expires_at)}. ${made.makes_accounts ? "They install Trimaran, and type:"
+        : "It works only for people who have an account here: new people need a link from the tracker's owner first. They type:"} <code>trimaran join</code></p></section>`;
   }
   return html`<section class="card" aria-label="Invite"><h3>Invite somebody to ${group.name}</h3>
     ${error && error.code !== "no-ca" && html`<${Trouble} error=${error}/>`}

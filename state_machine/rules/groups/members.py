@@ -4,7 +4,7 @@
 
 A group has one owner and any number of admins. When the owner leaves, the member who has been admin for longest
 becomes the owner; without admins, the member who joined first. When the last member leaves, the group is deleted.
-These times are compared as revisions, so no two are equal.
+Disabled users come last. These times are compared as revisions, so no two are equal.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from state_machine.commands import (
     TransferGroup,
 )
 from state_machine.draft import Draft
+from state_machine.levels import ENABLED_OWNERS_LEVEL
 from state_machine.names import name_fault, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.rules.permissions import (
@@ -170,8 +171,25 @@ def _remove_member(
     change_fallback_secret(state, draft, group)
 
 
+def _can_own(state: State, user: str) -> bool:
+    row = state.users.get(user)
+    return state.level < ENABLED_OWNERS_LEVEL or (row is not None and not row.is_disabled)
+
+
+def _check_enabled(state: State, draft: Draft, user: str) -> Refused | None:
+    if _can_own(state, user):
+        return None
+    return draft.refuse(
+        Code.CONFLICT,
+        f"{quoted(user)} is disabled, and could not manage the group",
+        "user",
+        "Choose another member.",
+    )
+
+
 def _successor(state: State, group: str, owner: str) -> str:
     others = [(user, row) for user, row in state.members.rows(group).items() if user != owner]
+    others = [(user, row) for user, row in others if _can_own(state, user)] or others
     admins = [(row.role_epoch, user) for user, row in others if row.role == "admin"]
     return min(admins or [(row.epoch, user) for user, row in others])[1]
 
@@ -293,7 +311,7 @@ def transfer_group(state: State, command: TransferGroup, draft: Draft) -> Any:
         return draft.refuse(
             Code.CONFLICT, f"{quoted(user)} already owns {quoted(group)}", "user", SEE_MEMBERS
         )
-    refused = _check_owned_groups(state, draft, user)
+    refused = _check_enabled(state, draft, user) or _check_owned_groups(state, draft, user)
     if refused is not None:
         return refused
     _change_role(state, draft, group, command.actor, "admin")
@@ -313,6 +331,9 @@ def assign_group(state: State, command: AssignGroup, draft: Draft) -> Any:
             "user",
             "See the groups of a user: trimaran cluster users show USER",
         )
+    refused = _check_enabled(state, draft, user)
+    if refused is not None:
+        return refused
     if row.owner != user:
         _change_role(state, draft, group, row.owner, "admin")
         _make_owner(state, draft, group, user)

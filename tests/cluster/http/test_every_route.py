@@ -46,6 +46,9 @@ SAMPLES: dict[str, Sample] = {
     "list_nodes": Sample("/v1/cluster/nodes"),
     "add_node": Sample("/v1/cluster/nodes", NODE),
     "remove_node": Sample("/v1/cluster/nodes/n2"),
+    "create_tracker_link": Sample("/v1/cluster/links", {"secret_hash": "0" * 64}),
+    "list_tracker_links": Sample("/v1/cluster/links"),
+    "revoke_tracker_link": Sample("/v1/cluster/links/all"),
     "invite_node": Sample("/v1/cluster/invites", {"id": "n9", "raft": "h:1"}),
     "join_node": Sample("/v1/cluster/joins", JOIN, stranger=403),
     "transfer_leadership": Sample("/v1/cluster/leader", {"to": "n2"}),
@@ -146,14 +149,6 @@ class OneOperatorElsewhere:
 
     async def certify_peer(self, peer: str, csr_pem: str) -> tuple[str, int]:
         return "", 0
-
-    async def invite_node(self, body: object) -> str:
-        raise AssertionError("nobody gets this far")
-
-    async def join_node(self, body: object) -> Any:
-        from cluster.service.authority import AuthorityError
-
-        raise AuthorityError("The invite is not valid.", denied=True)
 
 
 @pytest.fixture

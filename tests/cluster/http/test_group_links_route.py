@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from state_machine.commands import ClaimTracker
 from state_machine.levels import LEVEL
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
 from testkit.waiting import until
@@ -61,3 +62,9 @@ async def test_a_removal_says_how_many_links_it_has_ended(trackers: Trackers) ->
     await register(trackers, "ben", SECRET)
     reply = await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=trackers.anna)
     assert reply.json["links_ended"] == 2
+
+
+async def test_a_homes_tracker_is_closed_before_its_first_request(trackers: Trackers) -> None:
+    trackers[0].service.claim = ClaimTracker("n1", "anna", True, None)
+    reply = await trackers.call("POST", "/v1/users", body={"user": "mal", "password": PASSWORD})
+    assert reply.status == 403

@@ -150,8 +150,8 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     port, raft_port = free_ports(2)
     invite = (await operator.invite_node("n4", f"127.0.0.1:{raft_port}")).invite
     secret = Invite.decode(invite).secret
-    for kept in tmp_path.glob("cluster/n*/invites/*"):
-        assert secret not in kept.read_text() + kept.name, "the inviter keeps only a hash"
+    for kept in trackers.folder.rglob("*"):
+        assert not kept.is_file() or secret.encode() not in kept.read_bytes(), "the nodes keep only a hash"
     with pytest.raises(AuthorityError, match="damaged"):
         await init_join(
             invite[:40] + ("A" if invite[40] != "A" else "B") + invite[41:], tmp_path / "x", {}, {}
@@ -161,6 +161,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     await init_join(invite, folder, flags, {})
     with pytest.raises(ApiProblem, match="used before"):
         await init_join(invite, tmp_path / "thief", flags, {})
+    assert not (tmp_path / "thief").exists()
 
     trackers.nodes["n4"] = Tracker(load_config(folder, environment={}))
     await trackers.start("n4")

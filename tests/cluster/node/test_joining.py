@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import errno
 import ssl
-import threading
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -19,7 +17,9 @@ from hypothesis import strategies as st
 from cluster.api import certificates as certs
 from cluster.api import types as t
 from cluster.api.certificate_authority import NODE_DAYS, PEER_DAYS, utc_now
-from cluster.api.durable_files import write_durably
+from cluster.api.group_links import hash_of, new_secret
+from cluster.client.client import TrackerClient
+from cluster.client.errors import ApiProblem
 from cluster.consensus import (
     ConsensusStatus,
     MembershipError,
@@ -28,17 +28,21 @@ from cluster.consensus import (
     NodeStatus,
     Role,
 )
-from cluster.node import join as joining
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import NodeConfig
 from cluster.node.data_folder import ClusterIdentity
 from cluster.node.errors import ConfigError
 from cluster.node.init import init_first, init_join
-from cluster.node.invites import Invite, Invites, make_invite
-from cluster.node.join import NodeAuthority
+from cluster.node.invites import Invite, wall_ms
+from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.service.authority import AuthorityError
+from cluster.service.service import Service
+from state_machine import commands as c
+from state_machine.invites import NodeInvite
 from testkit.ports import free_ports
+from testkit.trackers.in_memory import running
+from testkit.waiting import until
 
 
 class Members:
@@ -46,41 +50,10 @@ class Members:
 
     def __init__(self, nodes: Sequence[NodeInfo]) -> None:
         self.nodes = list(nodes)
-        self.refusals = 0
-        self.forgets = 0  # how many additions are in the log when leadership is lost, and go with it
-        self._losing = False
-        self.lost = asyncio.Event()
 
     def status(self) -> ConsensusStatus:
         seen = [NodeStatus(node, Role.FOLLOWER, True, 0, 0) for node in self.nodes]
         return ConsensusStatus("n1", Role.LEADER, 1, "n1", True, 0, 0, nodes=seen)
-
-    async def add_node(self, node: NodeInfo, *, deadline_seconds: float) -> None:
-        if self.refusals:
-            self.refusals -= 1
-            raise MembershipError("another change is under way")
-        if self.forgets:
-            self.forgets -= 1
-            self._losing = True
-            self.nodes.append(node)
-            asyncio.get_running_loop().call_later(0.1, self._lose, node)
-            raise MembershipUnknownError("Leadership changed meanwhile")
-        if self._losing:  # the addition is under way: told when it is settled
-            await self.lost.wait()
-        if node not in self.nodes:
-            self.nodes.append(node)
-
-    def _lose(self, node: NodeInfo) -> None:
-        self.nodes.remove(node)
-        self.lost.set()
-
-
-class Clock:
-    def __init__(self) -> None:
-        self.ms = 1_800_000_000_000
-
-    def __call__(self) -> int:
-        return self.ms
 
 
 @pytest.fixture
@@ -91,24 +64,14 @@ def first(tmp_path: Path) -> NodeConfig:
 
 
 @pytest.fixture
-def clock() -> Clock:
-    return Clock()
-
-
-@pytest.fixture
-def authority(first: NodeConfig, clock: Clock) -> NodeAuthority:
-    return authority_of(first, clock)
-
-
-def authority_of(config: NodeConfig, clock: Clock) -> NodeAuthority:
-    facts = ClusterIdentity.load(config.folder)
+def authority(first: NodeConfig) -> NodeAuthority:
+    facts = ClusterIdentity.load(first.folder)
     return NodeAuthority(
-        config.folder,
-        node_id=config.node_id,
-        http=config.http,
+        first.folder,
+        node_id=first.node_id,
+        http=first.http,
         cluster_id=facts.cluster_id,
         consensus=Members(facts.members),  # type: ignore[arg-type]
-        now_ms=clock,
     )
 
 
@@ -126,99 +89,110 @@ def join_body(invite: str, *, key: Any = None, **changes: Any) -> t.JoinBody:
     return t.JoinBody(**{**said, **changes})
 
 
-async def invited(authority: NodeAuthority, valid_seconds: int = 3600) -> str:
-    return await authority.invite_node(
-        t.InviteBody(id="n2", raft="localhost:7101", valid_seconds=valid_seconds)
-    )
+MAKER = "8" * 64
 
 
-async def test_an_invite_admits_one_key_and_answers_it_again(authority: NodeAuthority) -> None:
-    invite = await invited(authority)
-    key = certs.new_key()
-    try:
-        one = await authority.join_node(join_body(invite, key=key))
-        two = await authority.join_node(join_body(invite, key=key))
-        certificate = certs.parse_certificate(one.certificate_pem)
+@dataclass
+class Inviter:
+    service: Service
+    authority: NodeAuthority
+    client: TrackerClient
+
+    async def invite(
+        self,
+        node_id: str = "n2",
+        raft: str = "localhost:7101",
+        *,
+        valid_ms: int = 3_600_000,
+        maker_node: str | None = None,
+    ) -> str:
+        secret, expires_ms = new_secret(), wall_ms() + valid_ms
+        row = NodeInvite(
+            "ana", MAKER, maker_node, await self.authority.signing_pin(), expires_ms, (node_id, raft)
+        )
+        await self.service.write_idempotent(c.CreateNodeInvite(hash_of(secret), row))
+        return self.authority.invite_file(t.InviteBody(id=node_id, raft=raft), secret, expires_ms)[0]
+
+
+@pytest.fixture
+async def inviter(authority: NodeAuthority, tmp_path: Path) -> AsyncIterator[Inviter]:
+    async with (
+        running(tmp_path / "memory", authority=authority) as trackers,
+        TrackerClient([trackers[0].url], ca=None, insecure=True) as client,
+    ):
+        await trackers[0].service.write_idempotent(c.PutOperator(MAKER, "ana", "", 1, 1 << 60))
+        yield Inviter(trackers[0].service, authority, client)
+
+
+async def test_an_invite_admits_one_key_and_answers_it_again(inviter: Inviter) -> None:
+    invite, key = await inviter.invite(), certs.new_key()
+    for user in ("ben", "cho"):
+        account = t.NewAccount(user=user, password="any-password")
+        answer = await inviter.client.join_node(join_body(invite, key=key, account=account))
+        certificate = certs.parse_certificate(answer.certificate_pem)
         assert certs.identity_of(certificate, certs.NODE_URI) == "n2"
-        assert certs.spki(certs.parse_certificate(two.certificate_pem).public_key()) == certs.spki(
-            key.public_key()
-        )
-        with pytest.raises(AuthorityError, match="used before") as caught:
-            await authority.join_node(join_body(invite))
-        assert caught.value.denied
-    finally:
-        await authority.admission.stop()
+        assert certs.spki(certificate.public_key()) == certs.spki(key.public_key())
+    assert [user for user, _ in inviter.service.machine.state.users.items()] == ["ben"]
 
 
-async def test_an_invite_admits_one_of_two_keys_that_come_at_once(
-    authority: NodeAuthority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    invite = await invited(authority)
-    write, both = write_durably, threading.Barrier(2)
-
-    def write_together(path: Path, data: bytes, *, mode: int) -> None:
-        with contextlib.suppress(threading.BrokenBarrierError):
-            both.wait(timeout=1.0)  # broken where only one gets this far
-        write(path, data, mode=mode)
-
-    monkeypatch.setattr(certs, "write_durably", write_together)
-    try:
-        answers = await asyncio.gather(
-            *(authority.join_node(join_body(invite)) for _ in range(2)), return_exceptions=True
-        )
-        (refused,) = [answer for answer in answers if not isinstance(answer, t.JoinAnswer)]
-        assert isinstance(refused, AuthorityError)
-        assert "used before" in str(refused)
-    finally:
-        await authority.admission.stop()
+async def test_an_invite_admits_one_of_two_keys_that_come_at_once(inviter: Inviter) -> None:
+    invite = await inviter.invite()
+    answers = await asyncio.gather(
+        *(inviter.client.join_node(join_body(invite)) for _ in range(2)), return_exceptions=True
+    )
+    (refused,) = [answer for answer in answers if not isinstance(answer, t.JoinAnswer)]
+    assert "used before" in str(refused)
 
 
-async def test_an_invite_expires(authority: NodeAuthority, clock: Clock) -> None:
-    invite = await invited(authority, valid_seconds=60)
-    clock.ms += 60_000
-    with pytest.raises(AuthorityError, match="expired") as caught:
-        await authority.join_node(join_body(invite))
-    assert caught.value.denied
+@pytest.mark.parametrize("end", ["time", "revocation", "operator", "node", "CA"])
+async def test_an_invite_ends(inviter: Inviter, first: NodeConfig, end: str) -> None:
+    invite = await inviter.invite(
+        valid_ms=0 if end == "time" else 3_600_000, maker_node="removed" if end == "node" else None
+    )
+    if end == "revocation":
+        await inviter.service.write_idempotent(c.EndNodeInvites(None))
+    elif end == "operator":
+        await inviter.service.write_idempotent(c.RevokeOperator(MAKER, 1))
+    elif end == "CA":  # also in the middle of a rotation
+        await CertificateRenewal(first, [], lambda: None).next_ca()
+    with pytest.raises(ApiProblem, match="does not count"):
+        await inviter.client.join_node(join_body(invite))
+    if end == "node":  # a later node with that id must not bring the invite back
+        await until(lambda: not len(inviter.service.machine.state.node_invites))
 
 
-@pytest.mark.parametrize(
-    ("changes", "words"),
-    [
-        ({"secret": "x" * 43}, "did not make this invite"),
-        ({"secret": "../../node"}, "did not make this invite"),
+async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter) -> None:
+    invite = await inviter.invite()
+    for changes, words in [
+        ({"secret": "x" * 43}, "does not count"),
+        ({"id": "n1"}, "already has a node"),
         ({"id": "n3"}, "is for n2"),
         ({"raft": "elsewhere:1"}, "is for n2"),
         ({"csr_pem": "nonsense"}, "certificate request"),
         ({"peer_ca_csr_pem": "nonsense"}, "certificate request"),
         ({"http": "nonsense"}, "HOST:PORT"),
-    ],
-)
-async def test_what_does_not_fit_is_refused(
-    authority: NodeAuthority, changes: dict[str, str], words: str
-) -> None:
-    invite = await invited(authority)
-    with pytest.raises(AuthorityError, match=words):
-        await authority.join_node(join_body(invite, **changes))
-    await authority.admission.stop()
+    ]:
+        with pytest.raises(ApiProblem, match=words):
+            await inviter.client.join_node(join_body(invite, **changes))
+    await inviter.client.join_node(join_body(invite))
 
 
-async def test_an_invite_for_a_node_that_exists_is_refused(authority: NodeAuthority) -> None:
+def expired_invite(authority: NodeAuthority, node_id: str = "n2", raft: str = "h:2") -> str:
+    return authority.invite_file(t.InviteBody(id=node_id, raft=raft), "secret", 0)[0]
+
+
+def test_an_invite_for_a_node_that_exists_is_refused(authority: NodeAuthority) -> None:
     with pytest.raises(AuthorityError, match="already has a node n1"):
-        await authority.invite_node(t.InviteBody(id="n1", raft="localhost:1"))
-    for seconds in (0, -5, 10**9):
-        with pytest.raises(AuthorityError, match="valid for"):
-            await invited(authority, valid_seconds=seconds)
+        expired_invite(authority, "n1")
     with pytest.raises(AuthorityError) as caught:
-        await authority.invite_node(t.InviteBody(id="n2", raft="nowhere"))
+        expired_invite(authority, raft="nowhere")
     assert caught.value.field == "raft"
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None, max_examples=50)
 @given(data=st.data())
-def test_a_damaged_invite_is_told_from_a_whole_one(first: NodeConfig, data: st.DataObject) -> None:
-    whole = make_invite(
-        first.folder, cluster_id="c", inviter="https://h:1", node_id="n2", raft="h:2", valid_seconds=60
-    )
+def test_a_damaged_invite_is_told_from_a_whole_one(authority: NodeAuthority, data: st.DataObject) -> None:
+    whole = expired_invite(authority)
     assert Invite.decode(f"  {whole[:50]}\n{whole[50:]}\n").node_id == "n2", "line breaks of mail do no harm"
     place = data.draw(st.integers(0, len(whole) - 1))
     kind = data.draw(st.sampled_from(["flip", "cut", "insert"]))
@@ -250,9 +224,9 @@ class Joiner:
         folder.mkdir()
         (self.port,) = free_ports(1)
 
-    async def joins(self, authority: NodeAuthority) -> None:
-        invite = await authority.invite_node(t.InviteBody(id=self.node_id, raft=f"127.0.0.1:{self.port}"))
-        answer = await authority.join_node(join_body(invite, key=self.key))
+    async def joins(self, inviter: Inviter) -> None:
+        invite = await inviter.invite(self.node_id, f"127.0.0.1:{self.port}")
+        answer = await inviter.client.join_node(join_body(invite, key=self.key))
         for name, content in (
             ("ca", answer.ca_pem),
             ("certificate", answer.certificate_pem),
@@ -269,110 +243,40 @@ async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     writer.close()
 
 
-@pytest.fixture
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(joining, "RETRY_SECONDS", 0.02)
-
-
-@pytest.mark.usefixtures("quick")
-async def test_only_who_answers_is_admitted(
-    authority: NodeAuthority, first: NodeConfig, clock: Clock, tmp_path: Path
+async def test_only_the_invited_node_is_admitted_when_it_answers_and_only_once(
+    inviter: Inviter, first: NodeConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that was certified and never started must not get into the membership; one that starts must,
-    even when the inviter restarted in between, and only once."""
-    joiner = Joiner(tmp_path / "n2", "n2")
-    await joiner.joins(authority)
-    await asyncio.sleep(0.2)
-    assert len(members_of(authority).nodes) == 1
-    await authority.admission.stop()
+    """Anything else would be a learner for good, and while there is one nobody else can be added."""
+    asked: list[str] = []
+    failures = [MembershipError("another change is under way"), MembershipUnknownError("the leader changed")]
 
-    again = authority_of(first, clock)
-    members_of(again).refusals = 2
-    again.admission.start()
-    async with await joiner.listens():
-        await asyncio.wait_for(again.admission.wait(), 10)
-    assert [node.node_id for node in members_of(again).nodes] == ["n1", "n2"]
-    third = authority_of(first, clock)
-    third.admission.start()
-    await asyncio.wait_for(third.admission.wait(), 10)
-    assert len(members_of(third).nodes) == 1, "a node that was removed later is not brought back"
+    async def add_node(node: NodeInfo, *, deadline_seconds: float) -> None:
+        asked.append(node.node_id)
+        if failures:
+            raise failures.pop()
 
-
-@pytest.mark.usefixtures("quick")
-async def test_another_program_at_the_address_is_not_admitted(
-    authority: NodeAuthority, tmp_path: Path
-) -> None:
-    """It would be a learner for good, and while there is one nobody else can be added."""
+    monkeypatch.setattr(inviter.service.consensus, "add_node", add_node)
+    admit = NodeAdmission(first.folder, inviter.service).admit
     joiner, other = Joiner(tmp_path / "n2", "n2"), Joiner(tmp_path / "n3", "n3")
-    await joiner.joins(authority)
-    plain = await asyncio.start_server(hang_up, "127.0.0.1", joiner.port)
-    async with plain:
-        await asyncio.sleep(0.2)
-        assert len(members_of(authority).nodes) == 1
-    await other.joins(authority)
+    await joiner.joins(inviter)
+    await other.joins(inviter)
+    await admit()
+    async with await asyncio.start_server(hang_up, "127.0.0.1", joiner.port):
+        await admit()
     other.port = joiner.port
     async with await other.listens():  # a node of the cluster, but not that one
-        await asyncio.sleep(0.2)
-        assert len(members_of(authority).nodes) == 1
+        await admit()
+    assert asked == []
     async with await joiner.listens():
-        await until_members(authority, ["n1", "n2"])
-    await authority.admission.stop()
-
-
-@pytest.mark.usefixtures("quick")
-async def test_a_node_is_admitted_when_the_leader_says_so_and_not_when_it_is_merely_in_the_log(
-    authority: NodeAuthority, tmp_path: Path
-) -> None:
-    """A leader that loses its place has the addition in its log until the next one takes it out again."""
-    joiner = Joiner(tmp_path / "n2", "n2")
-    members = members_of(authority)
-    members.forgets = 1
-    await joiner.joins(authority)
-    async with await joiner.listens():
-        await asyncio.wait_for(authority.admission.wait(), 10)
-        async with asyncio.timeout(10):
-            await members.lost.wait()
-    assert [node.node_id for node in members.nodes] == ["n1", "n2"]
-
-
-@pytest.mark.usefixtures("quick")
-async def test_a_full_disk_does_not_end_the_admitting(
-    authority: NodeAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    joiner = Joiner(tmp_path / "n2", "n2")
-    tried: list[str] = []
-    plain = Invites.mark_admitted
-
-    def full_at_first(self: Invites, name: str) -> None:
-        tried.append(name)
-        if len(tried) < 3:
-            raise OSError(errno.ENOSPC, "No space left on device")
-        plain(self, name)
-
-    monkeypatch.setattr(Invites, "mark_admitted", full_at_first)
-    await joiner.joins(authority)
-    async with await joiner.listens():
-        await asyncio.wait_for(authority.admission.wait(), 10)
-    assert len(tried) == 3
-    assert [node.node_id for node in members_of(authority).nodes] == ["n1", "n2"]
-
-
-def members_of(authority: NodeAuthority) -> Members:
-    members = authority.consensus
-    assert isinstance(members, Members)
-    return members
-
-
-async def until_members(authority: NodeAuthority, node_ids: list[str]) -> None:
-    async with asyncio.timeout(10):
-        while [node.node_id for node in members_of(authority).nodes] != node_ids:
-            await asyncio.sleep(0.01)
+        for _ in range(5):
+            await admit()
+    assert asked == ["n2"] * 3, "until the leader confirms it, and never again"
 
 
 async def test_a_node_without_the_cas_key_says_so(authority: NodeAuthority, first: NodeConfig) -> None:
     first.folder.ca_key.unlink()
     with pytest.raises(AuthorityError, match="does not hold the cluster CA's key"):
-        await invited(authority)
+        await authority.signing_pin()
 
 
 async def test_peers_are_certified_for_days(authority: NodeAuthority) -> None:
@@ -400,16 +304,10 @@ def test_a_folder_is_founded_once(first: NodeConfig) -> None:
         assert private.stat().st_mode & 0o777 == 0o600
 
 
-async def test_an_expired_invite_is_refused_before_anyone_is_asked(first: NodeConfig, tmp_path: Path) -> None:
-    invite = make_invite(
-        first.folder,
-        cluster_id="c",
-        inviter="https://127.0.0.1:1",
-        node_id="n2",
-        raft="h:2",
-        valid_seconds=60,
-        now_ms=lambda: 0,
-    )
+async def test_an_expired_invite_is_refused_before_anyone_is_asked(
+    authority: NodeAuthority, tmp_path: Path
+) -> None:
+    invite = expired_invite(authority)
     with pytest.raises(AuthorityError, match="expired"):
         await init_join(invite, tmp_path / "n2", {"http": "h:1"}, {})
     assert not (tmp_path / "n2").exists()

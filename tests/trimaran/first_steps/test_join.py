@@ -79,9 +79,7 @@ def test_a_link_that_does_not_work_leaves_nothing(
     got_code, message = stranger.refusal("join", change(parse_link(link_to_crew)), "--name", "cia")
     assert got_code == code
     assert says in message
-    assert not (stranger.home / "config.toml").exists()
-    assert not (stranger.home / "account.json").exists()
-    assert not (stranger.home / "ca.pem").exists()
+    assert {path.name for path in stranger.home.glob("*")} <= {"peer.log"}
 
 
 def test_a_link_is_not_sent_to_other_trackers_that_an_option_names(link_to_crew: str, tmp_path: Path) -> None:

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
-from trimaran.commands.arguments import check_name, check_not_empty
+from cluster.api.types import INVITE_SECONDS
+from trimaran.commands.arguments import OperatorFolder, check_name, check_not_empty
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import signed_in
 from trimaran.errors import usage_error
@@ -16,11 +17,11 @@ from trimaran.formatting import format_count
 from trimaran.output import Output
 from trimaran.values import parse_time
 
-from .more_trackers import invite_tracker
+from .more_trackers import invite_tracker, list_tracker_links, revoke_tracker_link
 
 if TYPE_CHECKING:
-    from cluster.api.group_links import GroupLink
     from peer.home.account import Account
+    from peer.home.invitations import NewLink
 
 
 async def invite(
@@ -29,8 +30,13 @@ async def invite(
     *,
     uses: Annotated[int, Parameter(metavar="N", help="How many people can use it (1).")] = 1,
     valid: Annotated[
-        str, Parameter(name="--for", metavar="TIME", help="How long it can be used, like 12h or 7d (7d).")
-    ] = "7d",
+        str | None,
+        Parameter(
+            name="--for",
+            metavar="TIME",
+            help="How long it can be used, like 12h or 7d (7d; 1h with --tracker).",
+        ),
+    ] = None,
     ask: Annotated[
         bool | None,
         Parameter(
@@ -51,6 +57,7 @@ async def invite(
             negative="", help="Make a link that gives another machine a tracker. Use it without a GROUP."
         ),
     ] = False,
+    operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Make a link with which another person can enter a group (admins).
@@ -62,9 +69,17 @@ async def invite(
     may fail.
     """
     if tracker:
-        if group or uses != 1 or ask is not None or list_links or revoke is not None:
-            raise usage_error("--tracker is used alone, or with --for.", "Try: trimaran invite --tracker")
-        invite_tracker(common, parse_time(valid))
+        if group or uses != 1 or ask is not None:
+            raise usage_error(
+                "--tracker is used alone, or with --for, --list or --revoke.",
+                "Try: trimaran invite --tracker",
+            )
+        if list_links:
+            await list_tracker_links(common, operator)
+        elif revoke is not None:
+            await revoke_tracker_link(common, operator, revoke)
+        else:
+            await invite_tracker(common, operator, INVITE_SECONDS if valid is None else parse_time(valid))
         return
     if not group:
         raise usage_error("Which group?", "Name it: trimaran invite GROUP")
@@ -83,7 +98,12 @@ async def invite(
             )
         else:
             await _make_link(
-                common, account, group, uses, parse_time(valid), uses > 1 if ask is None else ask
+                common,
+                account,
+                group,
+                uses,
+                parse_time("7d" if valid is None else valid),
+                uses > 1 if ask is None else ask,
             )
 
 
@@ -100,14 +120,21 @@ async def _make_link(
         "group": group,
         "uses": uses,
         "expires_at": made.expires_at,
+        "makes_accounts": made.makes_accounts,
     }
-    out.answer(document, lambda: _print_link(out, made.link, made.link_id, made.expires_at, uses, ask))
+    out.answer(document, lambda: _print_link(out, made, uses, ask))
 
 
-def _print_link(out: Output, link: GroupLink, link_id: str, expires_at: str, uses: int, ask: bool) -> None:
+def _print_link(out: Output, made: NewLink, uses: int, ask: bool) -> None:
+    link, link_id, expires_at, makes_accounts = made
     until = f"{datetime.fromisoformat(expires_at).astimezone():%A %d %B, %H:%M}"
     to, count = ("one person", "once") if uses == 1 else (f"up to {uses} people", f"{uses} times")
     out.lines(f"Send this to {to}. It works {count}, until {until}:", "", f"  {link}", "")
+    if not makes_accounts:
+        out.lines(
+            "It works only for people who have an account at this tracker.",
+            "New people first need a link from the tracker's owner, or from one of the owner's admins.",
+        )
     if ask:
         out.lines(f"You or another admin then accept each of them: trimaran group requests {link.group}")
     out.lines(

@@ -6,29 +6,48 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from datetime import datetime, timedelta
+from contextlib import AbstractAsyncContextManager, suppress
+from datetime import datetime
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from peer.api import Exit, TrimaranError
+from state_machine.hints import command_line
 from trimaran.background.peer import stop_peer
 from trimaran.background.tracker import has_tracker, tracker_folder
 from trimaran.common_options import CommonOptions
 from trimaran.connections import tracker_client
 from trimaran.errors import usage_error
+from trimaran.formatting import format_count
+from trimaran.operator_access import operator_client
 from trimaran.output import Output
-from trimaran.settings import replace_trackers, save_trackers
 
 from .start import start_with_own_port
+
+if TYPE_CHECKING:
+    from cluster.client.client import TrackerClient
 
 ADMITTED_SECONDS_MAX = 20.0
 POLL_SECONDS = 0.2
 
 
-def invite_tracker(common: CommonOptions, valid_seconds: int) -> None:
+def _client(common: CommonOptions, operator: str) -> AbstractAsyncContextManager[TrackerClient]:
+    """A client with an operator's certificate. A home's tracker that came by a link has none, and shows its own."""
+    from cluster.node.data_folder import DataFolder
+
+    if operator or not has_tracker(common.home_folder):
+        return operator_client(common, operator)
+    node = DataFolder(tracker_folder(common.home_folder))
+    if node.operator.exists():
+        return operator_client(common, str(node.path))
+    return tracker_client(common, certificate=(node.certificate, node.key))
+
+
+async def invite_tracker(common: CommonOptions, operator: str, valid_seconds: int) -> None:
     """Print a link with which another machine gets a tracker of the cluster."""
+    from cluster.api.group_links import TrackerLink, hash_of, new_secret, pin_of
+    from cluster.api.types import TrackerLinkBody
     from cluster.node.config import load_config
-    from cluster.node.invites import make_tracker_link
 
     if not has_tracker(common.home_folder):
         raise usage_error(
@@ -37,11 +56,15 @@ def invite_tracker(common: CommonOptions, valid_seconds: int) -> None:
             "trimaran tracker invite",
         )
     config = load_config(tracker_folder(common.home_folder), environment={})
-    link = make_tracker_link(config, valid_seconds)
-    until = datetime.now().astimezone() + timedelta(seconds=valid_seconds)
+    link = TrackerLink(config.http, new_secret(), pin_of(config.folder.ca.read_bytes()))
+    async with _client(common, operator) as client:
+        made = await client.create_tracker_link(
+            TrackerLinkBody(secret_hash=hash_of(link.secret), valid_seconds=valid_seconds)
+        )
+    until = datetime.fromisoformat(made.expires_at).astimezone()
     out = Output.of(common)
     out.answer(
-        {"link": str(link), "expires_at": until.isoformat(timespec="seconds")},
+        {"id": made.link_id, "link": str(link), "expires_at": until.isoformat(timespec="seconds")},
         lambda: out.lines(
             f"Use this on one other machine that is usually on. It works once, until {until:%A %d %B, %H:%M}:",
             "",
@@ -49,8 +72,50 @@ def invite_tracker(common: CommonOptions, valid_seconds: int) -> None:
             "",
             "Type there: trimaran join",
             "Send it only to somebody whom you trust with all groups: who has a tracker can change everything.",
+            f"To take it back: {command_line('invite', '--tracker', '--revoke', made.link_id)}",
         ),
     )
+
+
+async def list_tracker_links(common: CommonOptions, operator: str) -> None:
+    """Print the tracker links and invites whose machine is no member yet."""
+    async with _client(common, operator) as client:
+        links = (await client.list_tracker_links()).links
+    out = Output.of(common)
+    out.answer(
+        [
+            {
+                "id": link.link_id,
+                "made_by": link.made_by,
+                "expires_at": link.expires_at,
+                "used_by": link.used_by,
+            }
+            for link in links
+        ],
+        lambda: out.table(
+            ("ID", "MADE BY", "UNTIL", "USED BY"),
+            [(link.link_id, link.made_by, link.expires_at, link.used_by or "-") for link in links],
+            empty="No tracker link can be used now.",
+        ),
+    )
+
+
+async def revoke_tracker_link(common: CommonOptions, operator: str, link_id: str) -> None:
+    """End a tracker link or an invite, or with `all` every one."""
+    async with _client(common, operator) as client:
+        links = (await client.list_tracker_links()).links
+        done = await client.revoke_tracker_link(link_id)
+    out = Output.of(common)
+    out.answer(
+        {"links_ended": done.links_ended, "revision": done.revision},
+        f"{format_count(done.links_ended, 'tracker link')} can no longer be used.",
+    )
+    for link in links:
+        if link.used_by is not None and link_id in ("all", link.link_id):
+            out.note(
+                f"{link.used_by} had used its link, and has the CA's key. "
+                f"Replace that key: {command_line('cluster', 'ca', 'rotate')}"
+            )
 
 
 def check_has_no_tracker(home: Path) -> None:
@@ -71,8 +136,6 @@ async def run_new_tracker(common: CommonOptions) -> None:
     from cluster.client.errors import TrackerError
     from cluster.node.config import load_config
 
-    if save_trackers(common) is None:
-        replace_trackers(common)
     await stop_peer(common.home_folder)
     await start_with_own_port(common)
     config = load_config(tracker_folder(common.home_folder), environment={})

@@ -14,6 +14,7 @@ from cyclopts import Parameter
 from peer.api import TrimaranError
 from peer.errors import not_signed_in
 from peer.home.identity import load_sign_in
+from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.names import name_fault
 from trimaran.background.account import keep_new_account, kept_account
 from trimaran.background.at_login import do_not_start_at_login, start_at_login
@@ -57,7 +58,8 @@ async def start(
     """Keep this home's peer running in the background, until `trimaran stop`.
 
     It shares your files and continues your downloads. The first time you only choose a name. If no cluster is known, a
-    tracker is created on this machine too, so that you can invite others to your groups.
+    tracker is created on this machine too, so that you can invite others to your groups. Only people whom you or
+    your admins invite get an account there.
     """
     out, home = Output.of(common), common.home_folder
     note_unused_name(common, name)
@@ -91,6 +93,10 @@ async def start(
         name = name or ask_name("Your name", login_name())
         if fault := name_fault(name, "name"):  # before a tracker is made for an account that it would refuse
             raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")
+        if len(name) > USER_NAME_CHARS_MAX:
+            raise usage_error(
+                f"A name has at most {USER_NAME_CHARS_MAX} characters.", "Choose a shorter name."
+            )
         if not has_tracker(home):
             common = create_tracker(common, base_port)
             save_trackers(common)
@@ -107,7 +113,6 @@ async def start(
         lines.append("It also has the tracker, which others need to find the files.")
         if url := outside_url(options_of_home(home, common)):
             lines.append(f"Everyone on the internet can reach the tracker at {url}.")
-            lines.append("To let only invited people make an account: trimaran cluster policy invitation")
         elif map_port:
             lines.append(
                 f"The router opened no port, so only this network reaches it. The reason is in {home / LOG}"

@@ -170,7 +170,7 @@ async def policy(
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Choose who may register: anybody (open), or only users with an invitation."""
+    """Choose who may register: anybody (open), or only people with an invitation or a link. Links stay valid."""
     async with operator_client(common, operator) as client:
         done = await client.set_policy(registration)
     Output.of(common).answer({"revision": done.revision}, f"Registration: {registration}.")

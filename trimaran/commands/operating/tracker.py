@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import App, Parameter
 
+from cluster.api.types import INVITE_SECONDS
 from peer.api import Exit, TrimaranError
 from trimaran.commands.arguments import DataDir, InvitationSeconds, NodeHttp, NodeRaft, OperatorFolder
 from trimaran.common_options import DEFAULTS, CommonOptions
@@ -206,7 +207,7 @@ async def invite(
     /,
     *,
     raft: NodeRaft,
-    valid_seconds: InvitationSeconds = 86_400,
+    valid_seconds: InvitationSeconds = INVITE_SECONDS,
     data_dir: Annotated[
         str, Parameter(metavar="DIR", help="The data folder of a node that has an operator's certificate.")
     ] = "",
@@ -215,8 +216,9 @@ async def invite(
 ) -> None:
     """Print an invite, with which one new node can join the cluster.
 
-    The invite is a secret, so copy it to the new machine in a safe way. It is valid for a day unless you choose another
-    time. On the new machine, run `trimaran tracker init --join FILE`.
+    The invite is a secret, so copy it to the new machine in a safe way. It is valid for an hour unless you choose another
+    time. On the new machine, run `trimaran tracker init --join FILE`. `trimaran invite --tracker` lists invites with `--list`,
+    and ends them with `--revoke`.
     """
     async with operator_client(common, operator or data_dir) as client:
         answer = await client.invite_node(node_id, raft, valid_seconds=valid_seconds)

@@ -1,0 +1,93 @@
+"""Rules for a cluster that runs in people's homes: who owns its trackers, and whom they have let in.
+
+A tracker that `trimaran start` or `trimaran join` made belongs to the user of that home. Such a cluster is closed unless
+an operator opens it: only the trackers' owners and their admins let new people in. A cluster that `trimaran tracker` made
+has no owners, and there every group link makes accounts.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from state_machine.commands import ClaimTracker
+from state_machine.draft import Draft
+from state_machine.state.rows import Invitation, Member, TrackerOwner
+from state_machine.state.state import State
+
+_NEVER_MS: Final = 1 << 62
+
+
+def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> Any:
+    if command.node_id in state.tracker_owners:
+        return None
+    is_chosen = any(act.action == "set_policy" for _, act in state.operator_acts.items())
+    if not len(state.tracker_owners) and not is_chosen:
+        state.registration = "invitation"
+    user: str | None = command.user
+    if command.user not in state.users:
+        if command.invitation_hash is None:
+            user = None  # was deleted, and another person may take the name
+        else:
+            state.invitations.put(command.invitation_hash, Invitation(_NEVER_MS))
+    state.tracker_owners.put(command.node_id, TrackerOwner(user, command.is_founder))
+    draft.touch()
+    return None
+
+
+def note_invited(state: State, draft: Draft, user: str) -> None:
+    """Remember that a new user came with an invitation, if the cluster is closed."""
+    if _is_closed(state):
+        state.invited_users.put(user, draft.revision)
+
+
+def forget_user(state: State, user: str) -> None:
+    """Take care that the next user of this name inherits nothing."""
+    if user in state.invited_users:
+        state.invited_users.drop(user)
+    for node_id, owner in list(state.tracker_owners.items()):
+        if owner.user == user:
+            state.tracker_owners.put(node_id, replace(owner, user=None))
+
+
+def may_invite_newcomers(state: State, user: str) -> bool:
+    """Whether the group links of this user make accounts now."""
+    if not _is_closed(state) or user in _owners(state):
+        return True
+    return any(_was_appointed(member, owner) for member, owner in _shared_groups(state, user))
+
+
+def is_stranger(state: State, user: str) -> bool:
+    """Whether the user registered uninvited before the cluster was closed, and is in no group with a tracker's owner."""
+    if not _is_closed(state) or user in state.invited_users or user in _owners(state):
+        return False
+    return not _shared_groups(state, user)
+
+
+def _is_closed(state: State) -> bool:
+    return state.registration == "invitation" and len(state.tracker_owners) > 0
+
+
+def _owners(state: State) -> set[str]:
+    return {owner.user for _, owner in state.tracker_owners.items() if owner.user is not None}
+
+
+def _shared_groups(state: State, user: str) -> list[tuple[Member, Member]]:
+    """Return the memberships of the user and of a tracker's owner, for each group that has both. In any order."""
+    return [
+        (of_user, of_owner)
+        for owner in _owners(state)
+        for group in state.groups_by_user.get(owner, ())
+        if (of_user := state.members.get(group, user)) and (of_owner := state.members.get(group, owner))
+    ]
+
+
+def _was_appointed(member: Member, by: Member) -> bool:
+    """Whether `by` has promoted the member, or has handed the group over to the member.
+
+    The roles alone do not tell: anybody can hand a group to a tracker's owner, and is then one of its admins.
+    """
+    if (member.role, by.role) == ("admin", "owner"):
+        return member.role_epoch > by.role_epoch
+    return (member.role, by.role) == ("owner", "admin") and member.role_epoch == by.role_epoch

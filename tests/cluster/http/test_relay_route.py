@@ -1,0 +1,95 @@
+"""A relayed connection lasts only as long as the waiting peer's right to the relay, and its user's quota."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import orjson
+import pytest
+
+from state_machine import commands as c
+from testkit.trackers.in_memory import Trackers, peer_id, running
+
+PEER = peer_id("ben's")
+RELAY = f"/v1/peers/{PEER}/relay"
+LATER_MS = 1 << 60
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    async with running(tmp_path, changes={"insecure": False, "relay_user_bytes_per_day": 1000}) as started:
+        started.ben = await started.user("ben")
+        await started.group("crew", await started.user("ana"), {"ben": started.ben})
+        await started.peer("ben's", started.ben)
+        yield started
+
+
+@asynccontextmanager
+async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWriter, asyncio.StreamReader]]:
+    """Both ends of a connection to ben's peer, whose request to the relay is closed already."""
+
+    async def connect(first: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            reader, writer = await asyncio.open_connection(*listener.getsockname())
+            accepted, _ = listener.accept()
+        accepted.setblocking(False)
+        writer.write(first)
+        assert await trackers[0].service.relay.receive(accepted, "127.0.0.1")
+        return reader, writer
+
+    greeting = b"\x16\3\1\0\x3d\0\0\0\x39\0\x37\0\0\x34" + PEER.encode()
+    async with trackers.http.post(
+        trackers[0].url + RELAY, headers={"Authorization": f"Bearer {trackers.ben}"}
+    ) as waiting:
+        _, caller = await connect(greeting)
+        while not (ticket := orjson.loads(await waiting.content.readline()).get("ticket")):
+            pass
+        reader, called = await connect(ticket.encode())
+    try:
+        async with asyncio.timeout(10):
+            assert await reader.readexactly(len(greeting)) == greeting
+            with suppress(ConnectionResetError):
+                yield caller, reader
+    finally:
+        caller.close()
+        called.close()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        c.DisableUser("ben", 1, LATER_MS),
+        c.DeleteUser("ben", 1, LATER_MS, LATER_MS),
+        c.ChangePassword("ben", "h", 1),
+        c.RemovePeer(PEER, "ben", 1, LATER_MS, LATER_MS),
+        c.KickMember("crew", "ben", "ana", 1, LATER_MS),
+    ],
+    ids=lambda command: type(command).__name__,
+)
+async def test_a_connection_ends_with_the_right_to_it(trackers: Trackers, command: c.AnyCommand) -> None:
+    async with relayed(trackers) as (_, reader):
+        await trackers[0].service.write_idempotent(command)
+        assert await reader.read() == b""
+        assert (await trackers.call("POST", RELAY, session=trackers.ben)).status >= 400
+
+
+async def test_a_connection_ends_at_the_quota(trackers: Trackers) -> None:
+    async with relayed(trackers) as (caller, reader):
+        caller.write(bytes(5000))
+        assert len(await reader.read()) <= 1000
+
+
+async def test_a_stranger_with_an_old_account_gets_neither_relay_nor_groups(trackers: Trackers) -> None:
+    mal = await trackers.user("mal")
+    await trackers.group("own", mal)
+    peer = await trackers.peer("mal's", mal)
+    await trackers[0].service.write_idempotent(c.ClaimTracker("n1", "ana", True, None))
+    assert (await trackers.call("POST", f"/v1/peers/{peer}/relay", session=mal)).status == 403
+    assert [
+        group["name"] for group in (await trackers.call("GET", "/v1/groups", session=mal)).json["groups"]
+    ] == ["own"]
+    assert (await trackers.call("GET", "/v1/groups/crew", session=mal)).status == 404

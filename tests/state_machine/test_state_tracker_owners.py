@@ -1,0 +1,83 @@
+"""A cluster in people's homes: whose links make accounts, and who is a stranger."""
+
+from __future__ import annotations
+
+import pytest
+from state_worlds import copy_of, run
+
+from state_machine import commands as c
+from state_machine.machine import StateMachine
+from state_machine.outcomes import Applied
+from state_machine.rules.tracker_owners import is_stranger
+
+SECRET = "a" * 64
+ANAS, BENS = c.ClaimTracker("n1", "ana", True, None), c.ClaimTracker("n2", "ben", False, None)
+PROMOTE = c.PromoteMember("crew", "ben", "ana", 1)
+ANA_IN_BAND = [c.RequestJoin("band", "ana", 1), c.AcceptRequest("band", "ana", "ben", 1)]
+
+
+def after(*commands: c.AnyCommand) -> StateMachine:
+    """ben is a member of ana's crew, and has made a link to his own band. mal is in no group."""
+    machine = StateMachine()
+    for command in (
+        c.RaiseLevel(3),
+        *(c.RegisterUser(user, "h", 1) for user in ("ana", "ben", "mal")),
+        c.CreateGroup("crew", "ana", 1),
+        c.RequestJoin("crew", "ben", 1),
+        c.AcceptRequest("crew", "ben", "ana", 1),
+        c.CreateGroup("band", "ben", 1),
+        c.CreateGroupLink("band", SECRET, 1, 100, False, "ben", 1),
+        *commands,
+    ):
+        assert isinstance(run(machine, command), Applied), command
+    return copy_of(machine)
+
+
+CASES: dict[str, tuple[list[c.AnyCommand], bool]] = {
+    "a plain member": ([], False),
+    "an admin": ([PROMOTE], True),
+    "demoted": ([PROMOTE, c.DemoteMember("crew", "ben", "ana", 1)], False),
+    "kicked": ([PROMOTE, c.KickMember("crew", "ben", "ana", 1, 9)], False),
+    "disabled": ([PROMOTE, c.DisableUser("ben", 1, 9)], False),
+    "was handed her group": ([c.TransferGroup("crew", "ben", "ana", 1)], True),
+    "handed her his group": ([*ANA_IN_BAND, c.TransferGroup("band", "ana", "ben", 1)], False),
+    "made her his admin": ([*ANA_IN_BAND, c.PromoteMember("band", "ana", "ben", 1)], False),
+    "has a tracker": ([BENS], True),
+    "had a tracker": ([BENS, c.ForgetNode("n2"), BENS], False),
+    "admin of a founder whose tracker was removed": ([PROMOTE, c.ForgetNode("n1")], True),
+    "in an open cluster": ([c.SetPolicy("open")], True),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_whose_link_makes_an_account(case: str) -> None:
+    commands, makes_one = CASES[case]
+    outcome = run(after(ANAS, *commands), c.RegisterByLink("cho", "h", "band", SECRET, 2))
+    assert isinstance(outcome, Applied) == makes_one
+
+
+def test_a_plain_members_link_works_for_people_with_an_account() -> None:
+    after(ANAS, c.EnterGroup("band", SECRET, "ana", 2))
+
+
+def test_a_policy_that_was_chosen_stays() -> None:
+    assert after(c.RecordAct("", "ana", "", "set_policy", "open", 1), ANAS).state.registration == "open"
+
+
+def test_who_registered_uninvited_before_the_upgrade_is_a_stranger() -> None:
+    invited = c.CreateInvitation(SECRET, 9), c.RegisterUser("cho", "h", 1, SECRET)
+    state = after(ANAS, c.CreateGroup("own", "mal", 1), *invited).state
+    assert [user for user in ("ana", "ben", "cho", "mal") if is_stranger(state, user)] == ["mal"]
+
+
+def test_the_name_of_a_deleted_owner_gives_no_right() -> None:
+    machine = after(
+        ANAS,
+        c.DeleteUser("ana", 1, 9, 9),
+        c.CreateInvitation(SECRET, 9),
+        c.RegisterUser("ana", "h", 1, SECRET),
+        ANAS,
+        c.CreateGroup("new", "ana", 1),
+        c.CreateGroupLink("new", SECRET, 1, 100, False, "ana", 1),
+    )
+    assert not isinstance(run(machine, c.RegisterByLink("cho", "h", "new", SECRET, 2)), Applied)
