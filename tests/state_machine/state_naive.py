@@ -56,7 +56,7 @@ class NaiveModel:
         return next((m for m in self.groups[group].members if m.user == user), None)
 
     def cannot_own(self, user: str) -> bool:
-        return self.level >= 3 and self.users[user].disabled
+        return self.level >= 3 and self.users[user].off
 
     def role(self, group: str, user: str) -> str | None:
         member = self.member(group, user)

@@ -10,6 +10,7 @@ from cluster.node.config import load_config
 from peer.router.protocols import Mapping
 from testkit.ports import free_base_port
 from testkit.waiting import until
+from trimaran.background.account import keep_new_account
 from trimaran.background.tracker import create_tracker, outside_url, running_tracker, tracker_folder
 from trimaran.common_options import CommonOptions
 
@@ -32,6 +33,7 @@ async def test_the_user_is_told_when_links_do_not_lead_to_the_tracker(
     }.items():
         monkeypatch.setattr(f"peer.router.port_mapping.{name}", value)
     common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
+    keep_new_account(tmp_path, "ana")
 
     async with running_tracker(common, map_port=True) as (common, outside):
         assert (outside_url(common), outside.report()) == ("https://11.0.0.1:7000", "")
