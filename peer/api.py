@@ -83,6 +83,7 @@ class ShareReport(Struct, frozen=True, kw_only=True):
     pieces: int
     files: int = 1
     left_out: int = 0  # files and folders that were not shared, because a pattern excludes them
+    kept: tuple[str, ...] = ()  # choices that were taken from the earlier version, as options of `share`
 
 
 class SourceReport(Struct, frozen=True, kw_only=True):
@@ -107,6 +108,9 @@ class GetReport(Struct, frozen=True, kw_only=True):
     sources: list[SourceReport]
     sha256: str | None = None  # of a single file, with --checksum
     kept_path: str | None = None  # what was at `path` before, if it was replaced and is kept
+    is_own_copy: bool = (
+        False  # it was at `path` already and did not come from the group, so it is not offered
+    )
 
 
 class FolderFile(Struct, frozen=True, kw_only=True):
@@ -221,7 +225,7 @@ class FollowOptions(Struct, frozen=True, kw_only=True):
     exclude: tuple[str, ...] = ()
     max_size_bytes: int = 0  # of a file
     room_bytes: int = 0  # for all files of the group, with their old versions
-    keep_versions: int = 1  # old versions of each file
+    keep_versions: int = 1  # old versions of each file that stay after their 30 days
     from_now: bool = False  # only what is shared after the command
 
 
@@ -245,6 +249,8 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     here: int = 0
     coming: int = 0
     held_back: list[HeldBack] = []
+    old_versions: int = 0
+    old_versions_bytes: int = 0
     reason: str = ""  # why nothing arrives now
 
 
@@ -335,17 +341,22 @@ class PeerSession(Protocol):
         replace: bool,
         algorithm: str | None,
         exclude: tuple[str, ...] = (),
-        takes_secrets: bool = False,
-        watch: bool = False,
+        takes_secrets: bool | None = None,
+        watch: bool | None = None,
         on_progress: OnProgress,
     ) -> ShareReport:
         """Hash a file or folder, and publish it in a group. The peer offers it to the group while it runs.
 
         Files of a folder that match a pattern of `exclude` (as in `.gitignore`) are left out. Files that look secret are
         refused, unless `takes_secrets`. With `watch`, the peer shares the folder again when it has changed.
+
+        A new version keeps the choices of the earlier one: None leaves a choice as it is, and `exclude` adds patterns.
         """
 
     async def unshare(self, group: str, name: str) -> int: ...
+    async def forget_group(self, group: str) -> int:
+        """Remove the shares, downloads and following of a group that was deleted, or that the user is no member of any
+        more. Complete files stay. Return how many were removed."""
 
     # Downloads.
     async def get(

@@ -23,6 +23,8 @@ PATH_BYTES_MAX: Final = 1_024
 PATH_DEPTH_MAX: Final = 64
 FOLDERS_MAX: Final = 200_000  # that are not empty, in one manifest
 
+MARK: Final = ".trimaran"  # in a followed folder: has its old versions, and shows that its disk is connected
+
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
 _DRIVE: Final = re.compile(r"^[A-Za-z]:")
 _DEVICE: Final = re.compile(r"^(con|prn|aux|nul|conin\$|conout\$|com[0-9¹²³]|lpt[0-9¹²³])$", re.IGNORECASE)
@@ -95,6 +97,11 @@ def kept_path(target: Path, number: int) -> Path:
     suffix = ".old" if number == 1 else f".old-{number}"
     stem = os.fsencode(target.name)[: PART_BYTES_MAX - len(suffix)].decode(errors="ignore")
     return target.with_name(stem + suffix)
+
+
+def versions_path(target: Path) -> Path:
+    """Return the folder for the old versions of a file in a followed folder."""
+    return target.parent / MARK / "versions" / target.name
 
 
 def is_unfinished(name: str) -> bool:

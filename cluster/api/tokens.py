@@ -174,6 +174,11 @@ def verify_token(
     )
 
 
+def epoch_of_own_token(token: str) -> int:
+    """Return the epoch of a token that this peer got from a tracker. Its signature and times are not checked."""
+    return int(jwt.decode(token, options={"verify_signature": False})["epoch"])
+
+
 def verify_session(
     token: str, keys: Mapping[str, VerifyingKey], now_ms: int, *, skew_ms: int = SKEW_MS
 ) -> SessionClaims:

@@ -12,6 +12,7 @@ from peer.api import Exit, State, TrimaranError
 from peer.home.state_db import ShareRecord
 from peer.manifest import ManifestError
 from peer.paths import PathError
+from state_machine.hints import command_line
 
 
 def file_unknown() -> TrimaranError:
@@ -29,6 +30,25 @@ def bad_name(name: str, error: PathError) -> TrimaranError:
         exit_code=Exit.INTEGRITY,
         code="bad-name",
         hint="Nothing was written.",
+    )
+
+
+def obeyed(file: t.FileView, path: str, folder: Path) -> TrimaranError:
+    """The message is the reason for which the follower holds the file back."""
+    getting = command_line("get", f"--output={folder}", "--replace", "--", name_of(file))
+    return TrimaranError(
+        f"other programs obey {path!r}. If you trust {file.shared_by} with this machine: {getting}",
+        exit_code=Exit.DENIED,
+        code="obeyed-name",
+    )
+
+
+def of_earlier_group(record: ShareRecord) -> TrimaranError:
+    return TrimaranError(
+        f"{name_of(record)} was begun in a group that is deleted. Another group has its name.",
+        exit_code=Exit.DENIED,
+        code="withdrawn",
+        hint=f"Give that download up: {command_line('cancel', name_of(record))}",
     )
 
 
@@ -59,7 +79,9 @@ def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
         f"{group}/{name} is complete." if is_complete else f"This peer has no download {group}/{name}.",
         exit_code=Exit.CONFLICT if is_complete else Exit.NOT_FOUND,
         code="complete" if is_complete else "not-downloading",
-        hint="See what it has with: trimaran ps",
+        hint=f"To remove its row and keep the file: {command_line('unshare', f'{group}/{name}')}"
+        if is_complete
+        else "See what it has with: trimaran ps",
     )
 
 

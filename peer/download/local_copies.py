@@ -1,7 +1,8 @@
 """Local copies: pieces of a download that this peer already has in other files, so that no other peer must send them.
 
-The other files may be other versions of the same file, or files of other groups and names. Pieces are found in two
-ways:
+The other files may be other versions of the same file, or files with other names. They are always of the same group:
+the download offers what it copies, and a member can publish hashes of bytes that he must not have. Pieces are found in
+two ways:
 
 1. By hash: another file has a piece with the same hash.
 2. By position: another version of the same file has bytes at the same paths and offsets. This finds pieces that are cut
@@ -21,6 +22,7 @@ from peer.api import State
 from peer.bitfield import PieceSet, indices_of
 from peer.download.download import Download, DownloadContext
 from peer.manifest import Manifest, Span
+from peer.sharing.inspection import signatures_for
 from peer.storage.content import Content
 from peer.storage.part_store import PartStore
 from peer.storage.piece_map import pieces_on_disk
@@ -53,25 +55,30 @@ async def find_local_copies(
     shares: list[LocalCopy] = []
     versions: list[LocalCopy] = []
     for record in list(context.catalog.records.values()):
-        swarm = context.swarms.get(record.manifest_id)
+        if not record.is_of(download.record.group, download.record.group_id):
+            continue
+        swarm = context.swarms.get(record.swarm_key)
         is_version = record.key[:2] == download.key[:2]
         is_own_part = (
             swarm is not None and download.part is not None and swarm.content is download.part.content
         )
-        if record.state is State.COMPLETE and swarm is not None and not is_own_part:
+        if record.state is State.COMPLETE and swarm is not None and swarm.is_complete and not is_own_part:
             shares.append(LocalCopy(swarm.manifest, swarm.content, is_version=is_version))
         elif is_version:
             manifest = await asyncio.to_thread(context.home.load_manifest, record.manifest_id)
             if manifest is not None:
                 content = Content(Path(record.path), manifest.layout, None)
-                versions.append(LocalCopy(manifest, content, is_version=True))
+                versions.append(LocalCopy(manifest, content, is_version=False))
+                # By position, only files that look unchanged are read. What the user wrote is not the group's.
+                if signatures := await asyncio.to_thread(signatures_for, context.database, record):
+                    unchanged = Content(content.path, manifest.layout, signatures)
+                    versions.append(LocalCopy(manifest, unchanged, is_version=True, have=0))
     for other in unfinished_versions:
+        if other.record.group_id != download.record.group_id:
+            continue
         have = await asyncio.to_thread(pieces_on_disk, Path(other.record.map), other.manifest.pieces)
         content = Content(Path(other.record.part), other.manifest.layout, None)
         versions.append(LocalCopy(other.manifest, content, is_version=False, have=have))
-    if download.record.replace:  # it may be an earlier version, an incomplete copy, or a damaged one
-        content = Content(Path(download.record.path), download.manifest.layout, None)
-        versions.append(LocalCopy(download.manifest, content, is_version=False))
     return shares + versions
 
 

@@ -224,6 +224,7 @@ class DownloadManager:
             reused_bytes=record.size_bytes - received_bytes,
             sources=sources(driver.sources) if driver is not None else [],
             sha256=digest,
+            is_own_copy=record.state is State.WAITING,
         )
 
     # --- the other commands ---------------------------------------------------------------------
@@ -283,6 +284,23 @@ class DownloadManager:
             if download.record.group == group:
                 self._fail(download, errors.withdrawn(download.record, reason), reason)
 
+    def group_identified(self, group: str, group_id: int) -> None:
+        """See `TrackerEvents.group_identified`."""
+        for download in self.unfinished.values():
+            if download.record.is_of(group, 0):
+                download.record = msgspec.structs.replace(download.record, group_id=group_id)
+                self._context.run_in_background(download.save_if_possible())
+
+    def stop_earlier_group(self, group: str) -> None:
+        """Stop the downloads that were begun in an earlier group of this name."""
+        credentials = self._context.agent.credentials
+        for download in list(self.unfinished.values()):
+            if download.record.group == group and credentials.is_earlier_group(
+                group, download.record.group_id
+            ):
+                error = errors.of_earlier_group(download.record)
+                self._fail(download, error, error.message)
+
     def file_removed(self, group: str, name: str) -> None:
         reason = "it was taken off the group"
         for download in list(self.unfinished.values()):
@@ -316,7 +334,7 @@ class DownloadManager:
         return sorted(rows, key=lambda row: (row.group, row.name))
 
     def _row_of_share(self, record: ShareRecord) -> PsRow:
-        row = row_of_share(record, self._context.swarms.get(record.manifest_id))
+        row = row_of_share(record, self._context.swarms.get(record.swarm_key))
         current = self._context.agent.cache.file(record.group, record.name)
         if current and (record.group, record.name, current.manifest_id) not in self._context.catalog.records:
             row = msgspec.structs.replace(row, has_new_version=True)

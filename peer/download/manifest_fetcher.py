@@ -71,16 +71,19 @@ class ManifestFetcher:
         on_waiting: Callable[[str], None],
         *,
         patience_seconds: float | None,
+        is_known_in_group: bool,
     ) -> ManifestResult:
         """Return the manifest of a group's file, from the home or from a peer, and save it in the home.
+        The home has the manifests of all groups, so a saved one counts only if it `is_known_in_group`.
 
         While no peer sends it, call `on_waiting` with the reason before each new attempt; `on_waiting` may raise to end
         the wait. After `patience_seconds` give up; None: never. `token` returns the token for a group.
 
         Raises TrimaranError, and ManifestError if the manifest cannot be used or contradicts the group's entry.
         """
-        saved = await asyncio.to_thread(self._home.load_manifest, file.manifest_id, renew=True)
-        if saved is not None:
+        if is_known_in_group and (
+            saved := await asyncio.to_thread(self._home.load_manifest, file.manifest_id, renew=True)
+        ):
             _check_entry(saved, file)
             return ManifestResult(saved, [], set())
         loop = asyncio.get_running_loop()

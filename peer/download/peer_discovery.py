@@ -59,7 +59,7 @@ class PeerDiscovery:
     async def _find(self, driver: DownloadDriver, delay_seconds: float) -> None:
         await asyncio.sleep(delay_seconds)
         group, manifest_id = driver.group, driver.swarm.manifest_id
-        for name in sorted(driver.swarm.offers.get(group, ())):
+        for name in sorted(driver.swarm.names):
             client = (
                 self._client.within(FIND_SECONDS_MIN) if self._agent.trackers_unreachable else self._client
             )
@@ -86,7 +86,7 @@ class PeerDiscovery:
 
     async def _report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:
         client = self._client if fault is ev.Fault.BAD_PIECE else self._client.within(OUTDATED_SECONDS)
-        for name in sorted(driver.swarm.offers.get(driver.group, ())):
+        for name in sorted(driver.swarm.names):
             body = t.ReportBody(
                 name=name, manifest_id=driver.swarm.manifest_id, peer_id=peer_id, fault=fault.value
             )

@@ -21,21 +21,28 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.api import OnProgress, State, TrimaranError
+from peer.bitfield import PieceSet, full_mask
 from peer.download import errors
 from peer.download.download import Download, DownloadContext
 from peer.download.driver import finish_even_if_cancelled
 from peer.download.manifest_fetcher import ManifestFetcher, ManifestResult
+from peer.download.selected_pieces import selected_pieces
 from peer.download.status import reading_target, waiting_for_manifest
 from peer.errors import in_quarantine, is_unanswered, path_as_utf8, translate_tracker_error
+from peer.home.home import Home
 from peer.home.state_db import ShareKey, ShareRecord
-from peer.manifest import Manifest, ManifestError
+from peer.manifest import Layout, Manifest, ManifestError
 from peer.paths import PathError, check_name
 from peer.storage.completion import conflict, not_replaced, set_executable
+from peer.storage.obeyed_names import first_obeyed, refuse_homes
 from peer.storage.selected_files import lacks_only_files
 from peer.storage.verification import same_content
 from peer.tracker.trackers import Trackers
 
 UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they count as unreachable
+FOLLOWED_SECONDS_MAX: Final = (
+    3.0  # how long the follower asks for a manifest, before other files get their turn
+)
 
 
 class GetRequest(Struct, frozen=True, kw_only=True):
@@ -48,6 +55,11 @@ class GetRequest(Struct, frozen=True, kw_only=True):
     on_progress: OnProgress
     umask: int | None = None
     versions_folder: str = ""  # see `ShareRecord`
+
+    @property
+    def is_followed(self) -> bool:
+        """Whether the follower asks, and not the user."""
+        return bool(self.versions_folder)
 
 
 class DownloadPreparation:
@@ -118,17 +130,30 @@ class DownloadPreparation:
 
     async def _prepare_version(self, file: t.FileView, request: GetRequest) -> Download | ShareRecord:
         result = await self.fetch_manifest(file, request)
+        await asyncio.to_thread(check_target, self._context.home, file, result.manifest.layout, request)
         async with self.locks.setdefault((file.group, file.name), asyncio.Lock()):
             if (existing := self._existing(file)) is not None:
                 return existing  # another `get` has made it meanwhile
-            if not request.replace and await asyncio.to_thread(
-                lacks_only_files, request.target, result.manifest
+            # No member adds files to a folder of the user, unless the user began to get it.
+            may_complete = not request.is_followed or await self._pieces_from_group(file)
+            if (
+                may_complete
+                and not request.replace
+                and await asyncio.to_thread(lacks_only_files, request.target, result.manifest)
             ):
                 await self._complete_folder(file, result, request)
             if (complete := await self._adopt_target(file, result.manifest, request)) is not None:
                 return complete
             # Even if the command is cancelled. Otherwise a part without a download could stay on the disk.
             return await finish_even_if_cancelled(self._create(file, result, request))
+
+    async def _pieces_from_group(self, file: t.FileView) -> PieceSet:
+        """Return the pieces of a version that the user has shared in its group, or that have come from there."""
+        context = self._context
+        key = file.group, context.agent.credentials.group_id(file.group), file.manifest_id
+        if context.catalog.has_version(key):
+            return full_mask(file.pieces)
+        return await asyncio.to_thread(selected_pieces, context.database, key)
 
     async def fetch_manifest(self, file: t.FileView, request: GetRequest) -> ManifestResult:
         """Get the manifest from the home or from a peer. Raises TrimaranError; see `ManifestFetcher.fetch`."""
@@ -139,9 +164,19 @@ class DownloadPreparation:
                 raise in_quarantine(file.group, context.peer_id)
             request.on_progress(waiting_for_manifest(file, reason))
 
+        key = file.group, context.agent.credentials.group_id(file.group), file.manifest_id
+        is_known = (
+            context.catalog.has_version(key)
+            or any(each.record.swarm_key == key for each in self._unfinished.values())
+            or await asyncio.to_thread(selected_pieces, context.database, key) != 0
+        )
         try:
             return await self._manifests.fetch(
-                file, context.agent.credentials.token, on_waiting, patience_seconds=request.patience_seconds
+                file,
+                context.agent.credentials.token,
+                on_waiting,
+                patience_seconds=FOLLOWED_SECONDS_MAX if request.is_followed else request.patience_seconds,
+                is_known_in_group=is_known,
             )
         except ManifestError as error:
             raise errors.bad_manifest(file, error) from error
@@ -149,8 +184,9 @@ class DownloadPreparation:
     async def _adopt_target(
         self, file: t.FileView, manifest: Manifest, request: GetRequest
     ) -> ShareRecord | None:
-        """Return a record if the target has the file's content already, which is found out by hashing all of it. Then it
-        is also shared.
+        """Return a record if the target has the file's content already, which is found out by hashing all of it. It is
+        saved and offered only if that content is known to be the group's. If not, its state is `WAITING`; but `replace`
+        and the follower need a saved record, so they download the file all the same.
 
         Return None if a download may begin: the target does not exist, it is an empty folder, or `replace` is set.
         Raises TrimaranError if it may not.
@@ -167,6 +203,10 @@ class DownloadPreparation:
             return None
         if request.replace:  # the file there may be a version that differs only in its executable bits
             await asyncio.to_thread(set_executable, target, manifest.layout)
+        if await self._pieces_from_group(file) != full_mask(manifest.pieces):
+            return (
+                None if request.replace or request.is_followed else self._record(file, target, State.WAITING)
+            )
         return await context.catalog.add_verified(
             self._record(file, target, State.COMPLETE), manifest, signatures
         )
@@ -202,8 +242,17 @@ class DownloadPreparation:
             path=str(target),
             size_bytes=file.size_bytes,
             state=state,
-            group_id=self._context.agent.credentials.group_id(file.group),
+            group_id=self._context.agent.credentials.require_group_id(file.group),
         )
+
+
+def check_target(home: Home, file: t.FileView, layout: Layout, request: GetRequest) -> None:
+    """Raise TrimaranError if the files would be settings: of Trimaran, or of another program without the user having
+    asked for them. Blocks."""
+    paths = [*(entry.path for entry in layout.files), *layout.empty_folders]
+    refuse_homes(home.folder, request.target, paths)
+    if request.is_followed and (path := first_obeyed(file.name, paths)) is not None:
+        raise errors.obeyed(file, path, request.target.parent)
 
 
 def _check_replaceable(target: Path, manifest: Manifest, *, replace: bool) -> None:

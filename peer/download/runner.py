@@ -10,33 +10,35 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from peer.api import State, TrimaranError
-from peer.bitfield import PieceSet, mask_of
+from peer.bitfield import PieceSet, full_mask, mask_of
 from peer.download import errors
+from peer.download.activity import STALLED_SECONDS, Activity
 from peer.download.download import Download, DownloadContext
 from peer.download.driver import DownloadDriver, PieceWriter, finish_even_if_cancelled
 from peer.download.local_copies import LocalCopy, copy_pieces, find_local_copies
 from peer.download.manifest_fetcher import ManifestResult
+from peer.download.status import progress_of
 from peer.errors import is_disk_full
 from peer.home.state_db import ShareRecord
 from peer.storage.completion import move_to_target
 from peer.storage.content import Content
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import DiskError, PartAwayError, PartStore, is_away, no_space
-from peer.storage.piece_map import PieceMapDamagedError
+from peer.storage.piece_map import PieceMapDamagedError, pieces_on_disk
 from peer.storage.verification import same_content
 from peer.strategy import events as ev
 from peer.swarm.swarm import Swarm
 
 log = logging.getLogger("trimaran.peer.download")
 
-RUNNING_MAX: Final = 8  # downloads; others are queued
+RUNNING_MAX: Final = 8  # downloads that are not stalled; others are queued
 AWAY_SECONDS: Final = 2.0  # between looks for a disk or folder that is away
 OTHER_DOWNLOAD_SECONDS: Final = 0.2  # between looks at another download of the same content
 
@@ -81,9 +83,20 @@ class DownloadRunner:
                 await download.save_if_possible()
             await asyncio.sleep(AWAY_SECONDS)
 
+    @asynccontextmanager
+    async def _slot(self, download: Download) -> AsyncIterator[None]:
+        """Wait for a slot. If the download stalls, it gives the slot back and goes on without one."""
+        await self._slots.acquire()
+        holding = asyncio.create_task(_until_stalled(download))
+        holding.add_done_callback(lambda _: self._slots.release())
+        try:
+            yield
+        finally:
+            holding.cancel()
+
     async def _run_once(self, download: Download) -> None:
         """Raises PartAwayError; any other error ends the download."""
-        async with self._slots:
+        async with self._slot(download):
             download.set_state(State.DOWNLOADING)
             try:
                 await download.save()
@@ -109,11 +122,13 @@ class DownloadRunner:
                 await download.fail(errors.unexpected(download.record, reason, log_file), reason)
 
     async def _perform(self, download: Download) -> None:
+        if self._context.agent.credentials.is_earlier_group(download.record.group, download.record.group_id):
+            raise errors.of_earlier_group(download.record)
         if download.part is None and await self.finish_after_crash(download):
             return
         part = await download.open_part()
         # The user may just have deleted the copy that is served.
-        await self._context.catalog.check_copies(download.manifest.id)
+        await self._context.catalog.check_copies(download.record.swarm_key)
         swarm, is_copied = self._join_swarm(download, part), True
         try:
             have = part.map.mask | await self._copy_local_pieces(download, part)
@@ -138,15 +153,17 @@ class DownloadRunner:
     def _join_swarm(self, download: Download, part: PartStore) -> Swarm:
         """Return the swarm of this version, and offer it to the group. The swarm serves the pieces of the part, unless
         it already serves another copy of the same content on this peer."""
-        context, manifest = self._context, download.manifest
-        swarm = context.swarms.get(manifest.id)
+        context, manifest, record = self._context, download.manifest, download.record
+        swarm = context.swarms.get(record.swarm_key)
         if swarm is not None and not swarm.is_complete and swarm.content.signatures is not None:
             context.links.reopen(swarm)  # a damaged share: the download has the missing pieces soon
             swarm = None
         if swarm is None or swarm.withdrawn_reason:
-            swarm = Swarm(context.peer_id, manifest, part.content, part.map.mask)
+            swarm = Swarm(
+                context.peer_id, record.group, record.group_id, manifest, part.content, part.map.mask
+            )
             context.swarms.add(swarm)
-        swarm.offer(download.record.group, download.record.group_id, download.record.name)
+        swarm.names.add(record.name)
         context.agent.join_group(download.record.group)
         if _is_served(part, swarm):
             context.announce(swarm)
@@ -157,10 +174,10 @@ class DownloadRunner:
         if _is_served(part, swarm):
             context.agent.announcer.withdraw(download.key)
             context.links.leave_swarm(swarm, "paused")
-            context.swarms.remove(swarm.manifest_id)
-            swarm.offers.clear()
+            context.swarms.remove(swarm)
+            swarm.names.clear()
             context.server.recheck()
-            context.catalog.offer_remains(swarm.manifest_id)
+            context.catalog.offer_remains(swarm.key)
             return
         complete = context.catalog.records.get(download.key)  # a share of the same version from another path
         if complete is None or complete.state is not State.COMPLETE:
@@ -189,14 +206,14 @@ class DownloadRunner:
         file turns out to be wrong, stop serving it, and return False."""
         # While the swarm has a driver, the file may not have its final name yet.
         while not swarm.is_complete or swarm.driver is not None:
-            if swarm.withdrawn_reason or self._context.swarms.get(swarm.manifest_id) is not swarm:
+            if swarm.withdrawn_reason or self._context.swarms.get(swarm.key) is not swarm:
                 raise errors.other_download_ended()
             await asyncio.sleep(OTHER_DOWNLOAD_SECONDS)
         await self._copy_from([LocalCopy(swarm.manifest, swarm.content, is_version=False)], part)
         download.have = part.map.mask
         if download.have == swarm.all_pieces:
             return True
-        await self._context.catalog.check_copies(swarm.manifest_id, swarm.all_pieces)
+        await self._context.catalog.check_copies(swarm.key, swarm.all_pieces)
         if swarm.is_complete and not swarm.withdrawn_reason:  # it could not be read now, but is right
             raise errors.other_download_ended()
         return False
@@ -308,6 +325,10 @@ class DownloadRunner:
         target = Path(record.path)
         if part.exists() or not target.exists():
             return False
+        if piece_map.exists() and await asyncio.to_thread(
+            pieces_on_disk, piece_map, manifest.pieces
+        ) != full_mask(manifest.pieces):
+            return False  # the part was deleted, and what is at the target did not come from the group
         signatures = await loop.run_in_executor(context.file_threads, same_content, target, manifest)
         if signatures is None:
             return False
@@ -330,6 +351,13 @@ class DownloadRunner:
                     await other.cancel()
                 except OSError as error:
                     log.warning("the unfinished part of another version could not be deleted: %s", error)
+
+
+async def _until_stalled(download: Download) -> None:
+    activity = Activity()
+    while not activity.is_stalled:
+        await asyncio.sleep(STALLED_SECONDS / 2)
+        activity.note(progress_of(download))
 
 
 def is_same_path(one: Path, other: Path) -> bool:

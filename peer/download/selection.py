@@ -20,13 +20,14 @@ from peer.download.completion_wait import ALONE_SECONDS, PROGRESS_SECONDS_MAX
 from peer.download.download import DownloadContext
 from peer.download.driver import DownloadDriver, finish_even_if_cancelled
 from peer.download.manifest_fetcher import ManifestResult
-from peer.download.preparation import GetRequest
+from peer.download.preparation import GetRequest, check_target
 from peer.download.runner import DownloadRunner
+from peer.download.selected_pieces import note_selected_pieces
 from peer.download.status import sources
 from peer.patterns import Patterns
 from peer.storage.part_store import DiskError, no_space
 from peer.storage.selected_files import SelectedFiles
-from peer.swarm.swarm import Swarm
+from peer.swarm.swarm import Swarm, SwarmKey
 
 
 class Selections:
@@ -34,7 +35,7 @@ class Selections:
         self._context = context
         self._runner = runner
         # One selection of a folder at a time. Weak: a lock exists only while a command holds it or waits for it.
-        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[SwarmKey, asyncio.Lock] = WeakValueDictionary()
 
     async def get(
         self,
@@ -55,6 +56,7 @@ class Selections:
                 code="not-found",
                 hint=f"To list its files: trimaran files {file.group}/{file.name}",
             )
+        await asyncio.to_thread(check_target, self._context.home, file, layout, request)
         selected, driver = await self._fetch(file, result, request, numbers, down_bytes_per_second)
         received_bytes = driver.received_bytes if driver is not None else 0
         path = request.target / layout.files[numbers[0]].path if len(numbers) == 1 else request.target
@@ -83,11 +85,13 @@ class Selections:
     ) -> tuple[SelectedFiles, DownloadDriver | None]:
         loop, context = asyncio.get_running_loop(), self._context
         driver = None
+        group_id = context.agent.credentials.require_group_id(file.group)
+        key = file.group, group_id, file.manifest_id
         try:
-            async with self._locks.setdefault(file.manifest_id, asyncio.Lock()):
-                selected = SelectedFiles(result.manifest, request.target, numbers)
+            async with self._locks.setdefault(key, asyncio.Lock()):
+                selected = SelectedFiles(result.manifest, request.target, numbers, f"{file.group}/{group_id}")
                 await finish_even_if_cancelled(self._prepare(selected, file, request), selected.stop)
-                shared = context.swarms.get(file.manifest_id)
+                shared = context.swarms.get(key)
                 if shared is not None and shared.driver is not None:
                     raise errors.downloading_whole(file)
                 if shared is not None and not shared.withdrawn_reason:
@@ -95,8 +99,11 @@ class Selections:
                         context.file_threads, selected.copy_from, shared.content, shared.have
                     )
                 if without(selected.wanted, selected.have):
-                    driver = await self._fetch_pieces(file, result, request, selected, down_bytes_per_second)
+                    driver = await self._fetch_pieces(
+                        file, group_id, result, request, selected, down_bytes_per_second
+                    )
                     selected.fetched |= driver.swarm.have
+                await asyncio.to_thread(note_selected_pieces, context.database, key, selected.fetched)
                 await finish_even_if_cancelled(loop.run_in_executor(context.file_threads, selected.finish))
         except DiskError as error:
             if error.full:
@@ -131,17 +138,17 @@ class Selections:
     async def _fetch_pieces(
         self,
         file: t.FileView,
+        group_id: int,
         result: ManifestResult,
         request: GetRequest,
         selected: SelectedFiles,
         down_bytes_per_second: int,
     ) -> DownloadDriver:
         context, manifest = self._context, result.manifest
-        damaged = context.swarms.get(manifest.id)
-        if damaged is not None:
+        swarm = Swarm(context.peer_id, file.group, group_id, manifest, selected.content, selected.fetched)
+        swarm.names.add(file.name)
+        if (damaged := context.swarms.get(swarm.key)) is not None:
             context.links.reopen(damaged)
-        swarm = Swarm(context.peer_id, manifest, selected.content, selected.fetched)
-        swarm.offers[file.group] = {file.name}
         context.swarms.add(swarm)
         context.agent.join_group(file.group)
         unwanted = without(full_mask(manifest.pieces), selected.wanted) | selected.have
@@ -155,9 +162,8 @@ class Selections:
             swarm.driver = None
             context.agent.announcer.withdraw((file.group, file.name, manifest.id))
             context.links.leave_swarm(swarm, "it has the pieces that it wanted")
-            if context.swarms.get(manifest.id) is swarm:
-                context.swarms.remove(manifest.id)
-            context.catalog.offer_remains(manifest.id)
+            context.swarms.remove(swarm)
+            context.catalog.offer_remains(swarm.key)
         return driver
 
 

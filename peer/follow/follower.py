@@ -10,8 +10,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
+import os
 import shutil
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -20,24 +23,31 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.api import Exit, FollowOptions, FollowReport, State, TrimaranError
+from peer.api import Exit, FollowOptions, FollowReport, HeldBack, State, TrimaranError
+from peer.download.activity import STALLED_SECONDS, Activity
 from peer.download.download import DownloadContext
+from peer.download.driver import NOBODY_RUNS, finish_even_if_cancelled
 from peer.download.manager import DownloadManager
 from peer.errors import path_as_utf8, translate_tracker_error
 from peer.follow import old_versions
 from peer.follow.local_files import LocalFile, look
 from peer.follow.old_versions import OldVersion
-from peer.follow.rules import CHANGED_BY_USER, GroupFile, Local, Plan, Rules
+from peer.follow.rules import CHANGED_BY_USER, SHARED_BEFORE, GroupFile, Local, Plan, Rules
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
+from peer.paths import MARK, versions_path
+from peer.storage.obeyed_names import refuse_group_folder, refuse_homes
+from state_machine.hints import command_line
 
 log = logging.getLogger("trimaran.peer.follow")
 
-DOWNLOADS_MAX: Final = 4  # at once, for each group
+DOWNLOADS_MAX: Final = 4  # at once for each group, without those that are stalled
+PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, with those that are stalled
 GATHER_SECONDS: Final = 1.0  # after a change; further changes in this time are handled together
 LOOK_SECONDS: Final = 60.0  # between looks at the disk, and before a failed download is tried again
 SAVED_BYTES_PER_SECOND: Final = 50_000  # on average, of the setting
 FREE_BYTES: Final = 5 << 30  # of each disk, or a twentieth of a smaller one, stays free
+_WAITS: Final = "it waits for a peer: "  # then the reason
 _SETTING: Final = "followed/"  # then the user's name
 
 
@@ -50,6 +60,7 @@ class Followed(Struct, kw_only=True):
     arrived: set[str] = set()  # names of files; if one is not in the folder any more, the user has deleted it
     skipped: dict[str, str] = {}  # with `from_now`: names and manifest ids that the group had before
     old_versions: list[OldVersion] = []
+    group_id: int | None = None  # earlier builds saved none
 
 
 class _Obstacle(Struct, frozen=True):
@@ -60,6 +71,14 @@ class _Obstacle(Struct, frozen=True):
     until: float
 
 
+class _Attempt(Struct, frozen=True):
+    """A download that the follower waits for."""
+
+    file: t.FileView
+    task: asyncio.Task[None]
+    activity: Activity
+
+
 class _Group:
     """A followed group in the running peer. The rest of its state is in `Followed`, which is saved."""
 
@@ -67,14 +86,31 @@ class _Group:
         self.followed = followed
         self.rules = Rules(followed.options)
         self.files: dict[str, t.FileView] | None = None  # by name; None until they are listed
-        self.downloads: dict[str, tuple[str, asyncio.Task[None]]] = {}  # manifest id and task, by name
+        self.downloads: dict[str, _Attempt] = {}  # by name
+        # Ids of the manifests of which the trackers have named a peer since the last attempt began.
+        self.offered: set[str] = set()
         self.obstacles: dict[str, _Obstacle] = {}  # by name
         self.found: dict[str, LocalFile] = {}  # by name
         self.plan = Plan(0, [], [])
         self.reason = "the trackers have not listed its files yet"  # why nothing arrives now
 
     def report(self) -> FollowReport:
-        return _report(self.followed, self.plan, self.reason)
+        stalled = {name: why for name in self.plan.coming if (why := self._why_stalled(name))}
+        waiting = [HeldBack(name=name, why=why) for name, why in stalled.items()]
+        coming = [name for name in self.plan.coming if name not in stalled]
+        return _report(
+            self.followed, Plan(self.plan.here, coming, self.plan.held_back + waiting), self.reason
+        )
+
+    def _why_stalled(self, name: str) -> str | None:
+        """A file that has failed before counts as coming only when pieces arrive."""
+        attempt, obstacle = self.downloads.get(name), self.obstacles.get(name)
+        if attempt is not None and attempt.activity.is_stalled:
+            return attempt.activity.reason
+        return obstacle.reason if obstacle and not (attempt and attempt.activity.done_bytes) else None
+
+    def note_peers(self, files: Iterable[t.FileView]) -> None:
+        self.offered.update(file.manifest_id for file in files if file.seeders or file.leechers)
 
 
 def _report(followed: Followed, plan: Plan, reason: str) -> FollowReport:
@@ -90,6 +126,8 @@ def _report(followed: Followed, plan: Plan, reason: str) -> FollowReport:
         here=plan.here,
         coming=len(plan.coming),
         held_back=plan.held_back,
+        old_versions=len(followed.old_versions),
+        old_versions_bytes=sum(version.size_bytes for version in followed.old_versions),
         reason=reason,
     )
 
@@ -119,6 +157,11 @@ class GroupFollower:
             lambda size_bytes: size_bytes / SAVED_BYTES_PER_SECOND,
         )
         self._groups = {each.group: _Group(each) for each in _decode(self._setting.load())}
+        for name, group in self._groups.items():
+            if group.followed.group_id is None:
+                # By the token that the earlier build saved. Without one it is 0, which no group has.
+                group.followed.group_id = context.agent.credentials.group_id(name) or 0
+                self._setting.mark_changed()
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -129,6 +172,7 @@ class GroupFollower:
                 self._context.agent.join_group(name)
             self._tasks = [
                 self._context.run_in_background(self._run()),
+                self._context.run_in_background(self._keep_looking()),
                 self._context.run_in_background(self._setting.keep_saving()),
             ]
 
@@ -136,7 +180,7 @@ class GroupFollower:
         """Wait for no download any more. The download manager stops the downloads themselves."""
         tasks = [
             *self._tasks,
-            *(task for group in self._groups.values() for _, task in group.downloads.values()),
+            *(each.task for group in self._groups.values() for each in group.downloads.values()),
         ]
         for task in tasks:
             task.cancel()
@@ -150,13 +194,16 @@ class GroupFollower:
         context = self._context
         folder = folder.expanduser().absolute()
         Rules(options)  # raises TrimaranError for a bad pattern
+        refuse_group_folder(name, folder)
+        await asyncio.to_thread(refuse_homes, context.home.folder, folder / MARK)
         try:
             await context.agent.ensure_token(name)
             files = (await context.client.list_files(name)).files
         except TrackerError as error:
             raise translate_tracker_error(error) from error
-        (folder / old_versions.MARK).mkdir(parents=True, exist_ok=True)
+        (folder / MARK).mkdir(parents=True, exist_ok=True)
         followed = Followed(group=name, folder=path_as_utf8(folder), options=options)
+        followed.group_id = context.agent.credentials.require_group_id(name)
         if options.from_now:
             followed.skipped = {file.name: file.manifest_id for file in files}
         before = self._groups.get(name)
@@ -183,6 +230,13 @@ class GroupFollower:
             )
         await self._stop_downloads(group)
         await self._save()
+
+    async def forget(self, name: str, is_lost: Callable[[int | None], bool]) -> bool:
+        """Stop following a group if its id `is_lost`. Return whether it was followed."""
+        if name not in self._groups or not is_lost(self._groups[name].followed.group_id):
+            return False
+        await self.unfollow(name)
+        return True
 
     async def reports(self) -> list[FollowReport]:
         for group in list(self._groups.values()):
@@ -211,6 +265,7 @@ class GroupFollower:
     def files_listed(self, group: str, files: Iterable[t.FileView]) -> None:
         if (followed := self._groups.get(group)) is not None:
             followed.files = {file.name: file for file in files}
+            followed.note_peers(followed.files.values())
             followed.obstacles.clear()
             self._changed.set()
 
@@ -218,7 +273,26 @@ class GroupFollower:
         followed, file = self._groups.get(group), self._context.agent.cache.file(group, name)
         if followed is not None and followed.files is not None and file is not None:
             followed.files[name] = file
+            followed.obstacles.pop(name, None)
+            followed.note_peers([file])
             self._changed.set()
+
+    def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
+        followed = self._groups.get(group)
+        if (
+            followed is not None
+            and peer.peer_id != self._context.peer_id
+            and peer.complete
+            and manifest_id not in followed.offered
+        ):
+            followed.offered.add(manifest_id)
+            self._changed.set()
+
+    def group_identified(self, group: str, group_id: int) -> None:
+        """See `TrackerEvents.group_identified`."""
+        if group in self._groups and self._groups[group].followed.group_id == 0:
+            self._groups[group].followed.group_id = group_id
+            self._setting.mark_changed()
 
     def file_removed(self, group: str, name: str) -> None:
         followed = self._groups.get(group)
@@ -239,22 +313,51 @@ class GroupFollower:
             for group in list(self._groups.values()):
                 await self._make_plan(group)
                 await self._start_downloads(group)
-            try:
-                async with asyncio.timeout(LOOK_SECONDS):
-                    await self._changed.wait()
-            except TimeoutError:
-                await self._list_unlisted()
+            while not await self._changes_within(STALLED_SECONDS / 2):
+                for group in list(self._groups.values()):
+                    if any(each.activity.is_stalled for each in group.downloads.values()):
+                        await self._start_downloads(group)
             await asyncio.sleep(GATHER_SECONDS)
 
-    async def _list_unlisted(self) -> None:
-        """List the files of the groups for which the group watch could not do it."""
-        for name in [name for name, group in self._groups.items() if group.files is None]:
-            with contextlib.suppress(TrackerError):
-                self.files_listed(name, (await self._context.client.list_files(name)).files)
+    async def _changes_within(self, seconds: float) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._changed.wait()
+        return self._changed.is_set()
+
+    async def _keep_looking(self) -> None:
+        """Delete expired versions, ask for what the group watch has not told, and have the plans made again."""
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            for name, group in list(self._groups.items()):
+                if not group.reason:
+                    await self._delete_expired(group.followed)
+                with contextlib.suppress(TrackerError):
+                    if group.files is None:
+                        self.files_listed(name, (await self._context.client.list_files(name)).files)
+                    elif any(each.why.startswith(_WAITS) for each in group.plan.held_back):
+                        group.note_peers((await self._context.client.list_files(name)).files)
+                group.offered &= {file.manifest_id for file in (group.files or {}).values()}
+            self._changed.set()
+
+    async def _delete_expired(self, followed: Followed) -> None:
+        versions, keep = followed.old_versions, followed.options.keep_versions
+        ended = await asyncio.to_thread(old_versions.delete_expired, list(versions), keep)
+        is_connected = await asyncio.to_thread(os.path.isdir, Path(followed.folder, MARK))
+        if ended and is_connected:
+            versions[:] = [version for version in versions if version.path not in ended]
+            self._setting.mark_changed()
 
     async def _make_plan(self, group: _Group) -> None:
         """Find out what is in the folder, and decide which files arrive."""
         if group.files is None:
+            return
+        name = group.followed.group
+        if self._context.agent.credentials.is_earlier_group(name, group.followed.group_id):
+            group.plan = Plan(0, [], [])
+            group.reason = (
+                f"another group has its name now; to follow that one: {command_line('follow', name)}"
+            )
             return
         try:
             await self._look_and_decide(group, list(group.files.values()))
@@ -263,14 +366,18 @@ class GroupFollower:
             folder = group.followed.folder
             group.plan = Plan(0, [], [])
             group.reason = f"{folder} is gone, or its disk is not connected ({error.strerror})"
-            group.reason += f"; if you moved it or deleted {old_versions.MARK} in it, follow the group again"
+            group.reason += f"; if you moved it or deleted {MARK} in it, follow the group again"
 
     async def _look_and_decide(self, group: _Group, files: list[t.FileView]) -> None:
         """Raises OSError if the folder cannot be read."""
         followed, context = group.followed, self._context
         folder = Path(followed.folder)
-        disk = await asyncio.to_thread(shutil.disk_usage, folder / old_versions.MARK)
-        records = [record for record in context.catalog.records.values() if record.group == followed.group]
+        disk = await asyncio.to_thread(shutil.disk_usage, folder / MARK)
+        records = [
+            record
+            for record in context.catalog.records.values()
+            if record.is_of(followed.group, followed.group_id)
+        ]
         found = await asyncio.to_thread(look, context.home, context.database, folder, files, records)
         group.found = found
         present = {
@@ -302,46 +409,61 @@ class GroupFollower:
     def _obstacle(self, group: _Group, file: t.FileView) -> str:
         """Return why a version cannot arrive now; "" if it can."""
         if group.followed.skipped.get(file.name) == file.manifest_id:
-            return "shared before you followed the group"
+            return SHARED_BEFORE
         download = self._downloads.unfinished.get((file.group, file.name, file.manifest_id))
         if download is not None and download.state is State.PAUSED:
             return "its download is paused"
         obstacle = group.obstacles.get(file.name)
-        if obstacle is None or obstacle.manifest_id != file.manifest_id:
+        if obstacle is not None and obstacle.manifest_id != file.manifest_id:
+            obstacle = None
+        if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
+            return obstacle.reason
+        if file.manifest_id in group.offered or file.name in group.downloads:
             return ""
-        return obstacle.reason if asyncio.get_running_loop().time() < obstacle.until else ""
+        return _WAITS + (obstacle.reason if obstacle is not None else NOBODY_RUNS)
 
     async def _start_downloads(self, group: _Group) -> None:
         files = group.files or {}
-        for name, (manifest_id, _) in list(group.downloads.items()):
-            if name in files and files[name].manifest_id != manifest_id:
+        for name, attempt in list(group.downloads.items()):
+            if name in files and files[name].manifest_id != attempt.file.manifest_id:
                 # The download of the new version takes over the pieces that are the same.
                 await self._stop_waiting(group, name)
                 await self._downloads.interrupt(group.followed.group, name)
         if self._groups.get(group.followed.group) is not group:
             return  # the user has changed the options meanwhile, or does not follow it any more
-        for name in group.plan.coming:
-            if len(group.downloads) >= DOWNLOADS_MAX:
-                return
-            if name not in group.downloads and name in files:
-                task = self._context.run_in_background(self._download(group, files[name]))
-                group.downloads[name] = files[name].manifest_id, task
+        moving = sum(not each.activity.is_stalled for each in group.downloads.values())
+        by_member = Counter(each.file.shared_by for each in group.downloads.values())
+        # What has failed before comes last. And each member has one download, however slow those of the others are.
+        for name in sorted(group.plan.coming, key=lambda name: name in group.obstacles):
+            if name in group.downloads or (file := files.get(name)) is None:
+                continue
+            if by_member[file.shared_by] < (PER_MEMBER_MAX if moving < DOWNLOADS_MAX else 1):
+                group.offered.discard(file.manifest_id)
+                activity = Activity()
+                task = self._context.run_in_background(self._download(group, file, activity))
+                group.downloads[name] = _Attempt(file, task, activity)
+                by_member[file.shared_by] += 1
+                moving += 1
 
     async def _stop_waiting(self, group: _Group, name: str) -> None:
         """End the task that waits for a download. The download itself continues."""
-        _, task = group.downloads.pop(name)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        if (attempt := group.downloads.pop(name, None)) is not None:
+            attempt.task.cancel()
+            await asyncio.gather(attempt.task, return_exceptions=True)
 
     async def _cancel(self, group: str, name: str) -> None:
         with contextlib.suppress(TrimaranError, OSError):  # it is complete, or was cancelled already
             await self._downloads.cancel(group, name)
 
-    async def _download(self, group: _Group, file: t.FileView) -> None:
+    async def _download(self, group: _Group, file: t.FileView, activity: Activity) -> None:
         """Download a file, and keep the version that it replaces."""
         followed, name = group.followed, file.name
         folder = Path(followed.folder)
         try:
+            refuse_group_folder(followed.group, folder)
+            await self._context.agent.ensure_token(followed.group)  # a saved token may be of an earlier group
+            if self._context.agent.credentials.group_id(followed.group) != followed.group_id:
+                return
             # A restart has resumed the download of an earlier version. Paused, it is deleted when this one is complete.
             await self._downloads.interrupt(followed.group, name, except_version=file.manifest_id)
             report = await self._downloads.get(
@@ -351,26 +473,39 @@ class GroupFollower:
                 down_bytes_per_second=0,
                 checksum=False,
                 replace=name in group.found and group.found[name].local is Local.EARLIER,
-                versions_folder=str(old_versions.versions_folder(folder, name)),
-                on_progress=lambda _: None,
+                versions_folder=str(versions_path(folder / name)),
+                on_progress=activity.note,
                 foreground=True,
             )
             followed.arrived.add(name)
+            group.obstacles.pop(name, None)
+            group.offered.add(file.manifest_id)  # the group may have it under another name, too
             if report.kept_path is not None:
-                followed.old_versions.append(
-                    await asyncio.to_thread(old_versions.describe, name, Path(report.kept_path))
-                )
-                followed.old_versions = await asyncio.to_thread(
-                    old_versions.delete_oldest, followed.old_versions, name, followed.options.keep_versions
-                )
+                await finish_even_if_cancelled(self._note_old_version(followed, name, Path(report.kept_path)))
             self._setting.mark_changed()
+        except TrackerError as error:
+            self._hold_back(group, file, error.message, LOOK_SECONDS)
         except TrimaranError as error:
-            await self._note_failure(group, file, error)
+            if error.code in ("no-peers", "unfinished"):  # tried again when the trackers name a peer
+                self._hold_back(group, file, activity.reason, 0.0)
+            else:
+                await self._note_failure(group, file, error)
         except OSError as error:  # of the disk with the folder or with the home
             log.warning("%s/%s cannot arrive now: %s", followed.group, name, error)
-            self._hold_back(group, file, f"the disk reports: {error.strerror}")
-        group.downloads.pop(name, None)
-        self._changed.set()
+            self._hold_back(group, file, f"the disk reports: {error.strerror}", LOOK_SECONDS)
+        finally:
+            group.downloads.pop(name, None)
+            self._changed.set()
+
+    async def _note_old_version(self, followed: Followed, name: str, path: Path) -> None:
+        """Raises OSError."""
+        earlier = next((each for each in reversed(followed.old_versions) if each.name == name), None)
+        if earlier is not None:
+            earlier.size_bytes -= await asyncio.to_thread(
+                old_versions.link_same_files, Path(earlier.path), path
+            )
+        followed.old_versions.append(await asyncio.to_thread(old_versions.describe, name, path))
+        self._setting.mark_changed()
 
     async def _note_failure(self, group: _Group, file: t.FileView, error: TrimaranError) -> None:
         """Remember why a file did not arrive, so that the next plan holds it back for a while."""
@@ -385,8 +520,10 @@ class GroupFollower:
             reason = "the folder has another file with this name"
         elif error.code == "withdrawn" and group.files is not None and file.name not in group.files:
             await self._cancel(file.group, file.name)
-        self._hold_back(group, file, reason)
+        self._hold_back(group, file, reason, math.inf if error.code == "obeyed-name" else LOOK_SECONDS)
 
-    def _hold_back(self, group: _Group, file: t.FileView, reason: str) -> None:
-        until = asyncio.get_running_loop().time() + LOOK_SECONDS
+    def _hold_back(self, group: _Group, file: t.FileView, reason: str, seconds: float) -> None:
+        if seconds:  # it did not fail for lack of a peer
+            group.offered.add(file.manifest_id)
+        until = asyncio.get_running_loop().time() + seconds
         group.obstacles[file.name] = _Obstacle(file.manifest_id, reason, until)

@@ -38,11 +38,11 @@ def look(
     found = {}
     for file in files:
         record = in_folder.get(file.name)
+        is_shared = (file.name, file.manifest_id) in shared
         if not os.path.lexists(folder / file.name):
-            is_shared = (file.name, file.manifest_id) in shared
             found[file.name] = LocalFile(Local.SHARED if is_shared else Local.NOTHING)
         elif record is None:
-            found[file.name] = LocalFile(Local.OTHER)
+            found[file.name] = LocalFile(Local.SHARED if is_shared else Local.OTHER)
         elif record.manifest_id == file.manifest_id:
             found[file.name] = LocalFile(Local.CURRENT, file.size_bytes)
         else:

@@ -1,35 +1,36 @@
 """The old versions of files in a followed folder, in `FOLDER/.trimaran/versions/NAME/DATE`.
 
-The follower deletes an old version only if it still looks as it did when it was moved there. All functions in this
-module block.
+An old version stays for 30 days after it was replaced. Then the follower deletes it, if it still looks as it did when it
+was moved there. A file that is the same in several old versions is stored once. All functions in this module block.
 """
 
 from __future__ import annotations
 
+import filecmp
 import hashlib
 import os
 import shutil
+import stat
+import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
-MARK: Final = ".trimaran"  # this folder shows that the disk with a followed folder is connected
+KEPT_SECONDS: Final = 30 * 86_400.0
 
 
-class OldVersion(Struct, frozen=True):
+class OldVersion(Struct):
     """Saved in the home: fields keep their names, and new ones need a default."""
 
     name: str
     path: str
-    size_bytes: int
+    size_bytes: int  # without the files that the next old version has, too
     fingerprint: str
-
-
-def versions_folder(folder: Path, name: str) -> Path:
-    return folder / MARK / "versions" / name
+    replaced_at: float = field(default_factory=time.time)  # Unix time; if an earlier build saved none, now
 
 
 def describe(name: str, path: Path) -> OldVersion:
@@ -38,18 +39,38 @@ def describe(name: str, path: Path) -> OldVersion:
     return OldVersion(name, str(path), sum(status.st_size for _, status in found), _fingerprint(found))
 
 
-def delete_oldest(versions: list[OldVersion], name: str, keep: int) -> list[OldVersion]:
-    """Delete all old versions of a file but the last `keep`, and return the other records. A version that the user has
-    changed stays on the disk."""
-    of_name = [version for version in versions if version.name == name]
-    surplus = of_name[: max(0, len(of_name) - keep)]
-    for version in surplus:
-        path = Path(version.path)
+def link_same_files(earlier: Path, later: Path) -> int:
+    """Turn the files of an old version that an earlier one has, too, into hard links. Return the bytes that this frees;
+    0 on a disk without hard links. The present version is never linked, because the user may edit it. Raises OSError."""
+    freed_bytes, link = 0, later.with_name(".link")
+    for name, status in list(_files(later)):
         with suppress(OSError):
-            if _fingerprint(list(_files(path))) == version.fingerprint:
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
-                path.parent.rmdir()  # if it is empty now
-    return [version for version in versions if version not in surplus]
+            is_alike = stat.S_ISREG(status.st_mode) and (earlier / name).lstat().st_mode == status.st_mode
+            if is_alike and filecmp.cmp(earlier / name, later / name, shallow=False):
+                link.unlink(missing_ok=True)
+                link.hardlink_to(earlier / name)
+                link.replace(later / name)
+                freed_bytes += status.st_size
+    return freed_bytes
+
+
+def delete_expired(versions: list[OldVersion], keep: int) -> set[str]:
+    """Delete the versions whose time is over, except the last `keep` of each file. One that the user has changed stays on
+    the disk. Return the paths that need no record any more, also of versions that the user has deleted."""
+    ended: set[str] = set()
+    counted: Counter[str] = Counter()
+    for version in reversed(versions):
+        path = Path(version.path)
+        counted[version.name] += 1
+        if not os.path.lexists(path):
+            ended.add(version.path)
+        elif counted[version.name] > keep and time.time() - version.replaced_at > KEPT_SECONDS:
+            ended.add(version.path)
+            with suppress(OSError):
+                if _fingerprint(list(_files(path))) == version.fingerprint:
+                    shutil.rmtree(path) if path.is_dir() else path.unlink()
+                    path.parent.rmdir()  # if it is empty now
+    return ended
 
 
 def _files(path: Path) -> Iterator[tuple[str, os.stat_result]]:

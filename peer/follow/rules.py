@@ -18,6 +18,12 @@ CHANGED_BY_USER: Final = "you changed it"
 DELETED_BY_USER: Final = "you deleted it"
 DISK_FULL: Final = "the disk is almost full"
 NO_ROOM: Final = "it does not fit into the room for this group"
+EXCLUDED: Final = "excluded"
+NOT_TAKEN: Final = "not among the files to take"
+TOO_LARGE: Final = "too large"
+SHARED_BEFORE: Final = "shared before you followed the group"
+# `status` does not repeat these.
+CHOSEN_BY_USER: Final = frozenset({DELETED_BY_USER, EXCLUDED, NOT_TAKEN, TOO_LARGE, SHARED_BEFORE})
 
 
 class Local(Enum):
@@ -25,7 +31,7 @@ class Local(Enum):
 
     NOTHING = auto()
     CURRENT = auto()  # the group's version, whether the user has changed it or not
-    SHARED = auto()  # nothing, but this peer shares the group's version from another folder
+    SHARED = auto()  # nothing from the group, but this peer shares the group's version from another folder
     EARLIER = auto()  # an earlier version, unchanged
     CHANGED = auto()  # an earlier version that the user has changed, or has shared from there
     OTHER = auto()  # something that did not come from the group; it is never replaced
@@ -91,9 +97,9 @@ class Rules:
         if file.local is Local.NOTHING and file.was_here and not file.is_downloading:
             return DELETED_BY_USER
         if self._exclude.match(file.name, is_folder=file.is_folder):
-            return "excluded"
+            return EXCLUDED
         if options.only and not self._only.match(file.name, is_folder=file.is_folder):
-            return "not among the files to take"
+            return NOT_TAKEN
         if 0 < options.max_size_bytes < file.size_bytes:
-            return "too large"
+            return TOO_LARGE
         return file.obstacle

@@ -127,7 +127,8 @@ class GuestLinks:
 
     def served(self, link: GuestLink) -> Swarm | None:
         """Return the swarm whose files a link gives away; None if it cannot be served now."""
-        swarm = self._context.swarms.get(link.manifest_id)
+        group_id = self._context.agent.credentials.group_id(link.group)
+        swarm = self._context.swarms.get((link.group, group_id, link.manifest_id))
         if (
             self._links.get(link.secret) is not link
             or self._has_ended(link)
@@ -137,7 +138,7 @@ class GuestLinks:
             or swarm is None
             or swarm.withdrawn_reason
             or not swarm.is_complete
-            or link.name not in swarm.offers.get(link.group, ())
+            or link.name not in swarm.names
         ):
             return None
         return swarm

@@ -77,11 +77,19 @@ class ShareRecord(Struct, frozen=True, kw_only=True):
     exclude: tuple[str, ...] = ()  # patterns of the files that `share` left out
     takes_secrets: bool = False  # files that look secret may be shared, too
     watch: bool = False  # share the folder again when it has changed
-    group_id: int = 0  # distinguishes groups that had the same name; 0 until a tracker told it
+    # Distinguishes groups that had the same name. 0, which no group has, in file links and from trackers of earlier builds.
+    group_id: int = 0
 
     @property
     def key(self) -> ShareKey:
         return self.group, self.name, self.manifest_id
+
+    @property
+    def swarm_key(self) -> tuple[str, int, str]:
+        return self.group, self.group_id, self.manifest_id
+
+    def is_of(self, group: str, group_id: int | None) -> bool:
+        return (self.group, self.group_id) == (group, group_id)
 
 
 def _row_key(record: ShareRecord) -> tuple[str, str, str]:

@@ -16,6 +16,7 @@ from typing import Final
 from peer.api import Exit, TrimaranError
 from peer.errors import translate_system_error
 from peer.paths import PathError, check_name
+from peer.storage.obeyed_names import refuse_group_folder
 
 DOWNLOADS_FOLDER: Final = "Trimaran"  # in the user's home folder
 
@@ -24,6 +25,7 @@ def group_folder(group: str) -> Path:
     """Return the folder for the files of a group, and create it. Raises TrimaranError."""
     _check_name(group)
     folder = Path.home() / DOWNLOADS_FOLDER / group
+    refuse_group_folder(group, folder)
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:

@@ -104,12 +104,11 @@ class Engine:
             tls=tls,
         )
         self.catalog = ShareCatalog(self)
-        self.publisher = Publisher(self, self.catalog)
+        self.publisher = Publisher(self, self.catalog, settings.algorithm)
         self.source_watch = SourceWatch(self, self.catalog)
         self.folder_watch = FolderWatch(self, self.catalog, self.publisher)
         self._trial_fetch = TrialFetch(self, self.catalog, tls)
         self.downloads = DownloadManager(self)
-        self.follower = GroupFollower(self, self.downloads)
         self.server = PieceServer(
             peer_id=self.peer_id,
             swarms=self.swarms,
@@ -131,6 +130,7 @@ class Engine:
             events=self,
             user=self.user,
         )
+        self.follower = GroupFollower(self, self.downloads)
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
         self.on_session_ended: Callable[[], None] = lambda: None
         self.listen_address = ""
@@ -245,14 +245,13 @@ class Engine:
     # --- for sharing and downloads (SharingContext, DownloadContext) ----------------------------
 
     def announce(self, swarm: Swarm) -> None:
-        """Tell the trackers how many pieces of a swarm this peer has, for each group and name that offers it."""
+        """Tell the trackers how many pieces of a swarm this peer has, for each name that offers it."""
         if swarm.withdrawn_reason:
             return
-        for group, names in swarm.offers.items():
-            for name in names:
-                self.agent.announcer.announce(
-                    (group, name, swarm.manifest_id), swarm.have_count, complete=swarm.is_complete
-                )
+        for name in swarm.names:
+            self.agent.announcer.announce(
+                (swarm.group, name, swarm.manifest_id), swarm.have_count, complete=swarm.is_complete
+            )
 
     def serving_report(self) -> str:
         """Return what is known of whether other peers can download from this one, as sentences for the user."""
@@ -302,7 +301,7 @@ class Engine:
 
     def link_pex(self, swarm: Swarm, link: Link, peers: list[PexPeer]) -> None:
         driver = swarm.driver
-        if driver is None or driver.group != link.group:
+        if driver is None:
             return
         for peer in peers:
             if peer.peer_id != self.peer_id:
@@ -317,6 +316,7 @@ class Engine:
     # --- events of trackers (TrackerEvents) -----------------------------------------------------
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
+        self.follower.peer_joined(group, manifest_id, peer)
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
@@ -340,8 +340,13 @@ class Engine:
     def guest_links_allowed(self, group: str, allowed: bool) -> None:
         self.guest_links.set_allowed(group, allowed)
 
+    def group_identified(self, group: str, group_id: int) -> None:
+        for part in (self.swarms, self.catalog, self.downloads, self.follower):
+            part.group_identified(group, group_id)
+
     def token_renewed(self, group: str) -> None:
-        self.catalog.group_identified(group)
+        self.catalog.stop_earlier_group(group)
+        self.downloads.stop_earlier_group(group)
         self.links.push_token(group)
         for driver in self._drivers(group):
             driver.feed(ev.TokenRenewed())
@@ -369,6 +374,27 @@ class Engine:
         self.downloads.group_lost(group, reason)
         self.follower.group_lost(group, reason)
         self.rights_changed()
+
+    def group_deleted(self, group: str, group_id: int) -> None:
+        self.run_in_background(self.forget(group, lambda each: each == group_id))
+
+    async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:
+        """Remove the shares, downloads and following of the groups with this name whose id `is_lost`. Complete files
+        stay. Return how many were removed. Raises OSError or TrimaranError on a full disk."""
+        downloads = [
+            each
+            for each in self.downloads.unfinished.values()
+            if each.record.group == group and is_lost(each.record.group_id)
+        ]
+        for download in downloads:
+            await download.cancel()
+        count = len(downloads) + await self.follower.forget(group, is_lost)
+        for key in list(self.catalog.records):
+            record = self.catalog.records.get(key)
+            if record is not None and record.group == group and is_lost(record.group_id):
+                await self.catalog.delete(record)
+                count += 1
+        return count
 
     def group_regained(self, group: str) -> None:
         self.run_in_background(self.catalog.offer_again(group))

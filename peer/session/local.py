@@ -23,7 +23,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
 from peer.api import (
+    Exit,
     FolderFile,
     FollowOptions,
     FollowReport,
@@ -41,12 +43,12 @@ from peer.api import (
     ignore_progress,
 )
 from peer.download.status import saved_rows
+from peer.errors import translate_tracker_error
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
 from peer.home.home import Home, HomeInUseError
 from peer.home.identity import SignIn
-from peer.manifest import Algorithm
 from peer.page.server import PageServer
 from peer.session import control_socket, verbs
 from peer.session.accounts import AccountSession
@@ -55,6 +57,7 @@ from peer.session.remote import remote_session
 from peer.sharing.connections import raise_descriptor_limit
 from peer.tracker.saved_rights import forget_saved_rights
 from peer.tracker.trackers import Trackers
+from state_machine.hints import command_line
 
 OPEN_SECONDS_MAX: Final = 5.0
 OPEN_RETRY_SECONDS: Final = 0.05
@@ -195,18 +198,17 @@ class LocalSession(AccountSession):
         replace: bool,
         algorithm: str | None,
         exclude: tuple[str, ...] = (),
-        takes_secrets: bool = False,
-        watch: bool = False,
+        takes_secrets: bool | None = None,
+        watch: bool | None = None,
         on_progress: OnProgress,
     ) -> ShareReport:
         engine = await self.start_engine()
-        chosen: Algorithm = "blake3" if (algorithm or self._settings.algorithm) == "blake3" else "sha256"
         return await engine.publisher.share(
             path,
             group,
             name,
             replace=replace,
-            algorithm=chosen,
+            algorithm=algorithm,
             exclude=exclude,
             takes_secrets=takes_secrets,
             watch=watch,
@@ -215,6 +217,25 @@ class LocalSession(AccountSession):
 
     async def unshare(self, group: str, name: str) -> int:
         return await (await self.start_engine()).publisher.unshare(group, name)
+
+    async def forget_group(self, group: str) -> int:
+        engine = await self.start_engine()
+        try:
+            present_id = (await engine.client.issue_token(group, engine.peer_id)).group_id
+        except TrackerError as error:
+            if error.code not in ("denied", "not-found"):
+                raise translate_tracker_error(error) from error
+            count = await engine.forget(group, lambda _: True)
+        else:
+            count = await engine.forget(group, lambda group_id: group_id != present_id)
+        if not count:
+            raise TrimaranError(
+                f"{group} is no lost group with rows on this peer. Nothing was changed.",
+                exit_code=Exit.USAGE,
+                code="usage",
+                hint=f"Name one file, as GROUP/NAME. To list them: {command_line('ps')}",
+            )
+        return count
 
     # --- downloading ----------------------------------------------------------------------------
 

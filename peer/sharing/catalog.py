@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import threading
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -29,9 +30,10 @@ from peer.sharing.server import PieceServer
 from peer.storage.content import Content, SourceChangedError
 from peer.storage.verification import is_piece_wrong
 from peer.swarm.links import Links
-from peer.swarm.swarm import Swarm, Swarms
+from peer.swarm.swarm import Swarm, SwarmKey, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
+from state_machine.hints import command_line
 
 EARLIER_GROUP: Final = (
     "the group was deleted, and another group has its name; share it again to offer it there"
@@ -83,11 +85,30 @@ class ShareCatalog:
         """Return all versions of a shared file."""
         return [record for record in self.records.values() if (record.group, record.name) == (group, name)]
 
+    def has_version(self, key: SwarmKey) -> bool:
+        """Whether the user has shared this content in this group, or has downloaded all of it from there."""
+        return any(record.swarm_key == key for record in self.records.values())
+
     async def save_complete(
         self, record: ShareRecord, signatures: Sequence[StatSignature], replaced: Sequence[ShareRecord] = ()
     ) -> None:
         """Save the record of a complete share and the signatures of its files. Delete the `replaced` records in the
-        same transaction. Raises OSError."""
+        same transaction. Raises OSError.
+
+        A version has one record. A downloaded copy does not take it from a share with choices, whose watch would end.
+        """
+        own = self.records.get(record.key)
+        if (
+            own is not None
+            and (own.watch or own.exclude)
+            and (record.origin, record.group_id) == ("get", own.group_id)
+            and await asyncio.to_thread(os.path.lexists, own.path)
+        ):
+            if own.path != record.path:
+                for each in replaced:
+                    await asyncio.to_thread(self._context.database.delete, each)
+                return
+            record = msgspec.structs.replace(own, state=State.COMPLETE, reason="", damaged=False)
         await asyncio.to_thread(self._context.database.put_complete, record, signatures, replaced)
         self.records[record.key] = record
 
@@ -143,10 +164,10 @@ class ShareCatalog:
                 return current
             return await self.update(inspection)
 
-    async def check_copies(self, manifest_id: str, doubted: PieceSet = 0) -> None:
+    async def check_copies(self, key: SwarmKey, doubted: PieceSet = 0) -> None:
         """Check all shares of a version, for example before a download copies from them."""
         for record in list(self.records.values()):
-            if record.manifest_id == manifest_id and record.state is not State.WAITING:
+            if record.swarm_key == key and record.state is not State.WAITING:
                 await self.check(record, doubted)
 
     async def add_verified(
@@ -154,7 +175,7 @@ class ShareCatalog:
     ) -> ShareRecord:
         """Save and offer a share whose files were just hashed and are right. Return its record. Raises OSError."""
         known = self.records.get(record.key)
-        if known is not None and known.path == record.path:
+        if known is not None and (known.path, known.group_id) == (record.path, record.group_id):
             record = msgspec.structs.replace(known, state=State.COMPLETE, reason="", damaged=False)
         stored = await asyncio.to_thread(signatures_for, self._context.database, record)
         if record != known or stored != signatures:
@@ -203,19 +224,19 @@ class ShareCatalog:
     ) -> None:
         """Serve a share to its group, and announce it. `have` are the pieces that its files have; None: all."""
         context = self._context
-        swarm = context.swarms.get(manifest.id)
+        swarm = context.swarms.get(record.swarm_key)
         have = full_mask(manifest.pieces) if have is None else have
         if swarm is None:
-            swarm = Swarm(context.peer_id, manifest, content, have)
+            swarm = Swarm(context.peer_id, record.group, record.group_id, manifest, content, have)
             context.swarms.add(swarm)
         elif swarm.withdrawn_reason:
             swarm.content, swarm.withdrawn_reason = content, ""
-            swarm.offers.clear()  # these offers were for the changed files
+            swarm.names.clear()  # these offers were for the changed files
             self._set_pieces(swarm, have)
         elif swarm.content.path == content.path or (have == swarm.all_pieces and not swarm.is_complete):
             swarm.content = content
             self._set_pieces(swarm, have)
-        swarm.offer(record.group, record.group_id, record.name)
+        swarm.names.add(record.name)
         context.agent.join_group(record.group)
         context.announce(swarm)
 
@@ -234,16 +255,13 @@ class ShareCatalog:
         under other names."""
         context = self._context
         context.agent.announcer.withdraw(record.key)
-        swarm = context.swarms.get(record.manifest_id)
+        swarm = context.swarms.get(record.swarm_key)
         if swarm is None:
             return
-        names = swarm.offers.get(record.group, set())
-        names.discard(record.name)
-        if not names:
-            swarm.offers.pop(record.group, None)
-            context.links.leave_swarm(swarm, reason, record.group)
-        if not swarm.offers:
-            context.swarms.remove(swarm.manifest_id)
+        swarm.names.discard(record.name)
+        if not swarm.names:
+            context.links.leave_swarm(swarm, reason)
+            context.swarms.remove(swarm)
         context.server.recheck()
 
     # --- changed files --------------------------------------------------------------------------
@@ -286,7 +304,7 @@ class ShareCatalog:
         is also shared from another path, serve it from there."""
         context = self._context
         context.agent.announcer.withdraw(record.key)
-        swarm = context.swarms.get(record.manifest_id)
+        swarm = context.swarms.get(record.swarm_key)
         if swarm is None:
             return
         if swarm.content.path != Path(record.path):
@@ -303,10 +321,10 @@ class ShareCatalog:
             if other.key != record.key:
                 context.run_in_background(self.check(other))
 
-    def offer_remains(self, manifest_id: str) -> None:
+    def offer_remains(self, key: SwarmKey) -> None:
         """Offer what damaged shares of a version still have, after a download of that version has left the swarm."""
         for record in list(self.records.values()):
-            if record.manifest_id == manifest_id and record.state is State.CHANGED:
+            if record.swarm_key == key and record.state is State.CHANGED:
                 self._context.run_in_background(self.check(record))
 
     def _records_of(self, swarm: Swarm) -> list[ShareRecord]:
@@ -314,7 +332,7 @@ class ShareCatalog:
         return [
             record
             for record in self.records.values()
-            if record.manifest_id == swarm.manifest_id and record.state is not State.WAITING
+            if record.swarm_key == swarm.key and record.state is not State.WAITING
         ]
 
     # --- replacing a version --------------------------------------------------------------------
@@ -325,7 +343,7 @@ class ShareCatalog:
         That copy may be deleted. A version that the user shared from there may be the only one, so it does not count.
         """
         for record in self._other_versions_at(new):
-            if record.origin == "share":
+            if record.origin == "share" or record.group_id != new.group_id:
                 return None
             manifest = await asyncio.to_thread(self._context.home.load_manifest, record.manifest_id)
             if manifest is not None:
@@ -342,7 +360,7 @@ class ShareCatalog:
             self.stop_offering(record, "another version replaces it")
         try:
             for record in replaced:
-                swarm = self._context.swarms.get(record.manifest_id)
+                swarm = self._context.swarms.get(record.swarm_key)
                 if swarm is not None and swarm.content.path == Path(record.path):
                     await self._serve_from_another_path(swarm)
             yield replaced
@@ -367,7 +385,7 @@ class ShareCatalog:
     async def _serve_from_another_path(self, swarm: Swarm) -> None:
         """Serve a swarm from another complete share of the same content, before its present files are replaced."""
         for record in list(self.records.values()):
-            if record.manifest_id == swarm.manifest_id and record.state is State.COMPLETE:
+            if record.swarm_key == swarm.key and record.state is State.COMPLETE:
                 signatures = await asyncio.to_thread(signatures_for, self._context.database, record)
                 if signatures is not None:
                     swarm.content = Content(Path(record.path), swarm.manifest.layout, signatures)
@@ -377,28 +395,30 @@ class ShareCatalog:
 
     def group_lost(self, group: str, reason: str) -> None:
         """Stop offering all shares of a group that this user is no longer a member of."""
+        reason += f"; to remove its rows: {command_line('unshare', group)}"
         for record in list(self.records.values()):
             if record.group == group:
                 self.set_state(record, State.WAITING, reason)
 
-    def group_identified(self, group: str) -> None:
+    def group_identified(self, group: str, group_id: int) -> None:
+        """See `TrackerEvents.group_identified`."""
+        for record in list(self.records.values()):
+            if record.is_of(group, 0):
+                changed = self.records[record.key] = msgspec.structs.replace(record, group_id=group_id)
+                self._context.run_in_background(self._save(changed))
+                self._context.run_in_background(
+                    self.check(changed)
+                )  # an inspection of the old record is void
+
+    def stop_earlier_group(self, group: str) -> None:
         """Stop offering shares that belong to an earlier group of the same name. Its members had a right to them; the
         members of the new group have none."""
         for record in list(self.records.values()):
-            if record.group != group:
-                continue
-            if self._is_of_earlier_group(record):
-                if record.state is State.COMPLETE:
-                    self.set_state(record, State.WAITING, EARLIER_GROUP)
-            elif not record.group_id:  # of an earlier build, which did not save it
-                group_id = self._context.agent.credentials.group_id(group)
-                changed = msgspec.structs.replace(record, group_id=group_id)
-                self.records[record.key] = changed
-                self._context.run_in_background(self._save(changed))
+            if record.group == group and record.reason != EARLIER_GROUP and self._is_of_earlier_group(record):
+                self.set_state(record, State.WAITING, EARLIER_GROUP)
 
     def _is_of_earlier_group(self, record: ShareRecord) -> bool:
-        group_id = self._context.agent.credentials.group_id(record.group)
-        return 0 != record.group_id != group_id != 0
+        return self._context.agent.credentials.is_earlier_group(record.group, record.group_id)
 
     def file_removed(self, group: str, name: str) -> None:
         """Stop offering a file that was removed from its group."""

@@ -58,7 +58,7 @@ class FolderWatch:
     async def _look(self, record: ShareRecord) -> None:
         """Compare a folder with what is shared of it."""
         context = self._context
-        swarm = context.swarms.get(record.manifest_id)
+        swarm = context.swarms.get(record.swarm_key)
         manifest = swarm.manifest if swarm is not None else None
         if manifest is None and record.watch:  # no piece of it is left
             manifest = await asyncio.to_thread(context.home.load_manifest, record.manifest_id)

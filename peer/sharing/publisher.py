@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import unicodedata
 from collections.abc import Sequence
 from pathlib import Path
@@ -26,6 +27,7 @@ from peer.home.state_db import ShareRecord
 from peer.manifest import Algorithm, Layout, Manifest
 from peer.paths import PathError, check_name
 from peer.sharing.catalog import ShareCatalog, SharingContext
+from peer.sharing.choices import SavedChoices, changed
 from peer.storage.content import Content
 from peer.storage.scanner import Hasher, Scan, scan
 
@@ -35,7 +37,8 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 class Publisher:
-    def __init__(self, context: SharingContext, catalog: ShareCatalog) -> None:
+    def __init__(self, context: SharingContext, catalog: ShareCatalog, default_algorithm: Algorithm) -> None:
+        self._default_algorithm = default_algorithm
         self._context = context
         self._catalog = catalog
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
@@ -47,10 +50,10 @@ class Publisher:
         name: str | None,
         *,
         replace: bool,
-        algorithm: Algorithm,
+        algorithm: str | None,
         exclude: Sequence[str] = (),
-        takes_secrets: bool = False,
-        watch: bool = False,
+        takes_secrets: bool | None = None,
+        watch: bool | None = None,
         renews: ShareRecord | None = None,
         on_progress: OnProgress,
     ) -> ShareReport:
@@ -60,12 +63,28 @@ class Publisher:
         await self._ensure_member(group)  # before hashing, which may take long
         if renews is not None:
             await self._ensure_current(renews)
-        source = await asyncio.get_running_loop().run_in_executor(
-            context.file_threads, lambda: scan(path, algorithm, exclude, takes_secrets=takes_secrets)
-        )
-        path_as_utf8(source.path)
+        group_id = context.agent.credentials.require_group_id(group)
+        real = path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path.expanduser())))
         # Macs write letters with accents as two characters; the trackers store names in one form.
-        name = unicodedata.normalize("NFC", name if name is not None else source.path.name)
+        own_name, name = (
+            unicodedata.normalize("NFC", Path(real).name),
+            name and unicodedata.normalize("NFC", name),
+        )
+        if name is not None:
+            _check_share_name(name)
+        saved = self._saved_choices(group)
+        earlier = await asyncio.to_thread(saved.earlier, real, name, own_name, group_id, replace=replace)
+        choices, kept = changed(earlier, exclude, algorithm, takes_secrets=takes_secrets, watch=watch)
+        if name is None and choices.name != own_name:
+            kept.append(f"--name={choices.name}")
+        name = choices.name
+        chosen: Algorithm = (
+            "blake3" if (choices.algorithm or self._default_algorithm) == "blake3" else "sha256"
+        )
+        source = await asyncio.get_running_loop().run_in_executor(
+            context.file_threads,
+            lambda: scan(path, chosen, choices.exclude, takes_secrets=choices.takes_secrets),
+        )
         _check_share_name(name)
         # With `replace`, the user says that the content changed, even if the files look as before.
         manifest = None if replace else await self._unchanged_manifest(source)
@@ -90,10 +109,10 @@ class Publisher:
             path=str(source.path),
             size_bytes=manifest.size_bytes,
             state=State.COMPLETE,
-            exclude=tuple(exclude),
-            takes_secrets=takes_secrets,
-            watch=watch,
-            group_id=context.agent.credentials.group_id(group),
+            exclude=choices.exclude,
+            takes_secrets=choices.takes_secrets,
+            watch=choices.watch,
+            group_id=group_id,
         )
         async with self._lock(group, name):
             if renews is not None:
@@ -101,6 +120,8 @@ class Publisher:
                     raise _changed_since_shared(group, name)
                 await self._ensure_current(renews)
             await self.publish(manifest, group, name, replace=replace)
+            if renews is None:
+                await asyncio.to_thread(saved.save, choices)
             async with self._catalog.replacing(record) as replaced:
                 await self._catalog.save_complete(record, source.signatures, replaced)
             self._catalog.offer(record, manifest, Content(source.path, manifest.layout, source.signatures))
@@ -113,16 +134,23 @@ class Publisher:
             pieces=manifest.pieces,
             files=len(manifest.layout.files),
             left_out=source.left_out,
+            kept=tuple(kept),
         )
 
     async def unshare(self, group: str, name: str) -> int:
         """Stop sharing all versions of a file. The files stay on the disk. Return the trackers' revision."""
-        await self._ensure_member(group)
+        if not self._catalog.find(group, name):  # a row can be removed also after its group was lost
+            await self._ensure_member(group)
         async with self._lock(group, name):
+            await asyncio.to_thread(self._saved_choices(group).end, name)
             for record in self._find_or_raise(group, name):
                 await self._catalog.delete(record)
         await self._flush_announcements()
         return self._context.agent.announcer.revision
+
+    def _saved_choices(self, group: str) -> SavedChoices:
+        records = [record for record in self._catalog.records.values() if record.group == group]
+        return SavedChoices(self._context.database, group, records)
 
     def _lock(self, group: str, name: str) -> asyncio.Lock:
         """Return the lock under which a file is published or unshared. So the trackers and the catalog see two commands
@@ -152,7 +180,8 @@ class Publisher:
             and self._context.home.manifest_file(file.manifest_id).exists()
             and (record.group, record.name, file.manifest_id) not in self._catalog.records
         )
-        if file.manifest_id != record.manifest_id and not is_unrecorded:
+        is_same_group = self._context.agent.credentials.group_id(record.group) == record.group_id
+        if not is_same_group or (file.manifest_id != record.manifest_id and not is_unrecorded):
             raise TrimaranError(
                 "The group has another version now.",
                 exit_code=Exit.CONFLICT,

@@ -155,10 +155,9 @@ class PieceServer:
 
     def _is_allowed(self, claims: Claims, manifest_id: str) -> bool:
         """Whether a request that was admitted would still be."""
-        swarm = self._swarms.get(manifest_id)
+        swarm = self._swarms.offered_to(claims, manifest_id)
         return (
             swarm is not None
-            and swarm.is_offered_to(claims)
             and claims.peer_id not in swarm.banned
             and self._authorizer.allows(claims, manifest_id)
         )
@@ -181,8 +180,8 @@ class PieceServer:
     def _admit(self, request: web.BaseRequest, manifest_id: str) -> tuple[Claims, Swarm]:
         """Return the claims of a request's sender, and the swarm. Raises _Refusal if the sender may not have it."""
         claims = self._authenticate(request)
-        swarm = self._swarms.get(manifest_id)
-        if swarm is None or not swarm.is_offered_to(claims):
+        swarm = self._swarms.offered_to(claims, manifest_id)
+        if swarm is None:
             raise _not_held()
         if not self._authorizer.allows(claims, manifest_id):
             raise _Refusal(403, "withdrawn", "The right was withdrawn.")

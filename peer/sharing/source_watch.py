@@ -79,7 +79,7 @@ class SourceWatch:
         """Inspect the shares whose files look different than at the last inspection."""
         served: list[tuple[ShareRecord, Content]] = []
         for record in records:
-            swarm = self._context.swarms.get(record.manifest_id)
+            swarm = self._context.swarms.get(record.swarm_key)
             if record.state is State.WAITING or swarm is None:
                 continue
             if str(swarm.content.path) == record.path and swarm.content.signatures is not None:

@@ -78,8 +78,8 @@ class TrialFetch:
         offered = list(filter(self._is_offered, self._catalog.records))
         if not offered:
             return False
-        group, _, manifest_id = key = secrets.choice(offered)
-        swarm = self._context.swarms.get(manifest_id)
+        group, _, _ = key = secrets.choice(offered)
+        swarm = self._context.swarms.get(self._catalog.records[key].swarm_key)
         assert swarm is not None
         index = secrets.randbelow(swarm.manifest.pieces)
         fault = await self._fetch(url, swarm, index, self._context.agent.credentials.token(group) or "")
@@ -100,7 +100,7 @@ class TrialFetch:
             record is not None
             and record.state is State.COMPLETE
             and record.size_bytes > 0
-            and self._context.swarms.get(record.manifest_id) is not None
+            and self._context.swarms.get(record.swarm_key) is not None
             and credentials.token(record.group) is not None
             and credentials.session_error is None
         )

@@ -23,7 +23,7 @@ from pathlib import Path
 from cluster.api.durable_files import sync_folder
 from peer.api import Exit, TrimaranError
 from peer.manifest import Layout, Manifest, StatSignature
-from peer.paths import kept_path, replaced_path
+from peer.paths import MARK, kept_path, replaced_path, versions_path
 from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import PartStore
@@ -36,8 +36,8 @@ def conflict(target: Path) -> TrimaranError:
         f"{target} exists and has other content. It was left as it is.",
         exit_code=Exit.CONFLICT,
         code="target-exists",
-        hint="Put the new one in its place with --replace: right pieces are taken from it, and changes of yours are kept "
-        "beside it. Or choose another folder with -o.",
+        hint="Put the new one in its place with --replace: changes of yours are kept beside it. "
+        "Or choose another folder with -o.",
     )
 
 
@@ -108,8 +108,11 @@ def move_to_target(
         and versions_folder is None
         and same_content(kept, previous) is not None
     ):
-        kept.rename(replaced_path(store.path))  # `remove_part` deletes it, also after a kill
-        kept = None
+        if (target.parent / MARK).is_dir():  # a followed folder loses no version by a `get`
+            kept = _move_aside(kept, _dated_paths(versions_path(target)))
+        else:
+            kept.rename(replaced_path(store.path))  # `remove_part` deletes it, also after a kill
+            kept = None
     remove_part(store.path)
     return signatures, kept
 
@@ -121,14 +124,19 @@ def _supersede(store: PartStore, previous: Manifest | None, versions_folder: Pat
     if previous is None or signatures is None:
         raise changed_by_user(store.target)
     layout = previous.layout
-    versions_folder.mkdir(parents=True, exist_ok=True)
-    date = time.strftime("%Y-%m-%dT%H-%M-%S")
     return _replace(
         store,
-        lambda number: versions_folder / (date if number == 1 else f"{date}-{number}"),
+        _dated_paths(versions_folder),
         # The user may have changed it while it was hashed.
         is_replaceable=lambda kept: looks_unchanged(kept, layout, signatures),
     )
+
+
+def _dated_paths(versions_folder: Path) -> Callable[[int], Path]:
+    """Create the folder. Return the `new_path` for a version that is replaced now."""
+    versions_folder.mkdir(parents=True, exist_ok=True)
+    date = time.strftime("%Y-%m-%dT%H-%M-%S")
+    return lambda number: versions_folder / (date if number == 1 else f"{date}-{number}")
 
 
 def _replace(

@@ -35,16 +35,17 @@ class SelectedFiles:
     """The files with the indices `selected`, which belong into the folder `target`. `wanted` are the pieces that contain
     them, and `have` those that need not be fetched. `content` reads the fetched pieces."""
 
-    def __init__(self, manifest: Manifest, target: Path, selected: Iterable[int]) -> None:
-        """Call `prepare` before all other methods."""
+    def __init__(self, manifest: Manifest, target: Path, selected: Iterable[int], group: str) -> None:
+        """Call `prepare` before all other methods. `group` is any text that is unique to the group: each has its own
+        hidden folder, because the pieces there are offered."""
         self.unsynced_bytes_max = 64 << 20
         self.manifest = manifest
         self.target = target
         self.selected = sorted(selected)
         layout = manifest.layout
         names = "\0".join(layout.files[number].path for number in self.selected)
-        run = hashlib.sha256(names.encode()).hexdigest()[:8]
-        self.part = target.parent / unfinished_name(manifest.id, run)
+        run = hashlib.sha256(f"{group}\0{manifest.id}\0{names}".encode()).hexdigest()
+        self.part = target.parent / unfinished_name(run, run[-8:])
         self.content = Content(self.part, layout, None)
         self._digest = piece_digest(layout.algorithm)
         self._present: set[int] = set()  # files that exist in the target

@@ -342,13 +342,12 @@ class Links:
 
     # --- closing --------------------------------------------------------------------------------
 
-    def leave_swarm(self, swarm: Swarm, reason: str, group: str | None = None) -> None:
-        """Say goodbye on the links of a swarm, and close them: all, or those of one group."""
+    def leave_swarm(self, swarm: Swarm, reason: str) -> None:
+        """Say goodbye on the links of a swarm, and close them."""
         frame = encode(GoneFrame(reason[:200]))
         for link in list(swarm.links.values()):
-            if group is None or link.group == group:
-                link.send(frame)
-                asyncio.get_running_loop().call_later(GOODBYE_SECONDS, link.close)
+            link.send(frame)
+            asyncio.get_running_loop().call_later(GOODBYE_SECONDS, link.close)
 
     def reopen(self, swarm: Swarm) -> None:
         """Close the links of a swarm without a goodbye. The other peers open them again, and learn which pieces this peer
@@ -368,7 +367,7 @@ class Links:
         for swarm in self._swarms:
             for link in list(swarm.links.values()):
                 if (
-                    not swarm.is_offered_to(link.claims)
+                    self._swarms.offered_to(link.claims, swarm.manifest_id) is None
                     or link.peer_id in swarm.banned
                     or not self._authorizer.allows(link.claims, swarm.manifest_id)
                 ):

@@ -34,15 +34,13 @@ class PeerExchange:
 
     def _welcome_all(self, swarm: Swarm) -> None:
         for newcomer in self._newcomers.pop(swarm):
-            others = [
-                link for link in swarm.links.values() if link.group == newcomer.group and link is not newcomer
-            ]
+            others = [link for link in swarm.links.values() if link is not newcomer]
             if others:
                 newcomer.send(_pex_frame(swarm, others))
 
     def introduce_second_seeder(self, swarm: Swarm, seeder: Link) -> None:
         """Tell all leechers at once of the first complete copy besides this peer's, because this peer may now leave."""
-        others = [link for link in swarm.links.values() if link.group == seeder.group and link is not seeder]
+        others = [link for link in swarm.links.values() if link is not seeder]
         if swarm.is_complete and all(link.have != swarm.all_pieces for link in others):
             frame = _pex_frame(swarm, [seeder])
             for link in others:
@@ -51,9 +49,8 @@ class PeerExchange:
     def introduce_newcomers(self, swarm: Swarm) -> None:
         """Tell some of the other peers of those that linked since the last call. Newcomers look for peers themselves, so
         this need not happen at once."""
-        for group in {link.group for link in swarm.links.values() if not link.is_introduced}:
-            links = [link for link in swarm.links.values() if link.group == group]
-            newcomers = [link for link in links if not link.is_introduced]
+        links = list(swarm.links.values())
+        if newcomers := [link for link in links if not link.is_introduced]:
             others = [link for link in links if link.is_introduced]
             frame = _pex_frame(swarm, newcomers)
             for link in random.sample(others, min(len(others), INTRODUCTIONS_MAX)):

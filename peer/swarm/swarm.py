@@ -1,5 +1,6 @@
-"""A swarm as this peer knows it: the manifest, the verified pieces, the links, and the groups whose members may
-download it from this peer.
+"""A swarm as this peer knows it: its group, the manifest, the verified pieces and the links.
+
+A swarm belongs to one group. Any member can publish any manifest id, so the id alone never finds a swarm.
 
 The piece server, the links and the download of a file share this state. Use it only on the event loop.
 """
@@ -7,7 +8,7 @@ The piece server, the links and the download of a file share this state. Use it 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet, full_mask, without
@@ -21,6 +22,8 @@ from peer.swarm.link import Link
 
 LINKS_PER_SWARM_MAX: Final = 256
 
+SwarmKey: TypeAlias = tuple[str, int | None, str]  # group, its id (None finds nothing), manifest id
+
 
 class SwarmDownload(Protocol):
     """What a swarm needs of its running download (`DownloadDriver`)."""
@@ -32,18 +35,20 @@ class SwarmDownload(Protocol):
 
 
 class Swarm:
-    """One swarm. `offers` maps each group that may download the file from this peer to the file's names in the group. Add to
-    it with `offer`."""
+    """One swarm. `names` are the names under which this peer offers the file to the group."""
 
-    def __init__(self, peer_id: str, manifest: Manifest, content: Content, have: PieceSet) -> None:
+    def __init__(
+        self, peer_id: str, group: str, group_id: int, manifest: Manifest, content: Content, have: PieceSet
+    ) -> None:
+        self.group = group
+        self.group_id = group_id
         self.own_peer_id = peer_id
         self.manifest = manifest
         self.manifest_id = manifest.id
         self.content = content
         self.have = have
         self.all_pieces = full_mask(manifest.pieces)
-        self.offers: dict[str, set[str]] = {}
-        self._group_ids: dict[str, int] = {}  # of the groups in `offers`
+        self.names: set[str] = set()
         self.withdrawn_reason = ""  # why this peer no longer offers the file
         self.seed_picker = SeedPicker(peer_id, manifest.id, manifest.pieces, have)
         self.links: dict[str, Link] = {}  # by peer_id
@@ -54,6 +59,10 @@ class Swarm:
         self.uploaded_bytes = 0
         self.upload_rate = ShownRate()
         self.driver: SwarmDownload | None = None  # while this peer downloads the file
+
+    @property
+    def key(self) -> SwarmKey:
+        return self.group, self.group_id, self.manifest_id
 
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)
@@ -87,33 +96,35 @@ class Swarm:
         self.have = without(self.have, pieces)
         self.seed_picker.remove_own_pieces(pieces)
 
-    def offer(self, group: str, group_id: int, name: str) -> None:
-        """Offer the file to a group. `group_id` is 0 if it is unknown."""
-        self.offers.setdefault(group, set()).add(name)
-        self._group_ids[group] = group_id
-
-    def is_offered_to(self, claims: Claims) -> bool:
-        """Return whether the file is offered to the group of a token, and not only to an earlier group of that name."""
-        if claims.group not in self.offers:
-            return False
-        group_id = self._group_ids.get(claims.group, 0)
-        return claims.group_id == group_id or 0 in (claims.group_id, group_id)
-
 
 class Swarms:
-    """All swarms of this peer, by `manifest_id`."""
+    """All swarms of this peer."""
 
     def __init__(self) -> None:
-        self._by_id: dict[str, Swarm] = {}
+        self._by_key: dict[SwarmKey, Swarm] = {}
 
     def __iter__(self) -> Iterator[Swarm]:
-        return iter(list(self._by_id.values()))
+        return iter(list(self._by_key.values()))
 
-    def get(self, manifest_id: str) -> Swarm | None:
-        return self._by_id.get(manifest_id)
+    def get(self, key: SwarmKey) -> Swarm | None:
+        return self._by_key.get(key)
+
+    def offered_to(self, claims: Claims, manifest_id: str) -> Swarm | None:
+        """Return the swarm that is offered to the group of a token, and not to another group of that name."""
+        swarm = self.get((claims.group, claims.group_id, manifest_id))
+        return swarm if swarm is not None and swarm.names else None
 
     def add(self, swarm: Swarm) -> None:
-        self._by_id[swarm.manifest_id] = swarm
+        self._by_key[swarm.key] = swarm
 
-    def remove(self, manifest_id: str) -> None:
-        self._by_id.pop(manifest_id, None)
+    def remove(self, swarm: Swarm) -> None:
+        if self.get(swarm.key) is swarm:
+            del self._by_key[swarm.key]
+
+    def group_identified(self, group: str, group_id: int) -> None:
+        """See `TrackerEvents.group_identified`."""
+        for swarm in self:
+            if (swarm.group, swarm.group_id) == (group, 0):
+                self.remove(swarm)
+                swarm.group_id = group_id
+                self.add(swarm)

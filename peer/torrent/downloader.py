@@ -31,6 +31,7 @@ from peer.api import Exit, State, TrimaranError
 from peer.errors import translate_system_error
 from peer.paths import unfinished_name
 from peer.storage.atomic import rename_new
+from peer.storage.obeyed_names import refuse_homes
 from peer.storage.part_files import remove_part
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
 
@@ -63,6 +64,7 @@ class Downloader:
     def __init__(self, request: Download, report: Callable[[Running], None], stop: Event) -> None:
         self._params = _read_source(request.source)
         self._folder = Path(request.folder)
+        self._home = Path(request.home)
         self._report = report
         self._stop = stop
         has_others = bool(self._params.trackers or self._params.peers or self._params.url_seeds)
@@ -88,6 +90,12 @@ class Downloader:
         self._params.ti = torrent.torrent_file()
         files = self._params.ti.files()
         target = self._folder / Path(files.file_path(0)).parts[0]
+        try:
+            refuse_homes(self._home, target)
+        except TrimaranError:
+            self._close()
+            remove_part(self._part)
+            raise
         if self._params.ti.priv():
             self._dht_at = math.inf
         if os.path.lexists(target):

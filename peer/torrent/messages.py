@@ -19,6 +19,7 @@ class Download(Struct, frozen=True, kw_only=True):
 
     source: str
     folder: str
+    home: str  # of the user; nothing is written there
     down_bytes_per_second: int = 0  # 0 is unlimited
     up_bytes_per_second: int = 0
 

@@ -14,13 +14,16 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from cluster.api.certificates import CertificateError
+from cluster.api.tokens import epoch_of_own_token
 from cluster.client.errors import TrackerError
-from peer.errors import is_refusal
+from peer.api import Exit, TrimaranError
+from peer.errors import is_refusal, translate_tracker_error
 from peer.home.identity import Identity
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_rights import SavedRights, SavedToken
 from peer.tracker.trackers import Trackers
+from state_machine.hints import command_line
 
 log = logging.getLogger("trimaran.peer.trackers")
 
@@ -93,10 +96,28 @@ class Credentials:
         saved = self._rights.tokens.get(group)
         return saved.token if saved is not None and saved.expires_at_ms > self._clock.now_ms() else None
 
-    def group_id(self, group: str) -> int:
-        """Return the id of the group that has this name, by the latest token; 0 if it is unknown."""
+    def group_id(self, group: str) -> int | None:
+        """Return the id of the group that has this name, by the latest token; None without a token."""
         saved = self._rights.tokens.get(group)
-        return saved.group_id if saved is not None else 0
+        return saved.group_id if saved is not None else None
+
+    def require_group_id(self, group: str) -> int:
+        """Like `group_id`, after `ensure_token`. Raises TrimaranError if the group or the session was lost since."""
+        group_id = self.group_id(group)
+        if group_id is None and self.session_error is not None:
+            raise translate_tracker_error(self.session_error)
+        if group_id is None:
+            raise TrimaranError(
+                f"You are no longer a member of {group}.",
+                exit_code=Exit.DENIED,
+                code="denied",
+                hint=f"See your groups: {command_line('group', 'list')}",
+            )
+        return group_id
+
+    def is_earlier_group(self, group: str, group_id: int | None) -> bool:
+        """Whether the name is known to belong to a group with another id now."""
+        return self.group_id(group) not in (None, group_id)
 
     async def ensure_token(self, group: str) -> str:
         """Return a valid token, from the home or from a tracker. Raises TrackerError."""
@@ -127,10 +148,16 @@ class Credentials:
         # Measured by this peer's clock, so that a tracker's clock that is ahead does not prolong the token.
         life_ms = answer.expires_at_ms - answer.issued_at_ms
         now_ms = self._clock.now_ms()
+        before = self._rights.tokens.get(group)
+        # During an upgrade, some trackers name no id yet.
+        group_id = answer.group_id or (before.group_id if before is not None else 0)
         self._rights.put_token(
             group,
-            SavedToken(answer.token, now_ms, min(answer.expires_at_ms, now_ms + life_ms), answer.group_id),
+            SavedToken(answer.token, now_ms, min(answer.expires_at_ms, now_ms + life_ms), group_id),
         )
+        # Ids and epochs are revisions. A group that is older than the earlier membership is still the same group.
+        if before is not None and before.group_id == 0 < group_id <= epoch_of_own_token(before.token):
+            self._events.group_identified(group, group_id)
         self._issued.add(group)
         self._expired.discard(group)
         self._events.token_renewed(group)

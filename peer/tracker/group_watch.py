@@ -240,6 +240,7 @@ class GroupWatch:
     def _group_deleted(self, event: GroupEvent) -> None:
         self._revoke(event)
         self._events.group_lost(event.group, "the group was deleted")
+        self._events.group_deleted(event.group, int(event.value["group_id"]))
 
     def _file_published(self, event: GroupEvent) -> None:
         file = msgspec.convert(event.value, t.FileView)

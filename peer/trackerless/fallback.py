@@ -25,9 +25,10 @@ from peer.trackerless.link_trackers import KnownSwarms
 def load_fallback(home: Path, user: str, group: str) -> tuple[LinkHome, KnownSwarms]:
     """Return what the user's home heard last from the trackers about a group. Blocks. Raises TrimaranError."""
     with closing(StateDatabase(Home(home).state_file)) as database:
-        secret = SavedRights(database, user, Authorizer()).fallback_secret(group)
+        rights = SavedRights(database, user, Authorizer())
+        secret, token = rights.fallback_secret(group), rights.tokens.get(group)
         cache = TrackerCache(database, user)
-        records = database.records()
+        records = [each for each in database.records() if token and each.is_of(group, token.group_id)]
     if not secret:
         raise TrimaranError(
             f"This home has no fallback secret of {group}. The owner did not allow it, or this peer has not run since.",

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from peer.api import Exit, GetReport, PeerSession, TrimaranError
+from state_machine.hints import command_line
 from trimaran.formatting import format_count, format_duration, format_rate, format_size
 from trimaran.output import Output
 from trimaran.progress import ProgressDisplay
@@ -78,11 +79,16 @@ def _print_report(out: Output, group: str, name: str, report: GetReport) -> None
     document = {"group": group, "name": name} | msgspec.to_builtins(report)
     if report.sha256 is None:
         del document["sha256"]
+    if not report.is_own_copy:
+        del document["is_own_copy"]
     if report.kept_path is None:
         del document["kept_path"]
     lines = [
         f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
     ]
+    if report.is_own_copy and group:
+        sharing = command_line("share", report.path, f"--group={group}")
+        lines.append(f"  It was here already, and is not offered to the group. To offer it: {sharing}")
     if report.kept_path:
         lines.append(f"  what was there before is kept as {report.kept_path}")
     if report.received_bytes and report.seconds > 0:

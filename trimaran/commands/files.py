@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import difflib
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -63,11 +64,15 @@ async def share(
         ),
     ] = (),
     all_files: Annotated[
-        bool, Parameter(name="--all", negative="", help="Share files that look secret, too.")
-    ] = False,
+        bool | None, Parameter(name="--all", negative="--no-all", help="Share files that look secret, too.")
+    ] = None,
     watch: Annotated[
-        bool, Parameter(help="Share it again whenever it has changed and then been quiet for a while.")
-    ] = False,
+        bool | None,
+        Parameter(
+            negative="--no-watch",
+            help="Share it again whenever it has changed and then been quiet for a while.",
+        ),
+    ] = None,
     algorithm: Annotated[
         str, Parameter(help="The hash algorithm for pieces: sha256 (default) or blake3.")
     ] = "",
@@ -86,6 +91,9 @@ async def share(
     Files that editors and systems leave behind in folders (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are left out;
     `--exclude '!NAME'` takes them again. If a folder has files that look secret (`.env`, `.ssh`, `.git`, private keys,
     files that only you may read), they are named, and nothing is shared without `--all`.
+
+    A new version keeps the name and the options of the earlier one, and the command says which. `--exclude` adds to the
+    patterns. To take a choice back, use `--exclude '!PATTERN'`, `--no-all` or `--no-watch`.
 
     A symbolic link in a folder is shared as the file that it points to. A file outside the folder is shared only if
     all users of this machine may read it.
@@ -108,6 +116,8 @@ async def share(
             )
         size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
         out.answer(report, f"Sharing {report.group}/{report.name}: {size}.")
+        if report.kept:
+            out.note(f"Kept from the earlier version: {shlex.join(report.kept)}")
         if report.left_out:
             out.note(f"Left out by patterns: {format_count(report.left_out, 'name')}.")
         if session.is_peer_run:
@@ -135,7 +145,18 @@ async def _create_if_missing(common: CommonOptions, group: str, *, yes: bool) ->
 
 
 async def unshare(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Stop sharing a file from this peer. No copy is deleted."""
+    """Stop sharing a file from this peer. No copy is deleted.
+
+    With only the name of a group that was deleted, or that you are no member of any more, remove all of its shares and
+    unfinished downloads from this peer, and stop following it.
+    """
+    if shared and "/" not in shared:
+        async with peer_session(common) as session:
+            count = await session.forget_group(shared)
+        Output.of(common).answer(
+            {"removed": count}, f"Removed {format_count(count, 'row')} of {shared}. The files stay."
+        )
+        return
     group, name = parse_shared_name(shared)
     async with peer_session(common) as session:
         revision = await session.unshare(group, name)

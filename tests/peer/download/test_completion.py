@@ -359,7 +359,9 @@ async def test_an_empty_folder_of_the_name_is_no_obstacle(peers: Peers, tmp_path
     assert contents(there) == contents(source)
 
 
-async def test_what_lies_at_the_target_is_not_fetched_again(peers: Peers, tmp_path: Path) -> None:
+async def test_a_replaced_target_that_did_not_come_from_the_group_gives_no_pieces(
+    peers: Peers, tmp_path: Path
+) -> None:
     """Part of the folder came from elsewhere, such as a USB stick."""
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     for folder in (source, there):
@@ -370,7 +372,7 @@ async def test_what_lies_at_the_target_is_not_fetched_again(peers: Peers, tmp_pa
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
     report = await get(ben, "boat", there.parent, replace=True)
-    assert report.received_bytes == 512 << 10
+    assert report.received_bytes == 4 << 20
     assert contents(there) == contents(source)
 
 
@@ -497,12 +499,14 @@ async def test_a_version_that_differs_only_in_its_executable_bit_is_taken_over(
         assert [row.state for row in await ben.ps()] == [State.COMPLETE]
 
 
-async def test_a_new_version_copied_by_hand_replaces_the_row_of_the_old_one(
+async def test_a_new_version_copied_by_hand_and_shared_replaces_the_row_of_the_old_one(
     peers: Peers, tmp_path: Path
 ) -> None:
     ben, versions = await two_versions(peers, tmp_path / "there")
     (tmp_path / "there/boat/hull").write_bytes(versions[1]["hull"])
-    assert (await get(ben, "boat", tmp_path / "there")).received_bytes == 0
+    report = await get(ben, "boat", tmp_path / "there")
+    assert (report.received_bytes, report.is_own_copy) == (0, True)
+    await share(ben, tmp_path / "there/boat")
     await peers.close(ben)
     ben = await peers.open("ben")
     assert (await ben.verify("boats", "boat", lambda _: None)).state is State.COMPLETE

@@ -156,10 +156,12 @@ async def paused_halfway(peers: Peers, source: Path, folder: Path) -> LocalSessi
 async def test_a_kill_between_rename_and_record_is_repaired(peers: Peers, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     ben = await paused_halfway(peers, source, tmp_path / "there")
+    (download,) = (await ben.start_engine()).downloads.unfinished.values()
+    store, data = await download.open_part(), memoryview(source.read_bytes())
+    for index in range(4):
+        assert store.check_and_write(index, data[index << 18 : (index + 1) << 18])
     await peers.close(ben)
-    (part,) = (tmp_path / "there").iterdir()
-    part.write_bytes(source.read_bytes())
-    part.rename(tmp_path / "there/hull.bin")
+    store.path.rename(tmp_path / "there/hull.bin")
     ben = await peers.open("ben")
     report = await get(ben, "hull.bin", tmp_path / "there")
     assert report.received_bytes == 0

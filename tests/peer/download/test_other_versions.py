@@ -161,7 +161,7 @@ async def test_downloads_of_a_replaced_version_do_not_wait_for_each_other(
 
         session = await peers.open(name)
         getting.append(
-            asyncio.create_task(get(session, "boat", tmp_path / name, down=1_000_000, on_progress=note))
+            asyncio.create_task(get(session, "boat", tmp_path / f"{name}s", down=1_000_000, on_progress=note))
         )
         await asyncio.wait_for(begun.wait(), 20)
     source.write_bytes(os.urandom(6_000_000))

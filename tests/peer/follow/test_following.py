@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from peer.api import FollowOptions, FollowReport
-from peer.follow import follower
+from peer.api import FollowOptions, FollowReport, TrimaranError
+from peer.download import runner
+from peer.follow import follower, old_versions
 from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.sessions import Peers, get, ignore, names, share
 from testkit.waiting import until
 
 
@@ -66,16 +69,12 @@ async def test_a_new_version_takes_the_place_of_the_old_one_which_is_kept(
     await share(ana, plan)
     ben = await follows(peers, crew)
     await arrives(crew / "plan.odt", "first")
-    for text, old in (("second", "first"), ("third", "second")):
+    for text in ("second", "third"):
         plan.write_text(text)
         await share(ana, plan, replace=True)
         await arrives(crew / "plan.odt", text)
-
-        async def only_the_last_is_kept(old: str = old) -> bool:
-            kept = list((crew / ".trimaran" / "versions" / "plan.odt").iterdir())
-            return [path.read_text() for path in kept] == [old]
-
-        await until(only_the_last_is_kept, 10.0, "one old version is kept")
+    kept = (crew / ".trimaran" / "versions" / "plan.odt").iterdir()
+    assert {path.read_text() for path in kept} == {"first", "second"}
     await reported(ben, lambda report: (report.here, report.coming, report.held_back) == (1, 0, []))
 
 
@@ -155,3 +154,135 @@ async def test_a_version_that_the_user_shared_is_never_deleted(
     report = await get(ben, "plan.odt", crew, replace=True)
     assert (crew / "plan.odt").read_text() == "first"
     assert Path(report.kept_path or "").read_text() == "ben's work"
+
+
+def write(folder: Path, *paths: str) -> Path:
+    for path in paths:
+        (folder / path).parent.mkdir(parents=True, exist_ok=True)
+        (folder / path).write_text(path)
+    return folder
+
+
+async def test_old_versions_stay_for_their_time_and_share_unchanged_files(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, crew = await peers.open("ana"), tmp_path / "crew"
+    ben = await follows(peers, crew, keep_versions=0)
+    trip = write(tmp_path / "trip", "photo", "film")
+    for text in "1234":
+        (trip / "note").write_text(text)
+        await share(ana, trip, replace=True)
+        await arrives(crew / "trip/note", text)
+        (trip / "photo").unlink(missing_ok=True)
+    assert [path.read_text() for path in crew.rglob("photo")] == ["photo"]
+    await reported(ben, lambda report: (report.old_versions, report.old_versions_bytes) == (3, 5 + 4 + 3))
+    assert len({path.stat().st_ino for path in crew.rglob("film")}) == 2  # the present one, and all old ones
+    monkeypatch.setattr(old_versions, "KEPT_SECONDS", 0)
+    await until(lambda: not names(crew / ".trimaran/versions"))
+
+
+async def test_a_get_into_a_followed_folder_keeps_the_old_version(
+    peers: Peers, plan: Path, tmp_path: Path
+) -> None:
+    ana, crew = await peers.open("ana"), tmp_path / "crew"
+    ben = await follows(peers, crew, exclude=("*",))
+    for text in ("first", "second"):
+        plan.write_text(text)
+        await share(ana, plan, replace=True)
+        await get(ben, "plan.odt", crew, replace=True)
+    assert [path.read_text() for path in crew.glob(".trimaran/versions/plan.odt/*")] == ["first"]
+
+
+async def test_names_that_programs_obey_arrive_only_on_purpose(peers: Peers, tmp_path: Path) -> None:
+    ana, crew = await peers.open("ana"), tmp_path / "crew"
+    shares = {
+        ".GIT": ["config"],
+        "HEAD": ["x"],
+        "deep": ["a/.VSCode/tasks.json"],
+        "bare": ["a/HEAD", "a/objects/x", "a/refs/x", "a/config"],
+        "marked": [".trimaran/versions/x"],
+        "disguised": [".g\u200cit/config"],
+        "code": [".gitignore", ".gitattributes", "main.py", "model.pth", "config.toml", "head"],
+    }
+    for number, (name, paths) in enumerate(shares.items()):
+        source = write(tmp_path / str(number), *paths)
+        await ana.share(
+            source, "boats", name, replace=False, algorithm=None, takes_secrets=True, on_progress=ignore
+        )
+    ben = await follows(peers, crew)
+    await reported(ben, lambda report: sum("trimaran get" in each.why for each in report.held_back) == 6)
+    await arrives(crew / "code/main.py", "main.py")
+    assert names(crew) == {".trimaran", "code"}
+    await get(ben, "deep", crew)
+    await reported(ben, lambda report: report.here == 2)
+
+
+async def test_a_group_does_not_give_its_folder_a_name_that_programs_obey(
+    peers: Peers, tmp_path: Path
+) -> None:
+    ana = await peers.open("ana")
+    await peers.trackers.group(".git", peers.owner)
+    with pytest.raises(TrimaranError, match="obey"):
+        await ana.follow(".git", tmp_path / ".git", FollowOptions())
+    assert not (tmp_path / ".git").exists()
+
+
+async def test_nothing_arrives_in_a_home(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path / "not/yet"))
+    ana, ben = await peers.open("ana"), await peers.open("ben")
+    source = write(tmp_path / "source", "config.toml")
+    (tmp_path / "link").symlink_to(tmp_path / "ben")
+    for name, folder in (("ben", "."), ("ana", "."), ("x", "link"), ("x", "ben/clusters"), ("not", ".")):
+        await share(ana, source, name)
+        for only in ((), ("config.toml",)):
+            with pytest.raises(TrimaranError, match="keys and settings"):
+                await get(ben, name, tmp_path / folder, only=only)
+    with pytest.raises(TrimaranError, match="keys and settings"):
+        await ben.follow("boats", tmp_path / "ben", FollowOptions())
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+async def test_files_that_nobody_sends_keep_no_other_from_arriving(
+    peers: Peers, plan: Path, tmp_path: Path, is_listed: bool
+) -> None:
+    ana, cho, crew = await peers.open("ana"), await peers.open("cho"), tmp_path / "crew"
+    for name in "123456":
+        await share(cho, write(tmp_path / "chos", name) / name)
+    for each in (cho, ana):
+        await share(each, plan)
+    await ((await cho.start_engine()).server.stop() if is_listed else peers.close(cho))
+    ben = await follows(peers, crew)
+    await arrives(crew / "plan.odt", "first")
+    await reported(ben, lambda report: len(report.held_back) == 6)
+    await share(ana, tmp_path / "chos/6")
+    await arrives(crew / "6", "6")
+
+
+async def test_a_download_whose_seeder_has_left_gives_up_its_slot(
+    peers: Peers, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "RUNNING_MAX", 1)
+    ana, cho, ben = await peers.open("ana"), await peers.open("cho"), await peers.open("ben")
+    (tmp_path / "film").write_bytes(os.urandom(8 << 20))
+    await share(cho, tmp_path / "film")
+    await share(ana, plan)
+    stuck = asyncio.create_task(get(ben, "film", tmp_path / "got", down=100_000))
+    await until(lambda: ben.engine and any(ben.engine.downloads.drivers()))
+    await peers.close(cho)
+    async with asyncio.timeout(20):
+        await get(ben, "plan.odt", tmp_path / "got")
+    stuck.cancel()
+    await asyncio.gather(stuck, return_exceptions=True)
+
+
+async def test_a_new_group_of_the_same_name_is_not_followed(peers: Peers, plan: Path, tmp_path: Path) -> None:
+    await peers.close(await follows(peers, tmp_path / "crew"))
+    await peers.trackers.call("DELETE", "/v1/groups/boats", session=peers.owner)
+    await peers.trackers.group("boats", await peers.trackers.user("mal"), {"ben": peers.owner})
+    await share(await peers.add("mal"), plan)
+    ben = await peers.add("ben")
+    await ben.start_engine(resume=True)
+    await reported(ben, lambda report: "another group" in report.reason)
+    assert names(tmp_path / "crew") == {".trimaran"}

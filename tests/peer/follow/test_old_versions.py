@@ -1,4 +1,4 @@
-"""Old versions in a followed folder: only surplus ones that nobody has touched are deleted."""
+"""Old versions in a followed folder: only expired ones that nobody has touched are deleted."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.follow.old_versions import OldVersion, delete_oldest, describe
+from peer.follow.old_versions import OldVersion, delete_expired, describe
 
 
 @pytest.mark.parametrize("is_folder", [False, True])
@@ -22,6 +22,8 @@ def test_an_old_version_that_the_user_changed_stays(tmp_path: Path, is_folder: b
         (tmp_path / "2" / "added").write_text("mine")
     else:
         (tmp_path / "2").write_text("mine")
-    left = delete_oldest([*versions, OldVersion("other", "", 0, "")], "plan", 1)
-    assert [version.name for version in left] == ["plan", "other"]
+    for days, expired in ((29, 0), (2, 3)):
+        for version in versions:
+            version.replaced_at -= days * 86_400
+        assert len(delete_expired(versions, 1)) == expired
     assert sorted(path.name for path in tmp_path.iterdir()) == ["2", "4"]

@@ -382,11 +382,11 @@ async def test_a_cancelled_name_is_not_offered_beside_another_name_of_the_same_c
     engine = await ben.start_engine()
     await until(lambda: list(engine.downloads.drivers()))
     two = asyncio.create_task(get(ben, "two.bin", tmp_path / "two"))
-    await until(lambda: any(len(swarm.offers.get("boats", ())) == 2 for swarm in engine.swarms))
+    await until(lambda: any(len(swarm.names) == 2 for swarm in engine.swarms))
     await ben.cancel("boats", "two.bin")
     with pytest.raises(TrimaranError, match="was cancelled"):
         await two
     await one
-    assert [swarm.offers for swarm in engine.swarms] == [{"boats": {"hull.bin"}}]
+    assert [swarm.names for swarm in engine.swarms] == [{"hull.bin"}]
     await ben.unshare("boats", "hull.bin")
     assert not list(engine.swarms)

@@ -104,8 +104,10 @@ async def seeding(tmp_path: Path, *, file_bytes: int = 0) -> AsyncIterator[Seede
     executor = ThreadPoolExecutor(2)
     manifest = await Hasher(found, 1).run(executor)
     assert manifest.pieces == PIECES
-    swarm = Swarm("s" * 52, manifest, Content(source, manifest.layout, found.signatures), full_mask(PIECES))
-    swarm.offers["boats"] = {"hull.bin"}
+    swarm = Swarm(
+        "s" * 52, "boats", 0, manifest, Content(source, manifest.layout, found.signatures), full_mask(PIECES)
+    )
+    swarm.names = {"hull.bin"}
     swarms, access, key = Swarms(), Authorizer(), Ed25519PrivateKey.generate()
     swarms.add(swarm)
     access.set_keys([VerifyingKey("k", key.public_key().public_bytes_raw())])

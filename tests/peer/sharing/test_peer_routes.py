@@ -163,11 +163,13 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
     )
     swarm = Swarm(
         parties["ada"].peer_id,
+        "boats",
+        0,
         manifest,
         Content(source, manifest.layout, found.signatures),
         full_mask(manifest.pieces),
     )
-    swarm.offers["boats"] = {"hull.bin"}
+    swarm.names = {"hull.bin"}
     swarms.add(swarm)
 
     async def link(request: web.Request, swarm: Swarm, claims: Claims) -> web.StreamResponse:

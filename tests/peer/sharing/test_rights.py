@@ -239,7 +239,8 @@ async def test_a_new_group_with_the_name_of_a_deleted_one_gets_none_of_its_files
         (row,) = await ada.ps()
         return row.state is State.WAITING and "another group has its name" in row.reason
 
-    await until(waits)
+    if not running:  # a running peer has removed the row
+        await until(waits)
     await share(ada, source, replace=True)
     await get(mal, "salaries.xlsx", tmp_path / "mals")
 
@@ -367,17 +368,15 @@ async def test_downloads_continue_while_signing_keys_change(
 async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     peers: Peers, tmp_path: Path
 ) -> None:
-    """ada shares one file with boats and with ships. ben and cleo fetch it from her in one swarm."""
+    """ada shares one file with boats and with ships. ben and cleo fetch it from her at the same time."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(8 << 20))
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await peers.trackers.group("ships", peers.owner, {"cleo": await peers.trackers.user("cleo")})
     cleo = await peers.add("cleo")
-    shared = await share(ada, source)
+    await share(ada, source)
     await ada.share(source, "ships", None, replace=False, algorithm=None, on_progress=ignore)
     assert ada.engine is not None
-    swarm = ada.engine.swarms.get(shared.manifest_id)
-    assert swarm is not None
     fetching = [
         asyncio.create_task(
             each.get(
@@ -394,13 +393,13 @@ async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     together = 0
     async with asyncio.timeout(30):
         while not all(task.done() for task in fetching):
-            together += {link.group for link in swarm.links.values()} == {"boats", "ships"}
+            together += {swarm.group for swarm in ada.engine.swarms if swarm.links} == {"boats", "ships"}
             for each in (ben, cleo):
                 for driver in each.engine.downloads.drivers() if each.engine else ():
                     assert {known for known, _, _ in driver.scheduler.known_peers()} <= {ada.identity.peer_id}
             await asyncio.sleep(0.02)
         await asyncio.gather(*fetching)
-    assert together, "they were never in the swarm together"
+    assert together, "they were never linked to her together"
 
 
 async def quarantine(peers: Peers, session: LocalSession, name: str, manifest_id: str) -> None:

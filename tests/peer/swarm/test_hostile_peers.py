@@ -151,9 +151,9 @@ async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_refused(
     engine = ada.engine
     assert engine is not None
     (record,) = engine.catalog.records.values()
-    swarm = engine.swarms.get(shared.manifest_id)
+    (swarm,) = engine.swarms
     assert swarm is not None
-    swarm.offers["boats"].add("other.bin")
+    swarm.names.add("other.bin")
     engine.announce(swarm)
     await engine.agent.announcer.flush()
     with pytest.raises(TrimaranError) as refused:

@@ -66,8 +66,8 @@ async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
     seeding = asyncio.create_task(
         files.get(magnet, group="boats", output=downloads, seed=True, common=common)
     )
-    await get(ben, FOLDER, tmp_path / "ben")
-    assert contents(tmp_path / "ben" / FOLDER) == contents(seeder.folder / FOLDER)
+    await get(ben, FOLDER, tmp_path / "bens")
+    assert contents(tmp_path / "bens" / FOLDER) == contents(seeder.folder / FOLDER)
     seeding.cancel()
     await seeding
 

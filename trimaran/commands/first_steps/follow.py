@@ -12,7 +12,7 @@ from trimaran.background.peer import running_peer
 from trimaran.commands.arguments import GroupName, check_name
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import peer_session
-from trimaran.formatting import format_count
+from trimaran.formatting import format_count, format_size
 from trimaran.output import Output
 from trimaran.values import parse_size
 
@@ -42,7 +42,7 @@ async def follow(
         int,
         Parameter(
             metavar="N",
-            help="Keep so many old versions of each file (1).",
+            help="Keep so many old versions of each file after their 30 days, too (1).",
             validator=validators.Number(gte=0),
         ),
     ] = 1,
@@ -51,9 +51,10 @@ async def follow(
 ) -> None:
     """Let the files of a group arrive by themselves, also their new versions.
 
-    Smaller files come first. A new version takes the place of the old one, which is kept in `DIR/.trimaran/versions`.
-    Nothing is ever deleted in DIR. What you changed there is not replaced, and what you deleted there does not come
-    back; `trimaran get` brings it. Before the disk is full, files are held back.
+    Smaller files come first. A new version takes the place of the old one, which stays in `DIR/.trimaran/versions` for
+    30 days. What you changed in DIR is not replaced, and what you deleted there does not come back; `trimaran get`
+    brings it. Before the disk is full, files are held back. So are shares with names that other programs obey, like
+    `.git` and `.vscode`.
 
     Without GROUP, this lists the followed groups, and which files are held back and why. To change the options of a
     followed group, follow it again with all options that it should have.
@@ -100,8 +101,11 @@ def _print_reports(out: Output, reports: list[FollowReport]) -> None:
         out.lines(f"{report.group} in {report.folder}: {format_count(report.here, 'file')} here{coming}.")
         choices = [*(f"only {each}" for each in report.only), *(f"not {each}" for each in report.exclude)]
         out.lines(f"  takes: {', '.join(choices) or 'all names'}")
+        if report.old_versions:
+            kept = f"{format_count(report.old_versions, 'old version')}, {format_size(report.old_versions_bytes)}"
+            out.lines(f"  kept for 30 days in .trimaran/versions: {kept}")
         if report.reason:
-            out.lines(f"  Nothing arrives now: {report.reason}.")
+            out.lines(f"  Nothing arrives now: {report.reason}")
         for held_back in report.held_back[:HELD_BACK_SHOWN_MAX]:
             out.lines(f"  held back: {held_back.name}: {held_back.why}")
         if (more := len(report.held_back) - HELD_BACK_SHOWN_MAX) > 0:

@@ -8,6 +8,7 @@ from typing import Any
 from peer.api import FollowReport, PsRow
 from peer.errors import not_signed_in
 from peer.home.identity import load_sign_in
+from state_machine.hints import command_line
 from trimaran.background.join_requests import JoinRequest, waiting_requests
 from trimaran.background.peer import RunningPeer, running_peer
 from trimaran.commands.downloads import new_version_line
@@ -85,12 +86,21 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
 
 def _waiting_lines(rows: list[PsRow], followed: list[FollowReport]) -> list[str]:
     """Say which shares, downloads and followed groups stand still, and why."""
+    from peer.follow.rules import CHOSEN_BY_USER
+
     lines = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason]
     if (more := len(lines) - REASONS_SHOWN_MAX) > 0:
         lines[REASONS_SHOWN_MAX:] = [f"And {more} more: trimaran ps"]
-    return lines + [
-        f"Nothing of {each.group} arrives now: {each.reason}." for each in followed if each.reason
+    held = [
+        f"{report.group}/{each.name} is held back: {each.why}"
+        for report in followed
+        for each in report.held_back
+        if each.why not in CHOSEN_BY_USER
     ]
+    if (more := len(held) - REASONS_SHOWN_MAX) > 0:
+        held[REASONS_SHOWN_MAX:] = [f"And {more} more: {command_line('follow')}"]
+    lines += held
+    return lines + [f"Nothing of {each.group} arrives now: {each.reason}" for each in followed if each.reason]
 
 
 def _time(peer: RunningPeer) -> datetime:

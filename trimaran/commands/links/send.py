@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -107,6 +108,8 @@ async def send(
                 takes_secrets=all_files,
                 on_progress=display.update,
             )
+        if report.kept:
+            out.note(f"Kept from the last time: {shlex.join(report.kept)}")
         link = session.link(report.name, lan=meeting.lan, dht=meeting.dht)
         if session.engine is not None and session.engine.port_mapping is not None:
             out.note(session.engine.port_mapping.report)

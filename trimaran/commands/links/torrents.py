@@ -34,6 +34,7 @@ async def get_torrent(source: str, options: GetOptions) -> None:
     request = Download(
         source=source if source.startswith("magnet:") else path_as_utf8(Path(source).expanduser().absolute()),
         folder=path_as_utf8(Path(options.output).expanduser().absolute()),
+        home=path_as_utf8(options.common.home_folder),
         down_bytes_per_second=parse_rate(options.down) if options.down else 0,
         up_bytes_per_second=parse_rate(options.up) if options.up else 0,
     )

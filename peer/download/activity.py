@@ -1,0 +1,34 @@
+"""Whether a download moves. One that is stalled takes no slot, in the runner and in the follower."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from peer.api import Progress, State
+
+STALLED_SECONDS: Final = 2.0  # without a piece, and without a peer that could send one
+SILENT_SECONDS: Final = 30.0  # without a piece from such a peer; on a slow line a piece takes long
+
+
+class Activity:
+    """`reason` says what a stalled download waits for."""
+
+    def __init__(self) -> None:
+        self.reason = "no peer has answered yet"
+        self.done_bytes = 0
+        self._moved_at = time.monotonic()
+        self._limit_seconds = STALLED_SECONDS
+
+    def note(self, progress: Progress) -> None:
+        if progress.done_bytes != self.done_bytes or progress.state is State.QUEUED:
+            self.done_bytes, self._moved_at = progress.done_bytes, time.monotonic()
+        may_move = progress.state is State.VERIFYING or (
+            progress.peers and progress.state is not State.WAITING
+        )
+        self._limit_seconds = SILENT_SECONDS if may_move else STALLED_SECONDS
+        self.reason = progress.message or "no peer sends it now"
+
+    @property
+    def is_stalled(self) -> bool:
+        return time.monotonic() - self._moved_at > self._limit_seconds

@@ -1,0 +1,144 @@
+"""Names and places that programs obey: a file there is read as settings, or run, although nobody opened it.
+
+The follower holds back shares with such names (`first_obeyed`). No download writes where Trimaran keeps its own settings
+(`refuse_homes`). The lists name what common programs do; they cannot be complete (`SECURITY.md`).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from platformdirs import user_data_path
+
+from peer.api import Exit, TrimaranError
+from peer.paths import fold
+
+_OBEYED: Final = re.compile(
+    r"""
+    # Version control. On Windows disks, "git~1" is another name of ".git".
+      \.(git|gitconfig|hg|svn|bzr|jj|sl) | git~\d | _darcs
+    # Editors, and the tools that they start.
+    | \.(vscode|idea|vs|zed|helix|devcontainer(\.json)?|cursor|claude|mcp\.json|cargo|venv|npmrc|yarnrc(\.yml)?)
+    | \.(exrc|[nl]?vimrc|nvim\.lua|dir-locals(-2)?\.el|gdbinit|lldbinit|rprofile|renviron|pdbrc)
+    # Shells and sessions.
+    | \.(envrc|env|direnv|ssh|gnupg|config|local|profile|bashrc|bash_profile|bash_login|zshrc|zshenv|zprofile)
+    | \.?mise(\.local)?\.toml | launchagents | (site|user)customize(\.pyc?)?
+    # File managers.
+    | desktop\.ini | autorun\.inf | \.directory | .*\.(desktop|lnk|scf|library-ms|searchconnector-ms)
+    # Trimaran: the mark of a followed folder, unfinished downloads, a home, the data folder of a tracker.
+    | \.trimaran(-.*)? | peer\.key | node\.toml
+    """,
+    re.VERBOSE,
+)
+_HARMLESS: Final = frozenset({".gitignore", ".gitattributes", ".gitkeep", ".editorconfig"})
+# What file systems leave out of a name: invisible characters (HFS+), and the name of a stream (NTFS).
+_IGNORED: Final = re.compile("[\u200c-\u200f\u206a-\u206f\ufeff]|:.*")
+_FOLDERS_OF_A_HOME: Final = frozenset({"manifests", "maps", "links", "clusters", "tracker", "guest-torrents"})
+
+
+def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:
+    """Return the name of a share, or one of the `paths` in it, if programs obey it; else None.
+
+    The share's own name is judged more strictly: the folder around it may be the user's own, and further shares
+    beside "HEAD" would make that folder a Git repository.
+    """
+    plain = _plain(name)
+    if _OBEYED.fullmatch(plain) or plain == "head" or (plain.startswith(".") and plain not in _HARMLESS):
+        return name
+    seen: dict[tuple[str, str], str] = {}  # paths, by their folder and plain name
+    for path in _with_folders(paths):
+        folder, _, last = path.rpartition("/")
+        if _OBEYED.fullmatch(_plain(last)):
+            return path
+        seen[folder, _plain(last)] = path
+    for (
+        folder,
+        last,
+    ), path in seen.items():  # Git knows a bare repository by these (gitrepository-layout(5))
+        if last == "head" and ((folder, "refs") in seen or (folder, "commondir") in seen):
+            return path
+    return None
+
+
+def _plain(name: str) -> str:
+    return fold(_IGNORED.sub("", name))
+
+
+def _with_folders(paths: Iterable[str]) -> list[str]:
+    """Return the paths and the folders above them, each once."""
+    found: dict[str, None] = {}
+    for path in paths:
+        while path and path not in found:
+            found[path] = None
+            path = path.rpartition("/")[0]
+    return list(found)
+
+
+def refuse_group_folder(group: str, folder: Path) -> None:
+    """Raise TrimaranError if a folder has the name of its group, which somebody else chose, and programs obey it."""
+    if folder.name == group and first_obeyed(group) is not None:
+        raise TrimaranError(
+            f"Other programs would obey a folder with the name {group!r}. Nothing was written.",
+            exit_code=Exit.DENIED,
+            code="obeyed-name",
+            hint="In a terminal, name another folder for this group.",
+        )
+
+
+def refuse_homes(home: Path, target: Path, paths: Iterable[str] = ()) -> None:
+    """Raise TrimaranError if a download to `target`, with these `paths` in it, could create, change or replace a home or
+    the data folder of a tracker. Blocks.
+
+    A home may be any folder that the user named, so the user's own folders in it are allowed.
+    """
+    named = [
+        home,
+        *(Path(os.environ[each]) for each in ("TRIMARAN_HOME", "TRIMARAN_CONFIG") if os.environ.get(each)),
+    ]
+    named += [
+        each.parent for each in home.parents[:3] if each.name in ("links", "clusters")
+    ]  # the user's first home
+    with suppress(RuntimeError):  # no $HOME, as in containers
+        named.append(user_data_path("trimaran", appauthor=False))
+    homes = {_folded(form) for each in named for form in _forms(each)}
+    for place in _forms(target):
+        if any(each.is_relative_to(_folded(place)) for each in homes):
+            raise _in_home(target)
+        for inner, folder in zip((place, *place.parents), place.parents, strict=False):
+            is_home = _folded(folder) in homes or os.path.lexists(folder / "peer.key")
+            if (is_home and (inner == place or _plain(inner.name) in _FOLDERS_OF_A_HOME)) or _is_tracker(
+                folder
+            ):
+                raise _in_home(target)
+    if os.path.isdir(target):  # noqa: PTH112 - raises no PermissionError
+        for path in ("", *_with_folders(each.rpartition("/")[0] for each in paths)):
+            if os.path.lexists(target / path / "peer.key") or _is_tracker(target / path):
+                raise _in_home(target)
+
+
+def _forms(path: Path) -> set[Path]:
+    """Return where a path leads, and where its last name is. They differ for a link."""
+    path = path.expanduser().absolute()
+    return {Path(os.path.realpath(path)), Path(os.path.realpath(path.parent), path.name)}
+
+
+def _folded(path: Path) -> Path:
+    return Path(*map(_plain, path.parts))
+
+
+def _is_tracker(folder: Path) -> bool:
+    return all(os.path.lexists(folder / name) for name in ("node.toml", "cluster.json"))
+
+
+def _in_home(target: Path) -> TrimaranError:
+    return TrimaranError(
+        f"{target} would be in or around a folder with Trimaran's keys and settings. Nothing was written.",
+        exit_code=Exit.DENIED,
+        code="in-home",
+        hint="Choose another folder.",
+    )

@@ -1,0 +1,194 @@
+"""A peer offers bytes in a group only if its user shared them there, or if they came from that group.
+
+ana has a secret in `board`. mal is only in `boats`. He knows the hashes of the secret, and has none of its bytes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from msgspec.structs import replace
+
+from peer.api import Progress, State, TrimaranError
+from peer.home.state_db import ShareRecord, StateDatabase
+from peer.manifest import FileEntry, Layout, Manifest
+from peer.session.local import LocalSession
+from peer.storage.content import Content
+from peer.swarm.authorization import Authorizer
+from peer.tracker.saved_rights import SavedRights
+from testkit.peers.manifests import PIECE
+from testkit.peers.sessions import Peers, get, ignore, share
+from testkit.waiting import until
+
+
+def folder_of_two_pieces(path: Path) -> Path:
+    path.mkdir(parents=True, exist_ok=True)
+    for name in "ab":
+        (path / name).write_bytes(os.urandom(PIECE))
+    return path
+
+
+async def share_in_board(peers: Peers, ana: LocalSession, path: Path) -> Manifest:
+    await peers.trackers.group("board", peers.owner)
+    report = await ana.share(path, "board", None, replace=False, algorithm=None, on_progress=ignore)
+    manifest = (await ana.start_engine()).home.load_manifest(report.manifest_id)
+    assert manifest is not None
+    return manifest
+
+
+async def publish_bait(mal: LocalSession, manifest: Manifest, *, sends_manifest: bool = True) -> None:
+    engine = await mal.start_engine()
+    await engine.agent.ensure_token("boats")
+    await engine.publisher.publish(manifest, "boats", "pay", replace=True)
+    if sends_manifest:
+        engine.home.save_manifest(manifest)
+        record = ShareRecord(
+            group="boats", name="pay", manifest_id=manifest.id, user="mal", origin="share", kind="folder", path="",
+            size_bytes=0, state=State.COMPLETE, group_id=engine.agent.credentials.group_id("boats") or 0,
+        )  # fmt: skip
+        engine.catalog.offer(record, manifest, Content(Path("nowhere"), manifest.layout, None), 0)
+        await engine.agent.announcer.flush()
+
+
+@asynccontextmanager
+async def getting(ana: LocalSession, folder: Path, **options: Any) -> AsyncIterator[None]:
+    """Enter when ana's download has taken all that it finds on her disk."""
+    seen: list[Progress] = []
+    task = asyncio.create_task(get(ana, "pay", folder, on_progress=seen.append, **options))
+    try:
+        await until(
+            lambda: task.done() or any(each.state is State.WAITING or each.peers for each in seen), 30
+        )
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def is_sent(ana: LocalSession, mal: LocalSession, manifest_id: str, what: str = "pieces/0") -> bool:
+    token = await (await mal.start_engine()).agent.ensure_token("boats")
+    url = f"http://{ana.listen_address}/v1/swarms/{manifest_id}/{what}"
+    async with (
+        aiohttp.ClientSession(headers={"Authorization": f"Bearer {token}"}) as http,
+        http.get(url) as answer,
+    ):
+        return answer.status == 200
+
+
+async def remove_group_ids(home: Path) -> None:
+    """Make ana's home one of a build that saved none."""
+    with closing(StateDatabase(home / "state.db")) as database:
+        database.put(replace(database.records()[0], group_id=0))
+        rights = SavedRights(database, "ana", Authorizer())
+        rights.put_token("boats", replace(rights.tokens["boats"], group_id=0))
+        await rights.setting.save()
+
+
+async def test_a_saved_manifest_stays_in_its_group(peers: Peers, tmp_path: Path) -> None:
+    ana, mal = await peers.open("ana"), await peers.open("mal")
+    secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    await publish_bait(mal, secret, sends_manifest=False)
+    async with getting(ana, tmp_path / "got"):
+        assert not await is_sent(ana, mal, secret.id, "manifest")
+
+
+@pytest.mark.parametrize("is_crafted", [False, True])
+@pytest.mark.parametrize(
+    ("folder", "options"), [("got", {}), ("got", {"only": ("a",)}), ("own", {}), ("own", {"replace": True})]
+)
+async def test_pieces_stay_in_their_group(
+    peers: Peers, tmp_path: Path, folder: str, options: dict[str, Any], is_crafted: bool
+) -> None:
+    ana, mal = await peers.open("ana"), await peers.open("mal")
+    bait = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    if is_crafted:
+        bait = Layout.of("folder", "sha256", [*bait.layout.files, FileEntry("c", 0)]).with_hashes(bait.hashes)
+    await publish_bait(mal, bait)
+    async with getting(ana, tmp_path / folder, **options):
+        assert not await is_sent(ana, mal, bait.id)
+        assert not (tmp_path / "got/pay").exists()
+
+
+async def test_what_the_user_wrote_into_an_earlier_version_is_not_offered(
+    peers: Peers, tmp_path: Path
+) -> None:
+    ana, mal = await peers.open("ana"), await peers.open("mal")
+    await share(mal, folder_of_two_pieces(tmp_path / "mals/pay"))
+    await get(ana, "pay", tmp_path / "own")
+    secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    await ana.verify("boats", "pay", ignore)
+    await publish_bait(mal, secret)
+    async with getting(ana, tmp_path / "got"):
+        assert not await is_sent(ana, mal, secret.id)
+
+
+@pytest.mark.parametrize("has_id", [True, False])
+async def test_a_new_group_of_the_same_name_gets_nothing_by_a_download(
+    peers: Peers, tmp_path: Path, has_id: bool
+) -> None:
+    ana = await peers.open("ana")
+    report = await share(ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    secret = (await ana.start_engine()).home.load_manifest(report.manifest_id)
+    assert secret is not None
+    await peers.close(ana)
+    if not has_id:
+        await remove_group_ids(tmp_path / "ana")
+    await peers.trackers.call("DELETE", "/v1/groups/boats", session=peers.owner)
+    await peers.trackers.group("boats", await peers.trackers.user("mal"), {"ana": peers.owner})
+    ana, mal = await peers.add("ana"), await peers.add("mal")
+    await publish_bait(mal, secret)
+    async with getting(ana, tmp_path / "got"):
+        assert not await is_sent(ana, mal, secret.id)
+
+
+async def test_a_share_without_a_group_id_is_offered_if_the_group_is_still_the_same(
+    peers: Peers, tmp_path: Path
+) -> None:
+    ana, ben = await peers.open("ana"), await peers.open("ben")
+    report = await share(ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    await peers.close(ana)
+    await remove_group_ids(tmp_path / "ana")
+    ana = await peers.add("ana")
+    await ana.start_engine()
+    await until(lambda: is_sent(ana, ben, report.manifest_id))
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+@pytest.mark.parametrize("ended", ["/v1/groups/boats", "/v1/groups/boats/members/ben"])
+async def test_the_rows_of_a_lost_group_can_be_removed_and_the_files_stay(
+    peers: Peers, tmp_path: Path, ended: str, is_running: bool
+) -> None:
+    await peers.account("ana")
+    ben = await peers.open("ben")
+    source = folder_of_two_pieces(tmp_path / "own")
+    for name in ("one", "two", "three"):
+        await share(ben, source, name)
+    if not is_running:
+        await peers.close(ben)
+    await peers.trackers.call("DELETE", ended, session=peers.owner)
+    if not is_running:
+        ben = await peers.add("ben")
+    if not is_running or ended.endswith("ben"):
+        await ben.unshare("boats", "one")
+        assert await ben.forget_group("boats") == 2
+
+    async def has_no_rows() -> bool:
+        return not await ben.ps()
+
+    await until(has_no_rows)
+    assert (source / "a").exists()
+
+
+async def test_the_rows_of_a_present_group_are_not_forgotten(peers: Peers, tmp_path: Path) -> None:
+    ana = await peers.open("ana")
+    await share(ana, folder_of_two_pieces(tmp_path / "own"))
+    with pytest.raises(TrimaranError):
+        await ana.forget_group("boats")
+    assert len(await ana.ps()) == 1
