@@ -229,6 +229,10 @@ class RevokeGroupLinks(Command, frozen=True, tag="group.unlink"):
     at_ms: int
 
 
+class EndAllGroupLinks(Command, frozen=True, tag="group.links.end_all"):
+    """End the links of all groups, because the cluster's CA is replaced."""
+
+
 class AllowGuestLinks(Command, frozen=True, tag="group.guest_links"):
     """Allow the members to give files of the group to people outside it, by guest links; or end all these links."""
 
@@ -518,6 +522,7 @@ AnyCommand = (
     | CreateNodeInvite
     | UseNodeInvite
     | EndNodeInvites
+    | EndAllGroupLinks
     | ForgetNode
     | ClaimTracker
     | PutOperator

@@ -42,6 +42,7 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.CreateNodeInvite: 3,
     c.UseNodeInvite: 3,
     c.EndNodeInvites: 3,
+    c.EndAllGroupLinks: 3,
     c.ForgetNode: 3,
     c.ClaimTracker: 3,
 }
@@ -72,6 +73,7 @@ GUEST_GRANTS_LEVEL: Final = 3
 
 
 # From this level on, a new password and the removal of a peer end the group links that the user made.
+# A new CA ends all of them.
 STOLEN_LINKS_LEVEL: Final = 3
 
 

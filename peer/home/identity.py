@@ -149,7 +149,9 @@ class Identity:
             return
         write_durably(self._home.certificate_file, certificate_pem.encode(), mode=0o644)
         for context in (self._server_context, self._client_context):
-            if context is not None:
+            if context is not None and self._ca is not None:
+                # After a rotation, only the new chain names the CA that certified the other peers.
+                certificates.trust(context, self._ca, self._home.certificate_file)
                 certificates.load_chain(context, self._home.certificate_file, self._home.key_file)
 
     # --- TLS contexts ---------------------------------------------------------------------------

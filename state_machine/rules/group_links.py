@@ -12,7 +12,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import CreateGroupLink, EnterGroup, RegisterByLink, RevokeGroupLinks
+from state_machine.commands import (
+    CreateGroupLink,
+    EndAllGroupLinks,
+    EnterGroup,
+    RegisterByLink,
+    RevokeGroupLinks,
+)
 from state_machine.draft import Draft
 from state_machine.names import is_sha256, quoted
 from state_machine.outcomes import Code, Refused
@@ -77,6 +83,13 @@ def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) ->
     if ended:
         log_action(state, draft, group, command.at_ms, command.actor, "revoke", f"link {link_id or 'all'}")
     return {"links_ended": ended}
+
+
+def end_all_group_links(state: State, command: EndAllGroupLinks, draft: Draft) -> Any:
+    """Whoever has the old CA's key could pose as a tracker, and collect the secrets of these links."""
+    for group in sorted(group for group, _ in state.group_links.items()):
+        end_group_links(state, draft, group)
+    return None
 
 
 def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import ssl
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 import aiohttp
 from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
@@ -13,6 +14,7 @@ from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accep
 from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.group_links import hash_of, new_secret
+from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from peer.api import TrimaranError
 from peer.session.local import open_session
@@ -60,6 +62,46 @@ async def group_link(world: World) -> Probe:
     return lambda: is_accepted(
         world.stranger.register_by_link(GROUP, secret, f"new{next(numbers)}", PASSWORD)
     )
+
+
+async def tracker_link(world: World) -> Probe:
+    """Two links take turns, so that the act meets an unused one, and a used one. That works again with the same key."""
+    request, joins = certificates.make_request(certificates.new_key(), "n2"), []
+    for secret in (new_secret(), new_secret()):
+        await world.operator.create_tracker_link(t.TrackerLinkBody(secret_hash=hash_of(secret)))
+        nowhere = {"http": "https://127.0.0.1:1", "raft": "127.0.0.1:2"}
+        joins.append(t.JoinBody(id="n2", secret=secret, csr_pem=request, peer_ca_csr_pem=request, **nowhere))
+    world.revokers.append(lambda: world.operator.revoke_tracker_link("all"))
+    turns = itertools.cycle(joins)
+    return lambda: is_accepted(world.stranger.join_node(next(turns)))
+
+
+async def relay_connection(world: World) -> Probe:
+    """The laptop holds both ends of a relayed connection, so only the tracker can end it."""
+    messages = await world.stack.enter_async_context(
+        aclosing(world.laptop.trackers.relay_peer(world.url, world.laptop.peer_id))
+    )
+    await anext(messages)
+    sent = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        world.laptop.tls().wrap_bio(
+            ssl.MemoryBIO(), sent, server_hostname=world.laptop.peer_id
+        ).do_handshake()
+    from_called, caller = await asyncio.open_connection(*host_and_port(world.url))
+    caller.write(sent.read())
+    ticket = await anext(message.ticket async for message in messages if message.ticket)
+    _, called = await asyncio.open_connection(*host_and_port(world.url))
+    called.write(ticket.encode())
+    for end in (caller, called):
+        world.stack.callback(end.close)
+
+    async def probe() -> bool:
+        with suppress(ConnectionError):
+            called.write(b"x")
+            return await asyncio.wait_for(from_called.read(1), WAIT_SECONDS) == b"x"
+        return False
+
+    return probe
 
 
 async def guest_link(world: World) -> Probe:
@@ -130,7 +172,9 @@ KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "session": session,
     "token": token,
     "group link": group_link,
+    "tracker link": tracker_link,
     "guest link": guest_link,
+    "relay connection": relay_connection,
     "page's token": pages_token,
     "operator": operator,
     "fallback secret": fallback_secret,

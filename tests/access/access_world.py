@@ -124,7 +124,8 @@ class World:
         await until(is_ready, WAIT_SECONDS, "the tracker is ready")
 
     async def _new_member(self, user: str) -> Member:
-        member = Member(user, self.folder / "members", self.ca, [self.url])
+        own_ca = shutil.copy(self.ca, self.folder / f"{user}-ca.pem")
+        member = Member(user, self.folder / "members", own_ca, [self.url])
         self.stack.push_async_callback(member.close)
         await member.sign_up()
         return member

@@ -101,7 +101,7 @@ def test_the_documents_print_the_table() -> None:
     page = (Path(__file__).parents[2] / "docs/concepts/rights.md").read_text(encoding="utf-8")
     assert f"\n\n{markdown()}\n\n" in page, "paste the output of: python tests/access/access_table.py"
     assert KINDS.keys() == TABLE.keys()
-    assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} <= {*ACTS, *STATES[1:]}
+    assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} == {*ACTS, *STATES[1:]}
 
 
 async def test_a_refused_peer_cuts_its_running_transfers(world: World) -> None:
@@ -161,3 +161,11 @@ async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world
     assert not document["signed_in"]
     assert "shares and gets nothing" in " ".join(lines)
     await expect(probes, {"serving", "guest link"}, "without trackers", at_once=True)
+
+
+async def test_a_peer_that_starts_with_the_new_ca_serves_members_of_the_old_one(world: World) -> None:
+    await world.act("CA rotation")
+    await (await world.ben.session.account()).trackers.status()  # replaces the home's copy of the CA
+    await world.ben.stop()
+    await world.ben.start()
+    await expect({"serving": await KINDS["serving"](world)}, set(), "after the start")

@@ -15,7 +15,8 @@ from cluster.service.authority import AuthorityError, CaRotation
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.commands import EndNodeInvites
+from state_machine.commands import EndAllGroupLinks, EndNodeInvites
+from state_machine.levels import STOLEN_LINKS_LEVEL
 
 
 async def next_ca(service: Service, request: Request) -> t.CaKeyAnswer:
@@ -29,6 +30,8 @@ async def use_ca(service: Service, request: Request) -> t.Done:
     body: t.CaKeyBody = request.body
     with _rotation(service) as rotation:
         await rotation.use_ca(body.key_pem, publish=body.publish)
+    if body.publish and service.machine.log_level >= STOLEN_LINKS_LEVEL:
+        await service.write_idempotent(EndAllGroupLinks())
     return t.Done()
 
 

@@ -215,3 +215,13 @@ async def test_conditions_are_obeyed_and_no_answer_names_a_version(
     ]:
         async with http.get(link.url, headers=headers) as answer:
             assert (answer.status, answer.headers["Server"]) == (expected, "Trimaran"), headers
+
+
+async def test_a_new_version_keeps_the_grant(ana: LocalSession, tmp_path: Path) -> None:
+    await shared(ana, tmp_path, 1000)
+    trackers = (await ana.account()).trackers
+    before = (await trackers.show_file("boats", NAME)).guest_grant
+    (tmp_path / "newer").write_text("text")
+    await share(ana, tmp_path / "newer", NAME, replace=True)
+    assert before is not None
+    assert (await trackers.show_file("boats", NAME)).guest_grant == before
