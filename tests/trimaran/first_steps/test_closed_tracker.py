@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,8 +13,10 @@ from cluster.api import certificates
 from cluster.api.group_links import new_secret, parse_link
 from cluster.api.types import JoinBody
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
+from cluster.client.errors import TrackerError, UnknownOutcome
 from testkit.people import Person
+from trimaran.commands.first_steps.link_use import use_link
+from trimaran.common_options import CommonOptions
 
 
 @pytest.fixture(scope="module")
@@ -82,6 +85,32 @@ async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person,
         "join_node",
         "create_tracker_link",
     ]
+
+
+@pytest.mark.usefixtures("link")
+@pytest.mark.parametrize(
+    ("words", "call"),
+    [(["crew"], "register_by_link"), (["crew", "--ask"], "register_by_link"), (["--tracker"], "join_node")],
+)
+async def test_after_a_lost_answer_the_same_link_goes_on(
+    ana: Person, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: list[str], call: str
+) -> None:
+    sent, name = parse_link(ana.answer("invite", *words)["link"]), f"user{words[-1]}"
+    common, send = CommonOptions(home=str(tmp_path)), getattr(TrackerClient, call)
+
+    async def lose_answer(*arguments: Any) -> None:
+        await send(*arguments)
+        raise UnknownOutcome("the connection broke")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(TrackerClient, call, lose_answer)
+        with pytest.raises(UnknownOutcome):
+            await use_link(common, sent, name, 0)
+    assert not (tmp_path / "config.toml").exists()
+    _, asked = await use_link(common, sent, name, 0)
+    assert asked == ("--ask" in words)
+    assert (tmp_path / "session.json").exists()
+    assert not list(tmp_path.glob("joining-*"))
 
 
 async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person) -> None:
