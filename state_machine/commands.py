@@ -409,6 +409,7 @@ class Prune(Command, frozen=True, tag="prune"):
     """
 
     before_ms: int
+    is_clock_new: bool = False  # the leader has just started, or its clock was set: remove nothing yet
 
 
 class CreateNodeInvite(Command, frozen=True, tag="node.invite"):
@@ -472,6 +473,20 @@ class RecordAct(Command, frozen=True, tag="operator.act"):
     at_ms: int
 
 
+class EndAct(Command, frozen=True, tag="operator.act.end"):
+    """Note how an operator's act ended. `number` is the value of its `RecordAct`."""
+
+    number: int
+    is_done: bool  # else it was refused
+
+
+class NoteCa(Command, frozen=True, tag="ca.note"):
+    """Note that clients were told to trust a new CA. A node whose certificate is older is not ready."""
+
+    key: str  # hex SHA-256 of the CA's public key
+    at_ms: int
+
+
 class RaiseLevel(Command, frozen=True, tag="level.raise"):
     """Allow the commands up to this level; see `levels.py`. The leader proposes it when every node understands them."""
 
@@ -528,6 +543,8 @@ AnyCommand = (
     | PutOperator
     | RevokeOperator
     | RecordAct
+    | EndAct
+    | NoteCa
     | RaiseLevel
 )
 

@@ -30,6 +30,8 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.PutOperator: 2,
     c.RevokeOperator: 2,
     c.RecordAct: 2,
+    c.EndAct: 3,
+    c.NoteCa: 3,
     c.DisableUser: 2,
     c.EnableUser: 2,
     c.DeleteUser: 2,
@@ -50,6 +52,10 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
 
 # From this level on, operators and their acts are listed.
 OPERATORS_LEVEL: Final = 2
+
+
+# From this level on, no session or token that has ended counts again after a wrong clock (`rules/upkeep.py`).
+WRONG_CLOCK_LEVEL: Final = 3
 
 
 # From this level on, a quarantine names its witnesses, and its rules are stricter (`rules/peer_reports.py`).

@@ -90,6 +90,8 @@ RULES: Final[dict[type[c.Command], Callable[[State, Any, Draft], Any]]] = {
     c.PutOperator: operators.put_operator,
     c.RevokeOperator: operators.revoke_operator,
     c.RecordAct: operators.record_act,
+    c.EndAct: operators.end_act,
+    c.NoteCa: upkeep.note_ca,
     c.RaiseLevel: upkeep.raise_level,
 }
 

@@ -41,5 +41,7 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
         for user, member in list(state.members.rows(group).items()):
             state.members.put(group, user, replace(member, epoch=member.epoch + REVISIONS_AHEAD))
         state.revocations.put(group, revocation_key("", ""), Revocation("", "", first_epoch, tokens_end_ms))
+    for ca_key, _ in list(state.new_cas.items()):
+        state.new_cas.drop(ca_key)  # the first node's CA counts, even if it is an older or another one
     for key_id, key in list(state.signing_keys.items()):
         state.signing_keys.put(key_id, replace(key, node_id=node_id))

@@ -167,13 +167,19 @@ def list_users(state: State, *, after: str, count_max: int) -> list[UserInfo]:
     return [info for name in names if (info := show_user(state, name)) is not None]
 
 
-def is_session_valid(state: State, user: str, session_id: str, session_epoch: int) -> bool:
+def session_floor_ms(state: State, user: str) -> int:
+    """Return the time after which a session of the user must expire to be valid; see `rules/upkeep.py`."""
+    return state.session_floors.get(user) or 0
+
+
+def is_session_valid(state: State, user: str, session_id: str, session_epoch: int, expires_ms: int) -> bool:
     """Whether the session was not revoked, alone or with all sessions of the user. The caller checks its expiry."""
     row = state.users.get(user)
     return (
         row is not None
         and row.session_epoch == session_epoch
         and state.revoked_sessions.get(user, session_id) is None
+        and expires_ms > session_floor_ms(state, user)
     )
 
 
@@ -443,6 +449,12 @@ def operators(state: State) -> list[tuple[str, Operator]]:
 def operator_acts(state: State) -> list[OperatorAct]:
     """Return the kept acts of operators, the latest first."""
     return sorted((act for _, act in state.operator_acts.items()), key=lambda act: -act.number)
+
+
+def act_outcome(state: State, act: OperatorAct) -> Literal["done", "refused"] | None:
+    """Return how the act ended; None if it still runs, or its end is not known."""
+    is_done = state.acts_done.get(str(act.number))
+    return None if is_done is None else "done" if is_done else "refused"
 
 
 def last_act_ms(state: State, action: str) -> int:

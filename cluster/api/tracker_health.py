@@ -7,7 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from state_machine.hints import command_line
+
 INVITE = "trimaran invite --tracker"
+FORMER_CA = "its certificate is from a former CA, so users refuse it"  # why a node is not ready
 
 
 def health_in_words(answers: Mapping[str, bool]) -> str:
@@ -20,7 +23,8 @@ def health_in_words(answers: Mapping[str, bool]) -> str:
     state = f"{silent} {'does' if count - answering == 1 else 'do'} not answer. " if silent else ""
     if may_fail < 0:
         return (
-            f"{state}Sharing and joining wait until {-may_fail} more of the {count} trackers can be reached."
+            f"{state}Sharing and joining wait until {-may_fail} more of the {count} trackers can be reached. "
+            f"If they are lost for good, type on a machine that still has a tracker: {command_line('tracker', 'recover')}"
         )
     if count == 2:
         return (

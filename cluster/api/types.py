@@ -72,6 +72,7 @@ class StatusAnswer(Answer, frozen=True, kw_only=True):
     state_digest_at_ms: int = 0
     clock_ahead_ms: int = 0  # of this node, by the clocks of the others; negative if it is behind
     ca_pem: str = ""  # the cluster's CA; after a rotation, clients replace their copy with it
+    names: list[str] = []  # further hosts at which this node is dialled, such as its router's address
 
 
 class CaKeyAnswer(Answer, frozen=True, kw_only=True):
@@ -189,7 +190,7 @@ class OperatorsAnswer(Answer, frozen=True, kw_only=True):
 
 
 class OperatorActView(Struct, frozen=True, kw_only=True):
-    """What an operator asked for. The act may have failed after it was noted."""
+    """What an operator asked for. `outcome` is null while the act runs, and if its end is not known."""
 
     at_ms: int
     who: str
@@ -197,6 +198,7 @@ class OperatorActView(Struct, frozen=True, kw_only=True):
     address: str
     action: str  # the operation in the API, like remove_node
     subject: str
+    outcome: Literal["done", "refused"] | None = None
 
 
 class OperatorsLogAnswer(Answer, frozen=True, kw_only=True):

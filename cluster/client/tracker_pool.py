@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import urlsplit
@@ -36,7 +36,7 @@ from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Follower, Heartbeat
 
 LEARN_SECONDS = 300.0
-"""The pool asks for the cluster's nodes by itself, but not more often than this."""
+"""The pool asks for the cluster's nodes this often, and when the event stream hints at a new one."""
 LEARN_DEADLINE_SECONDS = 10.0
 
 
@@ -134,8 +134,7 @@ class TrackerPool:
                 raise
             answer = await self._failover.call(request, deadline_seconds)
         if self._clock() >= self._learn_at:
-            self._learn_at = self._clock() + LEARN_SECONDS
-            self._learning = asyncio.create_task(self._learn_from_status())
+            self._start_learning()
         return answer
 
     async def call_one(self, tracker: str, request: Request, deadline_seconds: float) -> object:
@@ -201,7 +200,7 @@ class TrackerPool:
             await asyncio.to_thread(self._trusted_ca.follow, answer.ca_pem)
         return answer
 
-    def follow(
+    async def follow(
         self, request: Callable[[int], Request], since: int, silence_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Follow the event stream after revision `since` (`watch_stream.py`)."""
@@ -212,7 +211,18 @@ class TrackerPool:
             jitter=self._jitter,
             silence_seconds=silence_seconds,
         )
-        return follower.follow(request, since)
+        async with aclosing(follower.follow(request, since)) as stream:
+            async for item in stream:
+                # A new node adds its signing key first of all. Soon it may be the only node that is left.
+                if isinstance(item, WatchMessage) and any(event.type == "key.added" for event in item.events):
+                    self._start_learning()
+                yield item
+
+    def _start_learning(self) -> None:
+        if self._learning is not None:
+            self._learning.cancel()  # its answer may be out of date
+        self._learn_at = self._clock() + LEARN_SECONDS
+        self._learning = asyncio.create_task(self._learn_from_status())
 
     def _learn(self, addresses: Iterable[str]) -> None:
         urls = []

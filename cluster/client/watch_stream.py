@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 
 import aiohttp
@@ -121,7 +121,7 @@ class Follower:
 
     async def follow(
         self, request: Callable[[int], Request], since: int
-    ) -> AsyncIterator[WatchMessage | Heartbeat]:
+    ) -> AsyncGenerator[WatchMessage | Heartbeat, None]:
         """Yield the messages after revision `since`, and heartbeats. `request` returns the request for a revision.
 
         Raises `ApiProblem` for a refusal, such as `HistoryGone` or that of an ended session.

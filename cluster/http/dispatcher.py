@@ -13,6 +13,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -60,8 +61,6 @@ JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _ANSWER_HEADERS = _HEADERS | {"Content-Type": JSON}
-# These routes end the caller's session, so a repeated request arrives with an ended session. Their handlers check it.
-_ENDING_SESSIONS = frozenset({"logout", "change_password"})
 _SIGNING = frozenset({"register", "login"})  # these routes need no session, and sign one
 _CHANGES_SAVED_SECONDS = 40  # a user who changed nothing for so long may make all these changes at once
 _ANNOUNCING = frozenset({"announce", "put_seeder", "delete_seeder"})
@@ -105,6 +104,11 @@ class Dispatcher:
         self._handlers = handlers
         self._identified = identified
         self._routers = build_routers(handlers)
+        # These routes end the caller's session, so a repeated request arrives with an ended one. Their handlers check it.
+        self._lenient_checks = {
+            "logout": service.sessions.read_at_any_time,
+            "change_password": service.sessions.read,
+        }
         settings = service.settings
         self._requests = Budget(settings.requests_max, settings.caller_requests_max)
         self._changes = RateLimit(
@@ -159,6 +163,8 @@ class Dispatcher:
         counts until the caller has read it.
         """
         handler = self._handlers[request.route.name]
+        if request.route.access is Access.OPERATOR:
+            handler = partial(operators.logged_act, handler)
         # Event streams have limits of their own, and monitoring must always work.
         if request.route.answer is None:
             answer = await handler(self._service, request)
@@ -222,8 +228,7 @@ class Dispatcher:
             service.require_right_clock()
         if route.access is Access.SESSION:
             authorization = http_request.headers.get("Authorization")
-            sessions = service.sessions
-            check = sessions.read if route.name in _ENDING_SESSIONS else sessions.check
+            check = self._lenient_checks.get(route.name, service.sessions.check)
             try:
                 request.session = check(authorization)
             except MaybeStaleError:
@@ -247,8 +252,6 @@ class Dispatcher:
             data = await self._read_body(request)
             if data.strip() not in (b"", b"{}"):
                 raise ProblemError(kinds.INVALID, "This request takes no body.", field="body")
-        if route.access is Access.OPERATOR:
-            await operators.record_act(service, request)
 
     def _body_bytes_max(self, route: Route) -> int:
         settings = self._service.settings

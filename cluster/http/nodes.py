@@ -49,6 +49,7 @@ async def status(service: Service, request: Request) -> t.StatusAnswer:
         state_digest_at_ms=digest.at_ms if digest else 0,
         clock_ahead_ms=service.consensus.clock_ahead_ms(),
         ca_pem=service.authority.ca_pem() if service.authority is not None else "",
+        names=service.authority.names() if service.authority is not None else [],
     )
 
 

@@ -18,7 +18,7 @@ from cluster.api.network.addresses import host_and_port
 from cluster.api.tokens import SessionClaims
 from cluster.http.files import file_not_found
 from cluster.http.groups import carry_out, require_member
-from cluster.http.users import session_expiry_ms, signed_session
+from cluster.http.users import last_session_expiry_ms, signed_session
 from cluster.service.authority import AuthorityError
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
@@ -141,7 +141,7 @@ async def remove_peer(service: Service, request: Request) -> t.Done:
             field="peer_id",
             hint="To sign out on it: trimaran logout",
         )
-    expiry_ms = session_expiry_ms(service)
+    expiry_ms = last_session_expiry_ms(service, request.user)
     command = RemovePeer(peer_id, request.user, service.wall_ms(), expiry_ms, service.token_expiry_ms())
     return await carry_out(service, request, command)
 

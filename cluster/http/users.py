@@ -76,7 +76,7 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
         session_id=session_id,
         epoch=epoch,
         issued_at_ms=service.wall_ms(),
-        expires_at_ms=session_expiry_ms(service),
+        expires_at_ms=session_expiry_ms(service, user),
     )
     return t.SessionAnswer(
         user=user,
@@ -85,9 +85,21 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
     )
 
 
-def session_expiry_ms(service: Service) -> int:
+def session_expiry_ms(service: Service, user: str) -> int:
     """Return the time at which a session expires that is issued now."""
-    return service.wall_ms() + round(service.settings.session_seconds * 1000)
+    # After a wrong clock the floor can be far ahead. Sessions count in whole seconds.
+    above_floor_ms = queries.session_floor_ms(service.machine.state, user) + 1000
+    return max(service.wall_ms() + round(service.settings.session_seconds * 1000), above_floor_ms)
+
+
+def last_session_expiry_ms(service: Service, user: str) -> int:
+    """Return when all present sessions of the user have expired, even if this node's clock is behind now.
+
+    No key signs for longer than `signing_key_seconds`, so the newest key limits when they were issued.
+    """
+    newest_ms = max((key.added_ms for _, key in service.machine.state.signing_keys.items()), default=0)
+    seconds = service.settings.signing_key_seconds + service.settings.session_seconds
+    return max(session_expiry_ms(service, user), newest_ms + round(seconds * 1000))
 
 
 async def check_password(
@@ -124,7 +136,7 @@ async def logout(service: Service, request: Request) -> t.Done:
         return t.Done()
     session = request.session
     # The peer may have renewed the session. Keep the revocation until the last session with this id has expired.
-    expires_at_ms = max(session.expires_at_ms, session_expiry_ms(service))
+    expires_at_ms = max(session.expires_at_ms, session_expiry_ms(service, session.user))
     command = RevokeSession(session.user, session.session_id, expires_at_ms, service.token_expiry_ms())
     # The route has no parameters, so only the session id distinguishes this request from that for another session.
     request_hash = request.request_hash({"session_id": session.session_id})

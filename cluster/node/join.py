@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from cryptography.x509 import Certificate
@@ -54,8 +55,10 @@ class NodeAuthority:
         http: str,
         cluster_id: str,
         consensus: Consensus,
+        names: Sequence[str] = (),
     ) -> None:
         self._folder = folder
+        self._names = names
         self._node_id = node_id
         self._http = http
         self._cluster_id = cluster_id
@@ -74,6 +77,17 @@ class NodeAuthority:
 
     def ca_pem(self) -> str:
         return self._ca_pem
+
+    def new_cas(self) -> list[str]:
+        chain = self._authorities[1:-1]  # the last one is the cluster's first CA
+        return [certificates.key_fingerprint(each.public_key()) for each in chain]
+
+    def published_new_ca(self) -> str | None:
+        key = certificates.key_fingerprint(self._authorities[0].public_key())
+        return key if key in self.new_cas() else None
+
+    def names(self) -> list[str]:
+        return list(self._names)
 
     def operator_of(self, connection: SSLInfo) -> Operator | None:
         return tls.operator_of(connection, *self._authorities)

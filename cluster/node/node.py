@@ -147,6 +147,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             folder,
             node_id=config.node_id,
             http=config.http,
+            names=config.names,
             cluster_id=cluster.cluster_id,
             consensus=consensus,
         )

@@ -43,6 +43,15 @@ class Authority(Protocol):
     def ca_pem(self) -> str:
         """Return the certificate of the cluster's CA."""
 
+    def new_cas(self) -> list[str]:
+        """Return the CAs of all rotations in which this node's certificate took part, as hex SHA-256 of their keys."""
+
+    def published_new_ca(self) -> str | None:
+        """Return the one of `new_cas` that clients are told to trust; None before the first rotation."""
+
+    def names(self) -> list[str]:
+        """Return the hosts at which this node is dialled, besides that of its address."""
+
     def operator_of(self, connection: SSLInfo) -> Operator | None:
         """Return whom the CA has certified as an operator, at the other end of a verified connection; else None.
 

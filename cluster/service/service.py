@@ -22,6 +22,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from cluster.api import problems as kinds
+from cluster.api.tracker_health import FORMER_CA
 from cluster.consensus import Applied, BarrierError, Consensus, Rejected, Role
 from cluster.service import problems
 from cluster.service.authority import Authority, CaRotation
@@ -45,6 +46,7 @@ from state_machine.commands import (
     AnyCommand,
     ClaimTracker,
     ForgetNode,
+    NoteCa,
     Prune,
     RaiseLevel,
     RetireSigningKey,
@@ -60,6 +62,7 @@ _KEY_SECONDS: Final = 5.0  # between two checks of the signing keys
 _FIRST_KEY_SECONDS: Final = 0.25  # the same until the cluster knows this node's first key
 _COMPARISON_SECONDS: Final = 2.0
 _SESSION_ROUND_SECONDS: Final = 30.0
+_CA_SECONDS: Final = 1.0
 _CLOCK_SECONDS: Final = 5.0
 _BEHIND_ENTRIES_MAX: Final = 10_000
 
@@ -88,7 +91,7 @@ class Service:
         self.monotonic = monotonic
         self.metrics = Metrics()
         self.key_ring = KeyRing(machine)
-        self.keys = NodeKeys(machine, settings, consensus.node_id, self._try_write, wall_ms)
+        self.keys = NodeKeys(machine, settings, consensus.node_id, self.try_write, wall_ms)
         self.sessions = Sessions(machine, self.key_ring, settings, wall_ms)
         self.passwords = Passwords(settings)
         self.dial_back = DialBack(authority.peer_client_context if authority is not None else None)
@@ -96,15 +99,16 @@ class Service:
         self.attempts = Attempts(settings, monotonic)
         self.row_rate = RowRate(settings.user_rows_per_second, monotonic)
         self.hub = WatchHub(machine, settings)
-        self.renewals = Renewals(self._try_write)
+        self.renewals = Renewals(self.try_write)
         self.announcer = Announcer(
             machine, self._propose_announcements, self.renewals.add, self.barrier, wall_ms
         )
-        self._expiry = Expiry(LeaseTimer(settings.lease_seconds), self._try_write)
+        self._expiry = Expiry(LeaseTimer(settings.lease_seconds), self.try_write)
         self._tasks = PeriodicTasks()
         self._is_stopping = False
         self._has_clock_error = False  # as last logged
         self._clock_offset_ms = wall_ms() - monotonic() * 1000  # at the last round of pruning
+        self._clock_set_at = monotonic()  # it may have been set while the node was off
         self._waiters: list[tuple[int, int, asyncio.Future[None]]] = []  # revision, number, future; sorted
         self._waiter_number = 0
         self._sweeps: list[Callable[[], None]] = []
@@ -127,6 +131,7 @@ class Service:
         self._tasks.add("log level", self._log_level_round, RAISE_SECONDS)
         self._tasks.add("rights of nodes", self._node_rights_round, RAISE_SECONDS)
         self._tasks.add("clock", self._clock_round, _CLOCK_SECONDS)
+        self._tasks.add("CA", self._ca_round, _CA_SECONDS)
         self._tasks.add("prune", self._prune_round, settings.prune_seconds)
         self._tasks.add("comparison", self._comparison_round, _COMPARISON_SECONDS)
         self._tasks.add("sessions", self._session_round, _SESSION_ROUND_SECONDS)
@@ -166,12 +171,18 @@ class Service:
         # What is pruned cannot come back, so a clock that was set since the last round is not believed yet.
         before_ms, self._clock_offset_ms = self._clock_offset_ms, self.wall_ms() - self.monotonic() * 1000
         was_set = abs(self._clock_offset_ms - before_ms) > max(1.0, self.settings.skew_seconds) * 1000
+        if was_set:
+            self._clock_set_at = self.monotonic()
+        # Tokens from before the clock was set may be valid for so long, whatever it shows. Their revocations must stay.
+        is_new = (
+            self.monotonic() - self._clock_set_at < self.settings.token_seconds + self.settings.skew_seconds
+        )
         if self.consensus.is_leader() and not was_set and not self.clock_error():
-            await self._try_write(Prune(self.wall_ms() - round(self.settings.skew_seconds * 1000)))
+            await self.try_write(Prune(self.wall_ms() - round(self.settings.skew_seconds * 1000), is_new))
             signers = {key.node_id for key in queries.signing_keys(self.machine.state)}
             for node_id in signers - self.members():  # the removal of the node was interrupted
                 for retirement in self.retirements(node_id):
-                    await self._try_write(retirement)
+                    await self.try_write(retirement)
 
     async def _comparison_round(self) -> None:
         """Digest the state that the latest `Prune` left, so that operators can see whether all nodes hold the same."""
@@ -183,15 +194,23 @@ class Service:
         if self.consensus.is_leader():
             common = common_level(self.consensus)
             if common > self.machine.log_level:
-                await self._try_write(RaiseLevel(min(common, self.machine.log_level_max)))
+                await self.try_write(RaiseLevel(min(common, self.machine.log_level_max)))
+
+    async def _ca_round(self) -> None:
+        """Note the CA that this node has published. So a node whose folder is an older copy learns what it has missed."""
+        key = self.authority.published_new_ca() if self.authority is not None else None
+        if key is not None and key not in self.machine.state.new_cas:
+            command = NoteCa(key, self.wall_ms())
+            if level_of(command) <= self.machine.log_level:
+                await self.try_write(command)
 
     async def _node_rights_round(self) -> None:
         """Enter this node's owner, and end the rights that came from removed nodes."""
         if (claim := self._open_claim()) and self.machine.log_level >= level_of(claim):
-            await self._try_write(claim)
+            await self.try_write(claim)
         if self.consensus.is_leader():
             for node_id in nodes_with_rights(self.machine.state) - self.members():
-                await self._try_write(ForgetNode(node_id))
+                await self.try_write(ForgetNode(node_id))
 
     def _open_claim(self) -> ClaimTracker | None:
         return None if self.consensus.node_id in self.machine.state.tracker_owners else self.claim
@@ -256,6 +275,10 @@ class Service:
             return "disk full"
         if status.runs_twice:
             return "another process runs with this node's data, or with a copy of it: stop one of the two"
+        if self.authority is not None and any(
+            key not in self.authority.new_cas() for key, _ in self.machine.state.new_cas.items()
+        ):
+            return FORMER_CA
         if not status.quorum:
             return "no quorum"
         if clock_error := self.clock_error():
@@ -409,7 +432,7 @@ class Service:
         self.metrics.proposal("unknown")
         raise problems.outcome_unknown(end)
 
-    async def _try_write(self, command: AnyCommand) -> bool:
+    async def try_write(self, command: AnyCommand) -> bool:
         """Carry out a command of this node itself. Return whether it was applied."""
         try:
             await self.write_idempotent(command)

@@ -5,15 +5,20 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from cluster.api.group_links import GroupLink, LinkError, TrackerLink, hash_of, new_secret, parse_link, pin_of
 from cluster.api.types import GroupLinkBody
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
 from peer.api import Exit, TrimaranError
 from peer.home.account import Account
 from state_machine.limits import GROUP_LINK_USES_MAX
 
 WEEK_SECONDS = 7 * 86_400
+_ANSWER_SECONDS_MAX = 3.0
 _LOOPBACK = ("//127.", "//localhost", "//[::1]")
 
 
@@ -42,14 +47,29 @@ async def make_link(
             code="usage",
             hint="Nothing was done.",
         )
-    # Other machines cannot use a loopback address. If there is no other, the link works on this machine.
-    silent = {node.address for node in (await account.trackers.status()).nodes if not node.reachable}
-    urls = sorted(account.trackers.trackers, key=lambda url: url in silent)
-    tracker = next((url for url in urls if not any(part in url for part in _LOOPBACK)), urls[0])
+    tracker = await _tracker_for_link(account.trackers)
     link = GroupLink(tracker, group, new_secret(), pin_of(await account.trackers.show_ca()))
     body = GroupLinkBody(secret_hash=hash_of(link.secret), uses=uses, valid_seconds=valid_seconds, ask=ask)
     answer = await account.trackers.create_link(group, body)
     return NewLink(link, answer.link_id, answer.expires_at, answer.makes_accounts)
+
+
+async def _tracker_for_link(trackers: TrackerClient) -> str:
+    """Return the first known URL that leads to a running node. The settings may also name former nodes."""
+    status = await trackers.status()
+    running = {node.id: node.address for node in status.nodes if node.reachable}
+    silent = {node.address for node in status.nodes if not node.reachable}
+    # Other machines cannot use a loopback address. If there is no other, the link works on this machine.
+    urls = sorted(trackers.trackers, key=lambda url: any(part in url for part in _LOOPBACK))
+    for url in (url for url in urls if url not in silent):
+        # A router's address is among the node's names. It cannot be tried: many routers forward only from outside.
+        if url in running.values() or urlsplit(url).hostname in status.names:
+            return url
+        with suppress(TrackerError):
+            there = await trackers.within(_ANSWER_SECONDS_MAX).status(at=url)
+            if there.cluster_id == status.cluster_id and there.node in running:
+                return url
+    return urls[0]
 
 
 async def enter_by_link(account: Account, text: str) -> tuple[str, bool]:

@@ -11,7 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import PutOperator, RecordAct, RevokeOperator
+from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
 from state_machine.draft import Draft
 from state_machine.names import is_sha256, quoted
 from state_machine.outcomes import Code
@@ -67,10 +67,19 @@ def record_act(state: State, command: RecordAct, draft: Draft) -> Any:
         return draft.refuse(Code.DENIED, "this operator is not listed, or was revoked")
     texts = (command.who, command.address, command.action, command.subject)
     who, address, action, subject = (text[: limits.OPERATOR_TEXT_CHARS_MAX] for text in texts)
-    state.put_operator_act(
-        OperatorAct(state.next_act, command.at_ms, who, command.key, address, action, subject)
-    )
+    number = state.next_act
+    state.put_operator_act(OperatorAct(number, command.at_ms, who, command.key, address, action, subject))
+    if (replaced := str(number - limits.OPERATOR_ACTS_MAX)) in state.acts_done:
+        state.acts_done.drop(replaced)
     draft.touch()
+    return number
+
+
+def end_act(state: State, command: EndAct, draft: Draft) -> Any:
+    is_kept = state.next_act - len(state.operator_acts) <= command.number < state.next_act
+    if is_kept and str(command.number) not in state.acts_done:
+        state.acts_done.put(str(command.number), command.is_done)
+        draft.touch()
     return None
 
 

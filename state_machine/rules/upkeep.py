@@ -1,20 +1,29 @@
-"""Rules for the upkeep of the state: removing what has expired, and raising the level of the log.
+"""Rules for the upkeep of the state: removing what has expired, noting a new CA, and raising the level of the log.
 
-The leader proposes these commands; `machine.py` calls one rule for each.
+The nodes propose these commands themselves; `machine.py` calls one rule for each.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from state_machine.commands import Prune, RaiseLevel
+from state_machine.commands import NoteCa, Prune, RaiseLevel
 from state_machine.draft import Draft
-from state_machine.levels import LEVEL, NewerLogError
+from state_machine.levels import LEVEL, WRONG_CLOCK_LEVEL, NewerLogError
+from state_machine.names import is_sha256
+from state_machine.outcomes import Code
 from state_machine.state.state import State
 
 
 def prune(state: State, command: Prune, draft: Draft) -> Any:
-    """Remove revocations, revoked sessions, invitations, group links, rejections and retired keys that have expired."""
+    """Remove revocations, revoked sessions, invitations, group links, rejections and retired keys that have expired.
+
+    The leader's clock may be ahead, and be set back later. So a revoked session leaves its expiry as the user's floor:
+    every session of the user that expires until then stays ended. With a right clock they have all expired anyway.
+    """
+    doubts_clocks = state.level >= WRONG_CLOCK_LEVEL
+    if doubts_clocks and command.is_clock_new:
+        return {"pruned": 0}
     before_ms = command.before_ms
     revocations = [
         (group, key)
@@ -23,7 +32,7 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
         if row.expires_ms < before_ms
     ]
     sessions = [
-        (user, session_id)
+        (user, session_id, row.expires_ms)
         for user, rows in state.revoked_sessions.items()
         for session_id, row in rows.items()
         if row.expires_ms < before_ms
@@ -48,8 +57,10 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
     ]
     for group, key in revocations:
         state.revocations.drop(group, key)
-    for user, session_id in sessions:
+    for user, session_id, expires_ms in sessions:
         state.revoked_sessions.drop(user, session_id)
+        if doubts_clocks and user in state.users:
+            state.session_floors.put(user, max(expires_ms, state.session_floors.get(user) or 0))
     for key in invitations:
         state.invitations.drop(key)
     for group, key in links:
@@ -64,6 +75,15 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
     if pruned or callers:
         draft.touch()
     return {"pruned": pruned}
+
+
+def note_ca(state: State, command: NoteCa, draft: Draft) -> Any:
+    if not is_sha256(command.key):
+        return draft.refuse(Code.INVALID, "a CA is known by a SHA-256 in hex: 64 characters", "key")
+    if command.key not in state.new_cas:
+        state.new_cas.put(command.key, command.at_ms)
+        draft.touch()
+    return None
 
 
 def raise_level(state: State, command: RaiseLevel, draft: Draft) -> Any:

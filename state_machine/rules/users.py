@@ -23,7 +23,7 @@ from state_machine.commands import (
     SetQuota,
 )
 from state_machine.draft import Draft
-from state_machine.levels import LASTING_LINKS_LEVEL
+from state_machine.levels import LASTING_LINKS_LEVEL, WRONG_CLOCK_LEVEL
 from state_machine.names import is_sha256, name_fault, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import Invitation, RevokedSession, User
@@ -103,8 +103,9 @@ def check_new_user(state: State, draft: Draft, user: str, password_hash: str) ->
 
 
 def add_user(state: State, draft: Draft, user: str, password_hash: str, at_ms: int) -> None:
-    # A session of a deleted user must not count for the next user of that name.
-    epoch = draft.revision if state.revoked_sessions.get(user, _DELETED) is not None else 1
+    # A session of a deleted user must not count for the next user of that name. A wrong clock may have pruned the mark.
+    may_be_reused = state.level >= WRONG_CLOCK_LEVEL or state.revoked_sessions.get(user, _DELETED) is not None
+    epoch = draft.revision if may_be_reused else 1
     state.users.put(user, User(password_hash, epoch, at_ms))
     note_invited(state, draft, user)
     draft.emit("user.registered", f"/users/{user}", {})
@@ -178,6 +179,8 @@ def delete_user(state: State, command: DeleteUser, draft: Draft) -> Any:
         state.drop_peer(peer_id)
     state.revoked_sessions.drop_all(name)
     state.revoked_sessions.put(name, _DELETED, RevokedSession(command.session_expiry_ms))
+    if name in state.session_floors:
+        state.session_floors.drop(name)
     state.users.drop(name)
     forget_user(state, name)
     draft.emit("user.sessions_voided", f"/users/{name}/sessions", {"session_epoch": user.session_epoch + 1})

@@ -69,6 +69,7 @@ class State:
         self.users: Table[User] = Table()
         self.invitations: Table[Invitation] = Table(16)
         self.revoked_sessions: NestedTable[RevokedSession] = NestedTable()  # user, session id
+        self.session_floors: Table[int] = Table()  # user: sessions that expire until then (ms) have ended
         self.groups: Table[Group] = Table()
         self.members: NestedTable[Member] = NestedTable()  # group, user
         self.join_requests: NestedTable[JoinRequest] = NestedTable()  # group, user
@@ -86,6 +87,8 @@ class State:
         self.signing_keys: Table[SigningKey] = Table(16)
         self.operators: Table[Operator] = Table(16)  # by key
         self.operator_acts: Table[OperatorAct] = Table(16)  # by number, modulo their largest number of rows
+        self.acts_done: Table[bool] = Table(16)  # by number: False if refused; no row if the end is unknown
+        self.new_cas: Table[int] = Table(16)  # key of each CA that a rotation has published: when (ms)
         self.quotas: Table[int] = Table(16)  # those that an operator has set
         self.node_invites: Table[NodeInvite] = Table(16)  # by the hash of the secret
         self.tracker_owners: Table[TrackerOwner] = Table(16)  # by node id
@@ -357,6 +360,7 @@ TABLES: Final[dict[str, type[object]]] = {
     "users": User,
     "invitations": Invitation,
     "revoked_sessions": RevokedSession,
+    "session_floors": int,
     "groups": Group,
     "members": Member,
     "join_requests": JoinRequest,
@@ -374,6 +378,8 @@ TABLES: Final[dict[str, type[object]]] = {
     "signing_keys": SigningKey,
     "operators": Operator,
     "operator_acts": OperatorAct,
+    "acts_done": bool,
+    "new_cas": int,
     "quotas": int,
     "node_invites": NodeInvite,
     "tracker_owners": TrackerOwner,

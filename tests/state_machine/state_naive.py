@@ -37,6 +37,8 @@ class NaiveModel:
         self.keys: dict[str, Record] = {}
         self.operators: dict[str, Record] = {}
         self.acts: list[tuple[int, str, str]] = []
+        self.act_outcomes: list[str | None] = []  # of all acts, by number
+        self.new_cas: set[str] = set()
 
     def apply(self, command: Any) -> str:
         before = copy.deepcopy(self.__dict__)
@@ -128,7 +130,7 @@ class NaiveModel:
                 group.links = [link for link in group.links if link.by != x.user]
 
     def first_epoch(self, user: str) -> int:
-        return self.next if (user, "deleted") in self.ended_sessions else 1
+        return self.next if self.level >= 3 or (user, "deleted") in self.ended_sessions else 1
 
     def DeleteUser(self, x: c.DeleteUser) -> str | None:
         if x.user not in self.users:
@@ -194,6 +196,14 @@ class NaiveModel:
             return "denied"
         self.acts.insert(0, (x.at_ms, x.who, x.action))
         del self.acts[limits.OPERATOR_ACTS_MAX :]
+        self.act_outcomes.append(None)
+
+    def EndAct(self, x: c.EndAct) -> None:
+        if x.number in range(len(self.act_outcomes))[-limits.OPERATOR_ACTS_MAX :]:
+            self.act_outcomes[x.number] = self.act_outcomes[x.number] or ("done" if x.is_done else "refused")
+
+    def NoteCa(self, x: c.NoteCa) -> None:
+        self.new_cas.add(x.key)
 
     def CreateInvitation(self, x: c.CreateInvitation) -> str | None:
         if x.invitation_hash in self.invitations:
@@ -737,6 +747,8 @@ class NaiveModel:
         self.keys[x.key_id].until = x.valid_until_ms
 
     def Prune(self, x: c.Prune) -> None:
+        if self.level >= 3 and x.is_clock_new:
+            return
         self.revocations = [r for r in self.revocations if r.expires >= x.before_ms]
         self.ended_sessions = {k: v for k, v in self.ended_sessions.items() if v >= x.before_ms}
         self.invitations = {k: v for k, v in self.invitations.items() if v >= x.before_ms}
@@ -768,6 +780,7 @@ class NaiveModel:
             "keys": {k: (row.node, row.key, row.until) for k, row in self.keys.items()},
             "operators": {k: (o.name, o.node, o.until, o.revoked) for k, o in self.operators.items()},
             "acts": self.acts,
+            "act outcomes": self.act_outcomes[::-1][: limits.OPERATOR_ACTS_MAX],
         }
 
     def view_group(self, group: str) -> dict[str, Any]:

@@ -95,7 +95,9 @@ def view(machine: StateMachine) -> dict[str, Any]:
                 [
                     s
                     for s in SESSIONS
-                    if queries.is_session_valid(state, user, s, queries.session_epoch(state, user) or 0)
+                    if queries.is_session_valid(
+                        state, user, s, queries.session_epoch(state, user) or 0, 2**62
+                    )
                 ],
             )
             for user in USERS
@@ -122,6 +124,7 @@ def view(machine: StateMachine) -> dict[str, Any]:
             for key, row in queries.operators(state)
         },
         "acts": [(act.at_ms, act.who, act.action) for act in queries.operator_acts(state)],
+        "act outcomes": [queries.act_outcome(state, act) for act in queries.operator_acts(state)],
     }
 
 
@@ -286,7 +289,9 @@ COMMANDS: st.SearchStrategy[c.AnyCommand] = st.one_of(
         st.just("n2"),
         _times,
     ),
-    st.builds(c.Prune, st.integers(0, 30)),
+    st.builds(c.EndAct, st.integers(-1, 4), st.booleans()),
+    st.builds(c.NoteCa, st.sampled_from(HASHES), _times),
+    st.builds(c.Prune, st.integers(0, 30), st.booleans()),
     st.builds(c.RaiseLevel, st.integers(0, LEVEL)),
 )
 

@@ -194,7 +194,7 @@ def test_queries_take_any_text() -> None:
         assert queries.swarm_peers(state, text, text, text) is None
         assert queries.peer(state, text) is None
         assert queries.revocations(state, text) == []
-        assert not queries.is_session_valid(state, text, text, 1)
+        assert not queries.is_session_valid(state, text, text, 1, 99)
         assert state.signing_keys.get(text) is None
         assert queries.group_log(state, text) == ()
 

@@ -202,6 +202,8 @@ class Walker:
             (1, lambda: c.PutOperator(rng.choice(HASHES), "ana", "n1", at, at + 50)),
             (0.3, lambda: c.RevokeOperator(rng.choice(HASHES), at)),
             (2, lambda: c.RecordAct(rng.choice(HASHES), "ana", "", "set_policy", "", at)),
+            (1, lambda: c.EndAct(len(self.model.act_outcomes) - rng.randrange(3), rng.random() < 0.5)),
+            (0.3, lambda: c.NoteCa(rng.choice(HASHES), at)),
             (1, lambda: c.RaiseLevel(LEVEL)),
         ]
         if rng.random() < 0.1:  # rather something that never changed anything yet

@@ -238,15 +238,15 @@ def test_the_log_tells_who_did_what(world: World) -> None:
 
 
 def test_a_new_password_voids_older_sessions(world: World) -> None:
-    assert queries.is_session_valid(world.state, "mem", "s1", 1)
+    assert queries.is_session_valid(world.state, "mem", "s1", 1, 99)
     world.ok(c.RevokeSession("mem", "s1", 99))
-    assert not queries.is_session_valid(world.state, "mem", "s1", 1)
-    assert queries.is_session_valid(world.state, "mem", "s2", 1)
+    assert not queries.is_session_valid(world.state, "mem", "s1", 1, 99)
+    assert queries.is_session_valid(world.state, "mem", "s2", 1, 99)
     world.ok(c.ChangePassword("mem", "new", 9))
-    assert not queries.is_session_valid(world.state, "mem", "s2", 1)
-    assert queries.is_session_valid(world.state, "mem", "s3", 2)
+    assert not queries.is_session_valid(world.state, "mem", "s2", 1, 99)
+    assert queries.is_session_valid(world.state, "mem", "s3", 2, 99)
     assert queries.password_hash(world.state, "mem") == "new"
-    assert not queries.is_session_valid(world.state, "nobody", "s3", 2)
+    assert not queries.is_session_valid(world.state, "nobody", "s3", 2, 99)
     assert queries.password_hash(world.state, "nobody") is None
 
 
@@ -605,6 +605,6 @@ def test_a_session_of_a_deleted_user_does_not_count_for_the_next_one_of_that_nam
     for command in commands:
         outcome = run(machine, command)
         assert isinstance(outcome, Applied), outcome
-    assert not queries.is_session_valid(machine.state, "ann", "s", 1)
+    assert not queries.is_session_valid(machine.state, "ann", "s", 1, 99)
     group = queries.show_group(machine.state, "crew", "bob")
     assert group is not None and group.owner == "bob"

@@ -15,7 +15,7 @@ import logging
 import re
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -210,6 +210,25 @@ async def running_tracker(
         common = _with_present_addresses(common, outside.in_links)
         async with _kept_running(home):
             yield common, outside
+
+
+@asynccontextmanager
+async def tracker_for_sign_in(home: Path) -> AsyncIterator[None]:
+    """Run the home's tracker inside the block, if it has one that does not run.
+
+    Usually the peer runs it. But the peer needs a session, which only a tracker can give.
+    """
+    from peer.home.home import lock_holder
+
+    async with AsyncExitStack() as stack:
+        if has_tracker(home) and lock_holder(home) is None:
+            from cluster.node.errors import NodeError
+
+            try:
+                await stack.enter_async_context(_kept_running(home))
+            except NodeError as error:  # it may have been started by hand, or other trackers may answer
+                log.warning("the tracker of this home does not start: %s", error)
+        yield
 
 
 class OutsideAddress:

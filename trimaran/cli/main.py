@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from trimaran.output import Output
 
 # Commands that start or stop peers and trackers themselves. The others need the background peer, if there is one.
-_WITHOUT_PEER = frozenset({"start", "stop", "status", "peer", "tracker", "demo", "send"})
+_WITHOUT_PEER = frozenset({"start", "stop", "status", "login", "peer", "tracker", "demo", "send"})
 
 
 def main() -> NoReturn:

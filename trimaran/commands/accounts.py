@@ -10,8 +10,10 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from peer.api import TrimaranError, WhoReport
+from peer.api import PeerSession, TrimaranError, WhoReport
 from trimaran.background.account import forget_account, kept_account
+from trimaran.background.peer import ensure_running
+from trimaran.background.tracker import tracker_for_sign_in
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import peer_session, stored_sign_in
 from trimaran.output import Output
@@ -61,21 +63,26 @@ async def login(
 
     You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin.
     """
-    async with peer_session(common) as session:
-        kept = _kept_password(common, user)
-        if kept is not None and not is_password_given(password_stdin):
-            try:
-                _report_sign_in(common, await session.login(user, kept), "Signed in")
-                return
-            except TrimaranError as error:
-                if error.code != "bad-credentials":
-                    raise
-                Output.of(common).note(f"The password that this home keeps for {user} no longer works.")
-        password = current_password(password_stdin)
-        report = await session.login(user, password)
-        if kept not in (None, password):
-            forget_account(common.home_folder)
-        _report_sign_in(common, report, "Signed in")
+    async with tracker_for_sign_in(common.home_folder), peer_session(common) as session:
+        _report_sign_in(common, await _sign_in(common, session, user, password_stdin), "Signed in")
+    await ensure_running(common)  # not before: it may have failed for want of a session
+
+
+async def _sign_in(common: CommonOptions, session: PeerSession, user: str, password_stdin: bool) -> WhoReport:
+    """Sign in with the given password. If none is given, try the one that the home keeps, and then ask."""
+    kept = _kept_password(common, user)
+    if kept is not None and not is_password_given(password_stdin):
+        try:
+            return await session.login(user, kept)
+        except TrimaranError as error:
+            if error.code != "bad-credentials":
+                raise
+            Output.of(common).note(f"The password that this home keeps for {user} no longer works.")
+    password = current_password(password_stdin)
+    report = await session.login(user, password)
+    if kept not in (None, password):
+        forget_account(common.home_folder)
+    return report
 
 
 async def logout(*, common: CommonOptions = DEFAULTS) -> None:

@@ -1,6 +1,6 @@
 """Operators: whether a caller is one, the log of what they do, and the handlers for their list.
 
-`dispatcher.py` calls `check_operator` and `record_act` before it calls the handler of a route for operators.
+`dispatcher.py` calls `check_operator` for a route for operators, and then its handler through `logged_act`.
 
 An operator shows a certificate of the cluster's CA, and its key is listed in the replicated state. A member node may make
 an operator with its own certificate, so that the data folder of any member is enough to operate the cluster again.
@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 from urllib.parse import urlsplit
 
 from aiohttp import web
@@ -24,11 +26,13 @@ from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
-from state_machine.commands import PutOperator, RecordAct, RevokeOperator
+from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
 from state_machine.levels import OPERATORS_LEVEL
 from state_machine.state.rows import group_link_id
 
 log = logging.getLogger("cluster.operators")
+
+_A = TypeVar("_A")
 
 LOCAL_PROGRAM = Operator("a program on this machine", "")
 # A member node may use these routes like an operator: it has all data anyway.
@@ -80,15 +84,40 @@ async def check_operator(service: Service, request: Request) -> Operator:
     raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
 
 
-async def record_act(service: Service, request: Request) -> None:
-    """Write what the operator is about to do to the replicated log of acts. Raises `ProblemError` if that fails.
+async def logged_act(
+    handler: Callable[[Service, Request], Awaitable[_A]], service: Service, request: Request
+) -> _A:
+    """Call the handler. Note the act before, so that none goes unseen, and its outcome afterwards."""
+    if request.route.method == "GET" and request.route.name not in _LOGGED_READS:
+        return await handler(service, request)
+    number = await _record_act(service, request)
+    try:
+        answer = await handler(service, request)
+    except ProblemError as problem:
+        # After a failure of the cluster, an act of several steps may be half done.
+        if problem.kind.outcome == "definite" and not problem.kind.retry:
+            await _end_act(service, request, number, is_done=False)
+        raise
+    await _end_act(service, request, number, is_done=True)
+    return answer
+
+
+async def _end_act(service: Service, request: Request, number: int | None, *, is_done: bool) -> None:
+    """Note the outcome. If the cluster cannot take it, it stays unknown there, and the operator still gets the answer."""
+    log.info(
+        "operator %s: %s was %s", request.operator.name, request.route.name, "done" if is_done else "refused"
+    )
+    if number is not None:
+        await service.try_write(EndAct(number, is_done))
+
+
+async def _record_act(service: Service, request: Request) -> int | None:
+    """Write what the operator is about to do to the replicated log of acts, and return its number. Raises `ProblemError`.
 
     The leader's state decides whether the operator is still listed. While some nodes run a version without the list, the
-    act is only in this node's own log.
+    act is only in this node's own log, and has no number.
     """
     name = request.route.name
-    if request.route.method == "GET" and name not in _LOGGED_READS:
-        return
     fields = request.raw_body if isinstance(request.raw_body, dict) else {}
     subject = " ".join(
         [*request.params.values(), *(str(fields[field]) for field in _SUBJECT_FIELDS if fields.get(field))]
@@ -99,9 +128,9 @@ async def record_act(service: Service, request: Request) -> None:
     log.info("operator %s at %s: %s %s", who.name, address, name, subject)
     command = RecordAct(who.key, who.name, address, name, subject, service.wall_ms())
     if not _can_list_operators(service):
-        return
+        return None
     try:
-        await service.write_idempotent(command)
+        return int((await service.write_idempotent(command)).value)
     except ProblemError as problem:
         if problem.kind is not kinds.OUTCOME_UNKNOWN:
             raise
@@ -174,6 +203,7 @@ async def operators_log(service: Service, request: Request) -> t.OperatorsLogAns
                 address=act.address,
                 action=act.action,
                 subject=act.subject,
+                outcome=queries.act_outcome(service.machine.state, act),
             )
             for act in acts[: request.query_int("limit")]
         ]

@@ -117,9 +117,8 @@ async def enable_user(service: Service, request: Request) -> t.Done:
 
 
 async def delete_user(service: Service, request: Request) -> t.Done:
-    command = DeleteUser(
-        request.params["user"], service.wall_ms(), session_expiry_ms(service), service.token_expiry_ms()
-    )
+    user = request.params["user"]
+    command = DeleteUser(user, service.wall_ms(), session_expiry_ms(service, user), service.token_expiry_ms())
     outcome = await service.write(request, command)
     return t.Done(revision=outcome.revision)
 

@@ -370,7 +370,9 @@ class WatchHub:
                 yield watcher, data
 
     def _is_valid(self, session: SessionClaims) -> bool:
-        return queries.is_session_valid(self._machine.state, session.user, session.session_id, session.epoch)
+        return queries.is_session_valid(
+            self._machine.state, session.user, session.session_id, session.epoch, session.expires_at_ms
+        )
 
 
 def _rights_path(path: str) -> str:

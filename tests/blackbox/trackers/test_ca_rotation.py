@@ -84,3 +84,32 @@ async def test_a_running_client_refuses_a_tracker_with_the_old_key(tmp_path: Pat
             assert (await not_told.status(at=nodes.url("n3"))).node == "n3"
             with pytest.raises(Unavailable, match="certificate"):
                 await told.status(at=nodes.url("n3"))
+
+
+def test_a_node_whose_folder_is_older_than_the_rotation_is_not_ready(tmp_path: Path) -> None:
+    with three_nodes(tmp_path / "trackers") as nodes:
+        nodes.kill("n3")
+        shutil.copytree(nodes.folder("n3"), tmp_path / "copy")
+        nodes.start("n3")
+        nodes.wait_for_quorum(*IDS)
+        nodes.ok("cluster", "ca", "rotate", "--operator", str(nodes.folder("n1")))
+        nodes.kill("n3")
+        shutil.rmtree(nodes.folder("n3"))
+        (tmp_path / "copy").rename(nodes.folder("n3"))
+        nodes.start("n3")
+
+        def check_of_nodes() -> dict[str, str]:
+            folder = str(nodes.folder("n3"))
+            done = nodes.run(
+                "tracker",
+                "doctor",
+                "--data-dir",
+                folder,
+                TRIMARAN_TRACKERS=nodes.url("n3"),
+                TRIMARAN_CA=f"{folder}/ca.pem",
+            )
+            return next(check for check in done.json["checks"] if check["name"] == "nodes")
+
+        wait_for(lambda: "former CA" in check_of_nodes()["detail"], "n3 knows that its CA was replaced")
+        found = check_of_nodes()
+        assert (found["state"], found["detail"].count("former CA")) == ("broken", 1)

@@ -135,6 +135,12 @@ class OneOperatorElsewhere:
     def ca_pem(self) -> str:
         return "the CA's certificate"
 
+    def published_new_ca(self) -> None:
+        return None
+
+    def names(self) -> list[str]:
+        return []
+
     def operator_of(self, connection: object) -> None:
         return None
 

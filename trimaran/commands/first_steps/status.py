@@ -18,7 +18,10 @@ from trimaran.output import Output
 
 TRACKER_SECONDS_MAX = 3.0
 REASONS_SHOWN_MAX = 3
-NO_TRACKER = "No tracker answers. Running downloads continue; sharing and joining must wait."
+NO_TRACKER = (
+    "No tracker answers. Running downloads continue; sharing and joining must wait. "
+    f"If the trackers have moved, ask an admin of your group for a new link, and type: {command_line('join')}"
+)
 
 
 async def status(*, common: CommonOptions = DEFAULTS) -> None:

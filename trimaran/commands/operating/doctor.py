@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from cluster.api.tracker_health import FORMER_CA
 from trimaran.commands.arguments import DataDir
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import tracker_client
@@ -100,6 +101,8 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     advice = "Repair or replace what fails." if unready or not status.has_quorum else ""
     if len(status.nodes) < 3:
         advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
+    if any(node.unready_reason == FORMER_CA for node in status.nodes):
+        state, advice = State.BROKEN, REPLACE
     yield Finding("nodes", state, found, advice)
 
     wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))

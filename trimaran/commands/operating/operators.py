@@ -143,9 +143,9 @@ async def show_log(
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Show what operators did: when, who, and from which address. The latest act is first.
+    """Show what operators did: when, who, from which address, and how it ended. The latest act is first.
 
-    The cluster keeps 10,000 acts. An act is noted before it is carried out, so it may have failed.
+    The cluster keeps 10,000 acts. The outcome is unknown if the node failed meanwhile, or some nodes ran an older version.
     """
     async with operator_client(common, operator) as client:
         answer = await client.operators_log(limit=max(1, limit))
@@ -160,12 +160,13 @@ async def show_log(
                     "address": act.address,
                     "action": act.action,
                     "subject": act.subject,
+                    "outcome": act.outcome,
                 }
                 for act in answer.acts
             ]
         },
         lambda: out.table(
-            ("TIME (UTC)", "OPERATOR", "ADDRESS", "ACT", "OF"),
+            ("TIME (UTC)", "OPERATOR", "ADDRESS", "ACT", "OF", "OUTCOME"),
             [
                 (
                     f"{datetime.fromtimestamp(act.at_ms / 1000, UTC):%Y-%m-%d %H:%M:%S}",
@@ -173,6 +174,7 @@ async def show_log(
                     act.address,
                     act.action.replace("_", " "),
                     act.subject,
+                    act.outcome or "unknown",
                 )
                 for act in answer.acts
             ],

@@ -8,10 +8,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
+from peer.api import Exit, TrimaranError
+from state_machine.hints import command_line
 from state_machine.timestamps import rfc3339
+from trimaran.background.peer import running_peer
+from trimaran.background.tracker import has_tracker, tracker_folder
 from trimaran.commands.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions
+from trimaran.errors import usage_error
 from trimaran.operator_access import note_folder
 from trimaran.output import Output
 
@@ -62,7 +67,7 @@ def inspect(
 
 async def recover(
     *,
-    data_dir: DataDir,
+    data_dir: DataDir = "",
     http: NodeHttp = "",
     raft: NodeRaft = "",
     yes: Yes = False,
@@ -73,12 +78,24 @@ async def recover(
     Stop the node first. If several are left, recover the one with the most data: `trimaran tracker inspect DIR`. Users, groups
     and sign-ins stay, and peers go on by themselves. The other nodes of the old cluster cannot return; invite new ones.
 
+    Without `--data-dir`, it takes the tracker that `trimaran start` or `join` made in this home.
+
     The command refuses while a majority of the old nodes can still work. It can be repeated after an interruption.
     """
     from cluster.node.recovery.new_cluster import recover as recover_node
 
     confirm("The other nodes can never return. Begin a new cluster with this one?", yes=yes)
-    folder = Path(data_dir).expanduser().absolute()
+    home = common.home_folder
+    if not data_dir and not has_tracker(home):
+        raise usage_error("This home has no tracker.", "Name the node's data folder with --data-dir.")
+    folder = Path(data_dir or tracker_folder(home)).expanduser().absolute()
+    if _is_of_home(common, folder) and await running_peer(home) is not None:
+        raise TrimaranError(
+            "The tracker of this home runs. Nothing was done.",
+            exit_code=Exit.CONFLICT,
+            code="conflict",
+            hint=f"Stop it, and then repeat this command. To stop it: {command_line('stop')}",
+        )
     _report(common, await recover_node(folder, _given(http=http, raft=raft), os.environ))
 
 
@@ -122,6 +139,10 @@ async def restore(
         )
 
 
+def _is_of_home(common: CommonOptions, data_dir: Path) -> bool:
+    return data_dir.resolve() == tracker_folder(common.home_folder).resolve()
+
+
 def _given(**options: str) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value}
 
@@ -146,5 +167,9 @@ def _report(common: CommonOptions, cluster: NewCluster) -> None:
     out.note(f"What was changed after {since} is lost.")
     if state.damage:
         out.note(f"The folder was damaged, and what could not be read is lost too. {state.damage}")
+    if _is_of_home(common, config.data_dir):
+        out.note(f"To start it: {command_line('start')}")
+        out.note(f"Then add trackers with: {command_line('invite', '--tracker')}")
+        return
     out.note(f"To start the node: trimaran tracker run --data-dir {config.data_dir}")
     out.note("Then add nodes with: trimaran tracker invite")

@@ -1,0 +1,128 @@
+"""The only node has no clock to compare with. What has ended stays ended, whatever its clock shows for a while."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from testkit.trackers.in_memory import Trackers, running
+from testkit.waiting import until
+
+DAY_SECONDS = 86_400
+
+
+@dataclass
+class Clock:
+    ahead_days: int = 0
+    skipped_seconds: int = 0  # that have passed for the tracker, and not for the test
+
+    def wall_ms(self) -> int:
+        return round((time.time() + self.ahead_days * DAY_SECONDS + self.skipped_seconds) * 1000)
+
+    def monotonic(self) -> float:
+        return time.monotonic() + self.skipped_seconds
+
+
+@pytest.fixture
+def clock() -> Clock:
+    return Clock()
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path, clock: Clock) -> AsyncIterator[Trackers]:
+    changes = {"prune_seconds": 0.02}
+    async with running(tmp_path, changes=changes, wall_ms=clock.wall_ms, monotonic=clock.monotonic) as one:
+        yield one
+
+
+async def next_pruning(trackers: Trackers, clock: Clock) -> None:
+    comparison = trackers[0].machine.comparison  # begins with each pruning, and notes its time
+
+    def has_pruned() -> bool:
+        comparison.work()
+        return comparison.latest is not None and abs(comparison.latest.at_ms - clock.wall_ms()) < 120_000
+
+    await until(has_pruned)
+
+
+async def an_hour_ahead_by(days: int, trackers: Trackers, clock: Clock) -> None:
+    clock.ahead_days = days
+    await next_pruning(trackers, clock)
+    clock.skipped_seconds += 3600
+    await next_pruning(trackers, clock)
+    assert not len(trackers[0].machine.state.revoked_sessions)
+    clock.ahead_days = 0
+
+
+async def counts(trackers: Trackers, session: str) -> bool:
+    return (await trackers.call("GET", "/v1/sessions/current", session=session)).status == 200
+
+
+@pytest.mark.parametrize("end", ["logout", "peer remove", "user deleted"])
+async def test_an_ended_session_stays_ended_and_people_go_on(
+    trackers: Trackers, clock: Clock, end: str
+) -> None:
+    ben, ended = await trackers.user("ben"), await trackers.user("ada")
+    path, session = {
+        "logout": ("/v1/sessions/current", ended),
+        "peer remove": (f"/v1/peers/{await trackers.peer('stolen', ended)}", await trackers.login("ada")),
+        "user deleted": ("/v1/cluster/users/ada", None),
+    }[end]
+    assert (await trackers.call("DELETE", path, session=session)).status == 200
+
+    await an_hour_ahead_by(40, trackers, clock)
+
+    new = await (trackers.user if end == "user deleted" else trackers.login)("ada")
+    assert [await counts(trackers, each) for each in (ended, new, ben)] == [False, True, True]
+
+
+async def test_signing_out_counts_while_the_session_seems_expired(trackers: Trackers, clock: Clock) -> None:
+    ended = await trackers.user("ada")
+    clock.ahead_days = 40
+    await trackers.call("DELETE", "/v1/sessions/current", session=ended)
+    clock.ahead_days = 0
+    assert not await counts(trackers, ended)
+
+    await an_hour_ahead_by(400, trackers, clock)
+    assert not await counts(trackers, ended)
+    assert await counts(trackers, await trackers.login("ada"))
+
+
+async def test_a_peer_that_was_removed_while_the_clock_was_behind_stays_out(
+    trackers: Trackers, clock: Clock
+) -> None:
+    await trackers.user("ada")
+    clock.ahead_days = 2  # the right time in this test
+    stolen = await trackers.login("ada")
+    peer = await trackers.peer("stolen", stolen)
+    clock.ahead_days = 0
+    assert (
+        await trackers.call("DELETE", f"/v1/peers/{peer}", session=await trackers.login("ada"))
+    ).status == 200
+    clock.ahead_days = 2
+    await next_pruning(trackers, clock)
+    clock.skipped_seconds += 29 * DAY_SECONDS
+    await next_pruning(trackers, clock)
+    assert not await counts(trackers, stolen)
+
+
+async def test_tokens_stay_revoked_until_their_time_has_really_passed(
+    trackers: Trackers, clock: Clock
+) -> None:
+    ada = await trackers.user("ada")
+    await trackers.group("crew", ada, {"ben": await trackers.user("ben")})
+    await trackers.call("DELETE", "/v1/groups/crew/members/ben", session=ada)
+
+    async def revoked() -> list[str]:
+        reply = await trackers.call("GET", "/v1/groups/crew/revocations", session=ada)
+        return [row["user"] for row in reply.json["revocations"]]
+
+    clock.ahead_days = 1
+    await next_pruning(trackers, clock)
+    assert await revoked() == ["ben"]
+    await an_hour_ahead_by(1, trackers, clock)
+    assert await revoked() == []

@@ -1,0 +1,28 @@
+"""The log of operators says how each act ended."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from cluster.consensus import MembershipUnknownError
+from testkit.trackers.in_memory import running
+
+
+async def test_acts_are_done_refused_or_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def no_answer(*_: object, **__: object) -> None:
+        raise MembershipUnknownError("no answer in time")
+
+    async with running(tmp_path, 2) as trackers:
+        monkeypatch.setattr(trackers[0].consensus, "remove_node", no_answer)
+        await trackers.user("ben")
+        await trackers.call("PUT", "/v1/cluster/users/ben/disabled")
+        await trackers.call("PUT", "/v1/cluster/users/nobody/disabled")
+        await trackers.call("DELETE", "/v1/cluster/nodes/n2")
+        acts = (await trackers.call("GET", "/v1/cluster/log", node=1)).json["acts"]
+    assert [(act["subject"], act["outcome"]) for act in acts] == [
+        ("n2", None),
+        ("nobody", "refused"),
+        ("ben", "done"),
+    ]

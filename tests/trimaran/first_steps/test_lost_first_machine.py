@@ -1,0 +1,40 @@
+"""Two homes have a tracker each, and the one in which all began is lost."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from peer.home.home import learnt_trackers
+from testkit.people import Person
+from testkit.ports import free_base_port
+from testkit.waiting import until
+
+
+async def test_the_home_that_is_left_recovers_and_members_go_on(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ben, cho = person("ben"), person("cho")
+    ana.answer("group", "create", "crew")
+    link = ana.answer("invite", "crew")["link"]
+    lost = "/".join(link.split("/")[:3])
+    cho.answer("join", link, "--name", "cho")
+    link = ana.answer("invite", "--tracker")["link"]
+    left = ben.answer("join", link, "--name", "ben", "--base-port", str(free_base_port(1)))["address"]
+    await until(
+        lambda: left in learnt_trackers(cho.home, [lost]), 30, "a running member knows the new tracker"
+    )
+    ana.answer("stop")
+
+    await until(
+        lambda: "trimaran tracker recover" in ben.run("status").stdout, 30, "status names the way out"
+    )
+    assert ben.run("tracker", "recover").stderr.endswith("trimaran stop\n")
+    ben.answer("stop")
+    done = ben.run("tracker", "recover")
+    assert done.returncode == 0, done.stderr
+    assert "trimaran start\n" in done.stderr
+    ben.answer("start")
+
+    for member, group in ((ben, "band"), (cho, "choir")):
+        member.answer("group", "create", group)
+        assert member.answer("invite", group)["link"].startswith(f"{left}/")
