@@ -13,10 +13,19 @@ from . import limits
 
 # Control characters (C0, DEL, C1), line and paragraph separators, and invisible characters (zero width,
 # direction), with which one name can be made to look like another.
-_FORBIDDEN: Final = re.compile("[\x00-\x1f\x7f-\x9f/\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]")
+_FORBIDDEN_CHARS: Final = r"\x00-\x1f\x7f-\x9f/\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff"
+_FORBIDDEN: Final = re.compile(f"[{_FORBIDDEN_CHARS}]")
+_EDGE: Final = rf"[^{_FORBIDDEN_CHARS} \xa0\u1680\u2000-\u200a\u202f\u205f\u3000]"  # nor white space
+NAME_SCHEMA: Final = {
+    "pattern": f"^{_EDGE}([^{_FORBIDDEN_CHARS}]*{_EDGE})?$",
+    "not": {"enum": [".", ".."]},
+    "description": "In Unicode normal form C. The length of a file name counts in bytes of UTF-8.",
+}
+"""The rules of `name_fault` as JSON Schema, for the OpenAPI document."""
 _PEER_ID: Final = re.compile(f"[a-z2-7]{{{limits.PEER_ID_CHARS}}}")
 _SHA256: Final = re.compile(f"[0-9a-f]{{{limits.MANIFEST_ID_CHARS}}}")
-_UUID7: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}")
+UUID7_PATTERN: Final = "[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"
+_UUID7: Final = re.compile(UUID7_PATTERN)
 # The present Unicode database differs between versions of Python. This old one is the same in all of them, so
 # nodes agree also during an upgrade.
 _UNICODE: Final = unicodedata.ucd_3_2_0

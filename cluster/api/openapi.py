@@ -9,9 +9,23 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.routes import ROUTES, Access, Route
+from state_machine.names import UUID7_PATTERN
 
 _PARAMETER = re.compile(r"\{(\w+)\}")
 _REF = "#/components/schemas/{name}"
+_PATH_TYPES: dict[str, Any] = {
+    "g": t.GroupName,
+    "user": t.UserName,
+    "name": t.FileName,
+    "peer_id": t.PeerId,
+    "id": t.NodeId,
+}
+_MEDIA_TYPES = {
+    "openapi": "application/json",
+    "download_snapshot": "application/octet-stream",
+    "show_ca": "application/x-pem-file",
+}
+_WHOLE_NUMBER = {"type": "integer", "minimum": 0, "maximum": 10**18 - 1}
 
 _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
     Access.OPEN: [],
@@ -32,7 +46,12 @@ def document(version: str) -> dict[str, Any]:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, references)
     return {
         "openapi": "3.1.0",
-        "info": {"title": "Trimaran tracker", "version": version, "license": {"name": "Apache-2.0"}},
+        "info": {
+            "title": "Trimaran tracker",
+            "description": "Write integers without a fraction: 1, not 1.0.",
+            "version": version,
+            "license": {"name": "Apache-2.0"},
+        },
         "paths": paths,
         "components": {
             "schemas": components,
@@ -58,6 +77,11 @@ def _operation(route: Route, references: dict[type, dict[str, Any]]) -> dict[str
             },
         },
     }
+    if route.name == "ready":
+        operation["responses"]["503"] = {
+            "description": "Why the node is not ready",
+            "content": {"text/plain": {}},
+        }
     if route.body is not None:
         operation["requestBody"] = {
             "required": True,
@@ -82,9 +106,7 @@ def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, 
             "description": "Lines, each with a RelayMessage",
             "content": {"application/x-ndjson": {"schema": references[t.RelayMessage]}},
         }
-    media = {"openapi": "application/json", "download_snapshot": "application/octet-stream"}.get(
-        route.name, "text/plain"
-    )
+    media = _MEDIA_TYPES.get(route.name, "text/plain")
     return {"description": route.summary, "content": {media: {}}}
 
 
@@ -99,7 +121,7 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
             ),
             (
                 "since",
-                {"type": "integer", "minimum": 0},
+                _WHOLE_NUMBER,
                 "Send the events after this revision; default: the present one",
             ),
         ]
@@ -113,10 +135,16 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
             ),
             (
                 "min_revision",
-                {"type": "integer", "minimum": 0},
+                _WHOLE_NUMBER,
                 "Answer only when the node has reached this revision",
             ),
         ]
+    if route.name in ("list_groups", "list_all_groups", "list_users"):
+        parameters.append(("after", {"type": "string"}, "Begin after this name"))
+    if route.name == "list_groups":
+        parameters.append(("own", {"type": "string"}, "With `true`, only the caller's groups"))
+    if route.name == "operators_log":
+        parameters.append(("limit", _WHOLE_NUMBER, "Only so many acts, the latest first"))
     if route.name == "show_swarm":
         parameters.append(
             ("manifest_id", {"type": "string"}, "The version of the file; default: the current one")
@@ -126,7 +154,12 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
 
 def _parameters(route: Route) -> list[dict[str, Any]]:
     parameters: list[dict[str, Any]] = [
-        {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
+        {
+            "name": name,
+            "in": "path",
+            "required": True,
+            "schema": msgspec.json.schema(_PATH_TYPES.get(name, str)),
+        }
         for name in _PARAMETER.findall(route.path)
     ]
     parameters += [
@@ -139,7 +172,7 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
                 "name": "Idempotency-Key",
                 "in": "header",
                 "required": True,
-                "schema": {"type": "string", "format": "uuid"},
+                "schema": {"type": "string", "pattern": f"^{UUID7_PATTERN}$"},
                 "description": "A UUIDv7, new for each request and the same for its repetitions",
             }
         )

@@ -180,12 +180,18 @@ def epoch_of_own_token(token: str) -> int:
 
 
 def verify_session(
-    token: str, keys: Mapping[str, VerifyingKey], now_ms: int, *, skew_ms: int = SKEW_MS
+    token: str,
+    keys: Mapping[str, VerifyingKey],
+    now_ms: int,
+    *,
+    skew_ms: int = SKEW_MS,
+    check_times: bool = True,
 ) -> SessionClaims:
     """Return the content of a valid session. Raises `TokenError`. The caller checks whether the session was revoked."""
     key_id, decoded = _verify(token, keys, now_ms)
     payload = _convert(decoded, _SessionPayload)
-    _check_times(payload.iat, payload.exp, now_ms, skew_ms)
+    if check_times:
+        _check_times(payload.iat, payload.exp, now_ms, skew_ms)
     return SessionClaims(
         user=payload.sub,
         session_id=payload.sid,

@@ -14,16 +14,24 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from state_machine import limits
+from state_machine.names import NAME_SCHEMA
 
-UserName = Annotated[str, Meta(min_length=1, max_length=limits.USER_NAME_CHARS_MAX)]
-GroupName = Annotated[str, Meta(min_length=1, max_length=limits.GROUP_NAME_CHARS_MAX)]
-FileName = Annotated[str, Meta(min_length=1, max_length=limits.FILE_NAME_BYTES_MAX)]
+UserName = Annotated[
+    str, Meta(min_length=1, max_length=limits.USER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+GroupName = Annotated[
+    str, Meta(min_length=1, max_length=limits.GROUP_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+FileName = Annotated[
+    str, Meta(min_length=1, max_length=limits.FILE_NAME_BYTES_MAX, extra_json_schema=NAME_SCHEMA)
+]
 PASSWORD_CHARS_MIN = 8
 Password = Annotated[str, Meta(min_length=PASSWORD_CHARS_MIN, max_length=1024)]
 PeerId = Annotated[str, Meta(pattern=r"^[a-z2-7]{52}$")]
 ManifestId = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
 NodeId = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,62}$")]
 Address = Annotated[str, Meta(min_length=1, max_length=limits.ADDRESS_CHARS_MAX)]
+ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
 
 ROLE = Literal["owner", "admin", "member"]
 KIND = Literal["file", "folder"]
@@ -219,7 +227,7 @@ class QuotasAnswer(Answer, frozen=True, kw_only=True):
 
 
 class InvitationBody(Body, frozen=True, kw_only=True):
-    valid_seconds: int = 7 * 86_400
+    valid_seconds: ValidSeconds = 7 * 86_400
 
 
 class InvitationAnswer(Answer, frozen=True, kw_only=True):
@@ -360,7 +368,7 @@ class GroupLinkBody(Body, frozen=True, kw_only=True):
 
     secret_hash: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]  # hex SHA-256 of the link's secret
     uses: Annotated[int, Meta(ge=1, le=limits.GROUP_LINK_USES_MAX)] = 1
-    valid_seconds: Annotated[int, Meta(ge=1, le=365 * 86_400)] = 7 * 86_400
+    valid_seconds: ValidSeconds = 7 * 86_400
     ask: bool = False
 
 

@@ -23,6 +23,7 @@ from aiohttp.web_exceptions import HTTPException
 
 from cluster.api import problems as kinds
 from cluster.api.routes import BY_NAME, ROUTES, Access, Route
+from cluster.api.tokens import SessionClaims
 from cluster.api.types import Answer
 from cluster.http import files, group_links, groups, health, nodes, swarms, tokens, users, watch
 from cluster.http.operating import ca_rotation, invites, operators, people
@@ -87,7 +88,8 @@ def build_routers(handlers: dict[str, Handler]) -> dict[tuple[str, int], web.Url
     routers: dict[tuple[str, int], web.UrlDispatcher] = {}
     for route in ROUTES:
         router = routers.setdefault((route.method, route.path.count("/")), web.UrlDispatcher())
-        router.add_route(route.method, route.path, handlers[route.name])  # type: ignore[arg-type]
+        path = route.path.replace("}", ":[^/]+}")  # by default, aiohttp matches no name that has a brace
+        router.add_route(route.method, path, handlers[route.name])  # type: ignore[arg-type]
     return routers
 
 
@@ -105,8 +107,9 @@ class Dispatcher:
         self._identified = identified
         self._routers = build_routers(handlers)
         # These routes end the caller's session, so a repeated request arrives with an ended one. Their handlers check it.
-        self._lenient_checks = {
-            "logout": service.sessions.read_at_any_time,
+        self._lenient_checks: dict[str, Callable[[str | None], SessionClaims]] = {
+            # A session that seems expired must end, too: the clock may be wrong.
+            "logout": partial(service.sessions.read, check_times=False),
             "change_password": service.sessions.read,
         }
         settings = service.settings

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from typing import TypeVar
+from urllib.parse import urlsplit
 
 from aiohttp import web
 
@@ -83,11 +84,22 @@ async def _change_membership(change: Awaitable[_A]) -> _A:
 
 async def add_node(service: Service, request: Request) -> t.Done:
     body: t.AddNodeBody = request.body
+    for field, address in (("http", body.http), ("raft", body.raft)):
+        if not _has_host_and_port(address):
+            raise ProblemError(kinds.INVALID, f"{field} needs a host and a port.", field=field)
     node = NodeInfo(body.id, body.raft, body.http, body.key_fingerprint)
     await _change_membership(
         service.consensus.add_node(node, deadline_seconds=service.settings.membership_seconds)
     )
     return t.Done()
+
+
+def _has_host_and_port(address: str) -> bool:
+    try:
+        parts = urlsplit(address if "://" in address else f"//{address}")
+        return bool(parts.hostname and parts.port)
+    except ValueError:
+        return False
 
 
 async def remove_node(service: Service, request: Request) -> t.RemoveNodeAnswer:

@@ -129,7 +129,7 @@ def require_signing(service: Service) -> None:
 
 
 async def logout(service: Service, request: Request) -> t.Done:
-    """End the session. Does nothing when it has ended already."""
+    """End the session, even if it seems expired. Does nothing when it has ended already."""
     # A node that is behind would take a session for ended that was signed after a change of password.
     await service.barrier()
     if not service.sessions.is_valid(request.session):
@@ -189,10 +189,6 @@ async def set_policy(service: Service, request: Request) -> t.Done:
 
 async def create_invitation(service: Service, request: Request) -> t.InvitationAnswer:
     body: t.InvitationBody = request.body
-    if not 0 < body.valid_seconds <= 365 * 86_400:
-        raise ProblemError(
-            kinds.INVALID, "valid_seconds must be 1 to 31536000 (a year).", field="valid_seconds"
-        )
     code, code_hash = new_invitation()
     command = CreateInvitation(code_hash, service.wall_ms() + body.valid_seconds * 1000)
     outcome = await service.write_idempotent(command)

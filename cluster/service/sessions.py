@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-import sys
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -209,25 +208,20 @@ class Sessions:
             raise session_ended()
         return claims
 
-    def read(self, authorization: str | None) -> SessionClaims:
+    def read(self, authorization: str | None, *, check_times: bool = True) -> SessionClaims:
         """Return the content of a session after checking its signature and expiry. Raises `ProblemError`.
 
         The session may have ended by signing out or by a change of password.
         """
-        return self._verify(authorization, self._wall_ms(), self._skew_ms)
-
-    def read_at_any_time(self, authorization: str | None) -> SessionClaims:
-        """Do the same as `read`, without the clock. For signing out: by a right clock, the session may be valid."""
-        return self._verify(authorization, now_ms=0, skew_ms=sys.maxsize)
-
-    def _verify(self, authorization: str | None, now_ms: int, skew_ms: int) -> SessionClaims:
         if authorization is None:
             raise _unauthenticated("The request carries no session.")
         scheme, _, token = authorization.partition(" ")
         if scheme != "Bearer" and scheme.lower() != "bearer":
             raise _unauthenticated("The request carries no bearer session.")
         try:
-            return verify_session(token, self._keys, now_ms, skew_ms=skew_ms)
+            return verify_session(
+                token, self._keys, self._wall_ms(), skew_ms=self._skew_ms, check_times=check_times
+            )
         except TokenError as error:
             detail = _DETAILS.get(error.fault, "The session is not valid.")
             if error.fault is TokenFault.KEY_UNKNOWN:

@@ -71,7 +71,7 @@ class PageServer:
         app.router.add_post("/api/enter", self._enter)
         app.router.add_get("/api/events", self._send_events)
         app.router.add_post("/api/do/{action}", self._do)
-        app.router.add_put("/api/files/{group}/{name}", self._save_copy)
+        app.router.add_put("/api/files/{group:[^/]+}/{name:[^/]+}", self._save_copy)  # names may have braces
         runner = site_runner(app, shutdown_seconds=0.1)
         await runner.setup()
         try:

@@ -256,8 +256,8 @@ async def test_no_session_and_forged_sessions_are_refused_before_anything_else(t
             continue
         _check(route, await _try(trackers, route, None), 401, "no session")
         for why, session in forgeries.items():
-            if route.name == "logout" and why in ("another epoch", "no such user"):
-                continue  # genuine, and ended: there is nothing left to end
+            if route.name == "logout" and why in ("another epoch", "no such user", "expired"):
+                continue  # genuine, so signing out succeeds
             _check(route, await _try(trackers, route, session), 401, why)
         # Also for a group that does not exist, and a body that makes no sense: the session comes first.
         path = SAMPLES[route.name].path.replace("boats", "nothing")

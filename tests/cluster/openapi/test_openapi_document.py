@@ -1,0 +1,145 @@
+"""Schemathesis sends right and wrong requests to a real tracker, and compares the answers with its OpenAPI document.
+
+`schemathesis.toml` has the bounds and the seed. `schemathesis_hooks.py` explains the findings that are no faults.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from cluster.api import certificates
+from cluster.api.routes import ROUTES, Access
+from cluster.api.types import FileBody
+from state_machine.names import NAME_SCHEMA, name_fault
+from testkit.trackers.in_memory import PASSWORD, file_body, running
+from testkit.trackers.processes import Trackers
+
+HERE = Path(__file__).parent
+# Rate limits would answer in place of the handlers, and hashes would take most of the time.
+SETTINGS = {
+    "USER_CHANGES_PER_SECOND": 10_000,
+    "REGISTRATIONS_PER_ADDRESS": 10_000,
+    "ATTEMPTS_PER_ADDRESS": 10_000,
+    "ATTEMPTS_PER_ACCOUNT": 10_000,
+    "HASH_MEMORY_KIB": 8,
+}
+# The answers of these routes never end. Only their refusals are tried, by the stranger.
+STREAMS = {"watch", "relay_peer"}
+
+
+def routes(*accesses: Access) -> set[str]:
+    return {route.name for route in ROUTES if route.access in accesses}
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    trackers = Trackers(tmp_path / "trackers", 1)
+    try:
+        trackers.nodes["n1"].start(
+            os.environ | {f"TRIMARAN_SERVICE_{name}": str(value) for name, value in SETTINGS.items()}
+        )
+        await trackers.until_ready("n1")
+        yield trackers
+    finally:
+        await trackers.close()
+
+
+async def populate(trackers: Trackers) -> dict[str, str]:
+    """Make what the hooks name, so that requests get past "not found". Return variables for Schemathesis."""
+    client = trackers.client()
+    for user in ("ana", "ben"):
+        await client.register(user, PASSWORD)
+    session, of_ben = [(await client.login(user, PASSWORD)).session for user in ("ana", "ben")]
+    ana, key = client.as_session(session), certificates.new_key()
+    peer_id = certificates.peer_id_of_key(key.public_key())
+    await ana.put_peer(peer_id, certificates.make_request(key, peer_id))
+    await ana.create_group("crew")
+    await ana.publish_file("crew", "film", FileBody(**file_body()))
+    await client.as_session(of_ben).request_join("crew")
+    return {
+        "SESSION": session,
+        "PEER_ID": peer_id,
+        "MANIFEST_ID": file_body()["manifest_id"],
+    }
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("caller", ["stranger", "user", "operator"])
+async def test_the_tracker_does_what_its_document_says(
+    trackers: Trackers, tmp_path: Path, caller: str
+) -> None:
+    variables = await populate(trackers)
+    node = trackers.nodes["n1"]
+    folder = node.config.folder
+
+    async def run(names: set[str], *options: str) -> None:
+        command = [
+            sys.executable,
+            "-m",
+            "schemathesis.cli",
+            f"--config-file={HERE / 'schemathesis.toml'}",
+            "run",
+        ]
+        command += [f"{node.url}/openapi.json", f"--tls-verify={folder.ca}", *options]
+        command += [f"--include-operation-id={name}" for name in sorted(names)]
+        environment = (
+            os.environ
+            | variables
+            | {"PYTHONHASHSEED": "0", "SCHEMATHESIS_HOOKS": str(HERE / "schemathesis_hooks.py")}
+        )
+        done = await asyncio.to_thread(
+            subprocess.run, command, cwd=tmp_path, env=environment, capture_output=True, text=True
+        )
+        print(done.stdout, done.stderr)
+        assert done.returncode == 0
+        assert f"Tested: {len(names)}" in done.stdout
+
+    if caller == "stranger":
+        await run(routes(Access.OPEN, Access.INVITE))
+        await run(
+            routes(Access.SESSION, Access.OPERATOR), "--phases=fuzzing", "--mode=positive", "--max-examples=1"
+        )
+    elif caller == "user":
+        header = f"--header=Authorization: Bearer {variables['SESSION']}"
+        await run(routes(Access.SESSION) - STREAMS - {"logout"}, header)
+        ana = trackers.client().as_session(variables["SESSION"])
+        await ana.show_file("crew", "film")  # the rights lasted
+        await run({"logout"}, header)
+    else:
+        await run(
+            routes(Access.OPERATOR),
+            f"--request-cert={folder.operator}",
+            f"--request-cert-key={folder.operator_key}",
+        )
+        await trackers.client(operator=True).operators_log()  # the rights lasted
+    assert "Traceback" not in node.log.read_text()
+
+
+def test_the_document_allows_the_characters_in_names_that_the_rules_allow() -> None:
+    pattern = re.compile(str(NAME_SCHEMA["pattern"]))
+    for character in map(chr, range(0x10000)):
+        for name in (f"{character}0", f"0{character}0", f"0{character}"):
+            fault = name_fault(name, "name")
+            assert (pattern.fullmatch(name) is not None) == (fault is None or "normal form" in fault), name
+
+
+async def test_every_printable_character_of_a_name_passes_through_a_path(tmp_path: Path) -> None:
+    async with running(tmp_path) as trackers:
+        ana = await trackers.user("ana")
+        await trackers.group("crew", ana)
+        for name in (f"a{chr(code)}z" for code in range(32, 127) if chr(code) != "/"):
+            reply = await trackers.call(
+                "PUT", f"/v1/groups/crew/files/{quote(name)}", body=file_body(), session=ana
+            )
+            assert reply.status == 200, (name, reply.code)
+            assert reply.json["file"]["name"] == name
