@@ -5,7 +5,8 @@ BIN := $(VENV)/bin
 FILE ?=
 SEEDS ?= 1000
 RUNS ?= 1000
-JOBS ?= 2
+# Tests wait about as long as they compute, so four workers suit two cores.
+JOBS ?= 4
 HOURS ?= 1
 SECONDS ?= 60
 SEED ?=

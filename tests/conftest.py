@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Generator
 from typing import TYPE_CHECKING
@@ -16,6 +17,9 @@ if TYPE_CHECKING:
 # On a busy machine any example takes longer than hypothesis likes; hanging is what pytest-timeout is for.
 settings.register_profile("no-deadline", deadline=None)
 settings.load_profile("no-deadline")
+
+# No test needs a public CA, and loading them is a tenth of the start of each process that imports aiohttp.
+os.environ["SSL_CERT_FILE"] = os.devnull
 
 ONE_WORKER = (  # real processes, set up once for the file
     "tests/blackbox/links/test_stock_clients.py",

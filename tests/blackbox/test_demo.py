@@ -56,6 +56,7 @@ def test_the_demo_does_what_it_tells(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.slow
 def test_ctrl_c_stops_everything_it_started(tmp_path: Path) -> None:
     source = tmp_path / "folder"
     source.mkdir()

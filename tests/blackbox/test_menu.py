@@ -204,6 +204,7 @@ def test_from_nothing_to_a_shared_file(
     assert PASSWORD not in menu.seen
 
 
+@pytest.mark.slow
 def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
     cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
@@ -235,6 +236,7 @@ def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
     assert "Create an account" in menu.expect("What would you like to do")
 
 
+@pytest.mark.slow
 def test_the_menu_offers_to_replace(
     cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:

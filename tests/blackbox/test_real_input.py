@@ -31,7 +31,7 @@ EACH_SEEDERS_RATE = (
 )  # small files are over before the scheduler of a busy machine is fair
 SWARM_BYTES = 256 * MIB if FULL else 64 * MIB
 
-pytestmark = pytest.mark.timeout(900 if FULL else 240)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900 if FULL else 240)]
 
 
 def random_file(path: Path, size_bytes: int) -> Path:

@@ -7,31 +7,13 @@ enters where the installed command enters. `TRIMARAN_INSTALLED=1` (or TRIMARAN_F
 
 from __future__ import annotations
 
-import multiprocessing
 import os
 import sys
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-_LOADED = [
-    *(
-        "trimaran.cli.main",
-        "trimaran.cli.command_tree",
-        "trimaran.commands.accounts",
-        "trimaran.commands.groups",
-        "trimaran.commands.files",
-    ),
-    *(
-        "trimaran.commands.downloads",
-        "trimaran.commands.operating.cluster",
-        "trimaran.commands.peer",
-        "peer.session.local",
-        "cluster.client.client",
-    ),
-]
-_context = multiprocessing.get_context("forkserver")
-_context.set_forkserver_preload(_LOADED)
+from testkit.fork_server import FORK_SERVER
 
 
 def run_warm(
@@ -41,7 +23,7 @@ def run_warm(
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "in").write_text(stdin)
-        process = _context.Process(
+        process = FORK_SERVER.Process(
             target=_enter, args=(argv, dict(environment), str(folder), str(Path.cwd()))
         )
         process.start()

@@ -26,8 +26,7 @@ from peer.session.local import open_session
 from testkit.peers.processes import PASSWORD
 from testkit.waiting import until
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
-
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 WITNESSES = 3
 
 

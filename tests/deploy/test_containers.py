@@ -32,6 +32,7 @@ def stateful_set() -> list[dict[str, str]]:
 
 
 @pytest.mark.parametrize("nodes", [compose(), stateful_set()], ids=["compose", "kubernetes"])
+@pytest.mark.slow
 def test_three_nodes_find_each_other(nodes: list[dict[str, str]], tmp_path: Path) -> None:
     folders = {"/first/node": f"{tmp_path}/0", "/operator": f"{tmp_path}/operator"}
     environments = [

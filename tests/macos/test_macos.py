@@ -38,6 +38,7 @@ def content(folder: Path) -> dict[str, bytes | None]:
     }
 
 
+@pytest.mark.slow
 def test_a_folder_and_its_new_version_reach_another_peer(people: list[Person], tmp_path: Path) -> None:
     ana, ben = people
     album = tmp_path / "album"

@@ -35,6 +35,8 @@ from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
 
+pytestmark = pytest.mark.slow
+
 SMALL = {
     "VERSIONS_PER_FILE_MAX": 2,
     "GROUP_LOG_ENTRIES_MAX": 6,

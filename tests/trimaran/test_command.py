@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import resource
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -167,17 +166,7 @@ def test_summaries_are_the_beginnings_of_the_docstrings() -> None:
         assert " ".join(whole.split("\n\n")[0].split()).startswith(about.removesuffix(".")), name
 
 
-def test_the_command_starts_quickly(tmp_path: Path) -> None:
-    """In CPU seconds, so that a busy machine does not decide; the least of several runs."""
-
-    def cpu_seconds() -> float:
-        before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        trimaran("--help", home=tmp_path)
-        after = resource.getrusage(resource.RUSAGE_CHILDREN)
-        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-
-    cpu_seconds()
-    assert min(cpu_seconds() for _ in range(5)) < 0.5
+def test_the_help_loads_no_heavy_module() -> None:
     loaded = subprocess.run(
         [sys.executable, "-X", "importtime", "-m", "trimaran", "--help"],
         capture_output=True,

@@ -7,6 +7,7 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 from rig import Person, Process, running_cluster, wait_for
 
 from cluster.api import certificates
@@ -14,6 +15,8 @@ from peer.api import TrimaranError
 from peer.trackerless.fallback import load_fallback
 from peer.trackerless.keys import LinkKeys
 from testkit.ports import free_ports
+
+pytestmark = pytest.mark.slow
 
 
 def secret_of(person: Person) -> bytes:

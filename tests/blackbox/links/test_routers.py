@@ -14,6 +14,8 @@ from testkit.people import Person, first_answer
 from testkit.processes import wait_until
 from testkit.routers import OUTSIDE, behind, forwards_a_port, opening_ports, received_from_outside
 
+pytestmark = pytest.mark.slow
+
 UPLINK_BYTES_PER_SECOND = 5_000_000
 
 

@@ -22,6 +22,7 @@ GETTERS = 8
 
 
 @pytest.mark.parametrize("way", ["address", "lan", "dht"])
+@pytest.mark.slow
 def test_eight_people_get_a_folder_whose_sender_leaves_after_the_first_copy(way: str, tmp_path: Path) -> None:
     folder = tmp_path / "Für 100% Elise"
     (folder / "sub").mkdir(parents=True)

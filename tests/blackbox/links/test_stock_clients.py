@@ -20,6 +20,8 @@ from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
 from testkit.processes import Process, wait_until
 
+pytestmark = pytest.mark.slow
+
 FILE, FOLDER = "film ü 100%.bin", "Für 50% Elise"
 CONTENT = {name: os.urandom(700_001) for name in (FILE, f"{FOLDER}/a ü%20.bin", f"{FOLDER}/in ü/50% off")}
 ARIA2 = ("aria2c", "--no-conf", "--seed-time=0", "--enable-dht=false")

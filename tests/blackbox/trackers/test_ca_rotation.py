@@ -13,6 +13,8 @@ from rig import PASSWORD, Person, wait_for
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 
+pytestmark = pytest.mark.slow
+
 
 def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path: Path) -> None:
     with three_nodes(tmp_path / "trackers") as nodes:

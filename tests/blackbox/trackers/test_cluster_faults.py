@@ -19,6 +19,7 @@ def fresh(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.slow
 def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluster, tmp_path: Path) -> None:
     ana = Person(fresh.options, tmp_path / "ana", "ana")
     ana.ok("register", "ana")
@@ -85,6 +86,7 @@ def test_an_operator_sees_the_cluster_when_the_own_node_is_down(fresh: Cluster) 
     assert no_quorum.json["nodes"][2]["reason"] == "no quorum"
 
 
+@pytest.mark.slow
 def test_a_node_joins_by_invite_and_leaves(tmp_path: Path) -> None:
     port = free_base_port(3)
     first, second = tmp_path / "one", tmp_path / "two"

@@ -7,9 +7,12 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
 from rig import COMMAND, Process, run, wait_for
 
 from testkit.ports import free_ports
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> None:

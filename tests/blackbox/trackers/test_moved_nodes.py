@@ -5,8 +5,11 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+import pytest
 from nodes import IDS, Nodes, three_nodes
 from rig import Process, run, wait_for
+
+pytestmark = pytest.mark.slow
 
 
 def test_nodes_whose_addresses_change_are_found_again(tmp_path: Path) -> None:

@@ -15,6 +15,8 @@ from rig import Process, wait_for
 
 from testkit.ports import free_base_port
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:

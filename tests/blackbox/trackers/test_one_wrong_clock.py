@@ -9,6 +9,8 @@ import pytest
 from nodes import three_nodes
 from rig import Process
 
+pytestmark = pytest.mark.slow
+
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 
 

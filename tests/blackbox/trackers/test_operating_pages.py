@@ -11,9 +11,12 @@ import shlex
 import shutil
 from pathlib import Path
 
+import pytest
 from rig import Person, Process, run, wait_for
 
 from testkit.ports import free_base_port
+
+pytestmark = pytest.mark.slow
 
 PAGES = Path(__file__).parents[3] / "docs" / "operating"
 

@@ -14,6 +14,8 @@ from rig import wait_for
 from cluster.api import certificates
 from cluster.node.certificates.authority import ClusterAuthority
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:

@@ -13,6 +13,8 @@ from rig import Process, wait_for
 
 from cluster.api.snapshot_file import SnapshotFile, encode
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:

@@ -22,6 +22,8 @@ from state_machine.levels import FIRST_LEVEL, LEVEL
 from testkit import earlier_build
 from testkit.ports import free_base_port
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def earlier(tmp_path: Path) -> dict[str, str]:

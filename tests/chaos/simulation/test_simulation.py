@@ -84,6 +84,7 @@ MUST_BITE = (
 
 
 @pytest.mark.timeout(400)
+@pytest.mark.slow
 def test_sixty_seeds_hold_and_every_fault_bites() -> None:
     failed, bites, acknowledged = [], dict.fromkeys(MUST_BITE, 0), 0
     for result in run_many(range(60), SECONDS):
@@ -98,6 +99,7 @@ def test_sixty_seeds_hold_and_every_fault_bites() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(WITHOUT))
+@pytest.mark.slow
 def test_without_one_correction_a_run_fails(name: str) -> None:
     first = FIRST_LOOK[name]
     seeds = [first, *(seed for seed in range(60) if kind_of(seed) == kind_of(first)), *range(60)]

@@ -123,6 +123,7 @@ async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
         assert await group_names(again) >= names | {"hulls"}
 
 
+@pytest.mark.slow
 async def test_a_rolling_restart_fails_no_request(trackers: Trackers) -> None:
     me = await sign_in(trackers.client())
     writers = [Writer(me, "a"), Writer(await sign_in(trackers.client(), "bob"), "b")]

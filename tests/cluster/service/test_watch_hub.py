@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import timeit
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -312,10 +313,12 @@ def test_coming_back_after_a_moment_costs_nothing_of_the_history() -> None:
     history = WatchHistory(SETTINGS, floor=0)
     for revision in range(1, 10_001):
         history.add(Change(revision, (Event("t", "/groups/g", None),)))
-    began = time.thread_time()
-    for _ in range(1_000):
-        assert len(history.after(9_999)) == 1
-    assert time.thread_time() - began < 0.05
+    assert len(history.after(9_999)) == 1
+
+    def cpu_seconds(revision: int) -> float:
+        return min(timeit.repeat(lambda: history.after(revision), timer=time.thread_time, number=10))
+
+    assert cpu_seconds(9_999) < cpu_seconds(0) / 20
 
 
 def test_a_large_change_costs_little_for_each_watcher() -> None:

@@ -64,6 +64,7 @@ def test_a_full_disk_is_reported_and_writes_succeed_when_there_is_room_again(tmp
 
 @pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="mounting a small disk needs root")
 @pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
+@pytest.mark.slow
 def test_commands_report_a_full_disk_and_work_when_there_is_room_again(tmp_path: Path, kind: str) -> None:
     """On a file system with small blocks, a full disk must not kill the process (see `StateDatabase`)."""
     small, image = tmp_path / "small", tmp_path / "image"

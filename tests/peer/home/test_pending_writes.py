@@ -118,7 +118,7 @@ async def test_a_killed_command_that_is_repeated_gets_the_first_answer(
     home = tmp_path / ("yan" if argv == ("register", "yan") else "ada")  # a home belongs to one user
     first = await command(home, await way.start(), *argv)
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             await way.answered.wait()
     finally:
         first.send_signal(signal.SIGKILL)

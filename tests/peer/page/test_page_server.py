@@ -86,7 +86,7 @@ async def test_every_request_of_another_user_of_the_machine_is_refused(
     ana: LocalSession, http: aiohttp.ClientSession, host: str
 ) -> None:
     if ":" in host and not socket.has_dualstack_ipv6():
-        pytest.skip("needs IPv6")
+        pytest.skip("optional: needs IPv6")
     address = asyncio.get_running_loop().create_future()
     welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: ana.open_page()))
     first, page = Client(http, await address), Client(http, await ana.open_page())

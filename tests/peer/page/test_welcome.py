@@ -6,8 +6,12 @@ import os
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from testkit.browser import Browser, take_picture
 from testkit.people import Person, first_answer
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_file_goes_from_one_newcomer_to_another_by_the_page_alone(

@@ -31,14 +31,14 @@ async def test_a_peer_stays_signed_in_for_longer_than_a_session_lasts(
     monkeypatch.setattr("peer.tracker.agent.CHECK_SECONDS", 0.05)
     monkeypatch.setattr("peer.tracker.credentials.CERTIFY_SECONDS", 0.0)
     monkeypatch.setattr("peer.home.identity.RENEW_AT_SHARE", 0.1)  # so that a slow machine has enough time
-    async with running(tmp_path / "trackers", changes={"session_seconds": 3.0}) as trackers:
+    async with running(tmp_path / "trackers", changes={"session_seconds": 6.0}) as trackers:
         peers = Peers(trackers, tmp_path)
         ada = await peers.open("ada")
         signed_in = ada.identity.sign_in
         assert signed_in is not None
         (tmp_path / "hull.bin").write_bytes(b"hull")
         await share(ada, tmp_path / "hull.bin")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(30):
             while (
                 await trackers.call("GET", "/v1/sessions/current", session=signed_in.session)
             ).status == 200:

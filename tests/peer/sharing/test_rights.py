@@ -320,19 +320,20 @@ async def until_state(session: LocalSession, state: State) -> None:
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_downloads_continue_while_signing_keys_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In this test, signing keys live for a second and a half, and tokens for four seconds. So each new token has
+    """In this test, signing keys live for a second and a half, and tokens for ten seconds. So each new token has
     another key."""
     monkeypatch.setattr("cluster.service.service._KEY_SECONDS", 0.1)
-    changes = {"token_seconds": 4.0, "signing_key_seconds": 1.5, "session_seconds": 600.0}
+    changes = {"token_seconds": 10.0, "signing_key_seconds": 1.5, "session_seconds": 600.0}
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(16 << 20))
     async with running(tmp_path / "trackers", 2, changes=changes) as trackers:
         peers = Peers(trackers, tmp_path)
         try:
-            ada, ben = await peers.open("ada", up_bytes_per_second=2 << 20), await peers.open("ben")
+            ada, ben = await peers.open("ada", up_bytes_per_second=512 << 10), await peers.open("ben")
             await share(ada, source)
             engine = ada.engine
             assert engine is not None
@@ -348,11 +349,14 @@ async def test_downloads_continue_while_signing_keys_change(
 
             monkeypatch.setattr(engine.authorizer, "check", counted)
             getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there"))
+            await until(lambda: ben.engine and ben.engine.agent.credentials.token("boats"))
             keys_used: set[str] = set()
             reasons: set[str] = set()
             async with asyncio.timeout(60):
                 while not getting.done():
-                    keys_used |= {jwt.get_unverified_header(token_of(ben))["kid"]} if ben.engine else set()
+                    keys_used |= {jwt.get_unverified_header(token_of(ben))["kid"]}
+                    if len(keys_used) >= 3:
+                        engine.set_limits(Limits())
                     # At its start a download may wait for peers, but never for a token.
                     reasons |= {row.reason for row in await ben.ps() if row.state is State.WAITING}
                     await asyncio.sleep(0.05)

@@ -236,6 +236,7 @@ TOKEN_SECONDS = 1800.0  # as trackers give them
 
 
 @pytest.mark.parametrize("minutes", [10, 60])
+@pytest.mark.slow
 def test_downloads_continue_without_trackers_until_their_tokens_expire(minutes: int) -> None:
     """A peer that knows one other peer finds the rest through it. Ten minutes without trackers delay no download. In an hour all
     tokens expire: then every download waits, and continues when a tracker answers."""

@@ -7,11 +7,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from testkit.people import Person
 from testkit.ports import free_ports
 from testkit.waiting import until
 
 
+@pytest.mark.slow
 async def test_a_followed_group_survives_what_people_do(
     ana: Person, person: Callable[[str], Person], tmp_path: Path
 ) -> None:

@@ -89,6 +89,7 @@ def test_a_link_is_not_sent_to_other_trackers_that_an_option_names(link_to_crew:
     assert (code, "belongs to another cluster" in message) == (5, True)
 
 
+@pytest.mark.slow
 def test_a_home_belongs_to_two_clusters(
     ana: Person, link_to_crew: str, person: Callable[[str], Person], tmp_path: Path
 ) -> None:

@@ -11,6 +11,7 @@ from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
 
 
+@pytest.mark.slow
 def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], Person]) -> None:
     ben, cho = person("ben"), person("cho")
     for each in (ben, cho):

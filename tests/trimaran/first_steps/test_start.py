@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from cluster.node.certificates.renewal import change_host
 from cluster.node.config import load_config
 from testkit.people import Person
@@ -49,6 +51,7 @@ def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callabl
     assert dan.answer("status")["signed_in"] is False
 
 
+@pytest.mark.slow
 def test_the_address_that_works_is_kept_and_the_status_names_what_waits(
     person: Callable[[str], Person], tmp_path: Path
 ) -> None:
@@ -121,6 +124,7 @@ def let_session_expire(home: Path) -> None:
     file.write_text(json.dumps(json.loads(file.read_text()) | {"expires_at": "2020-01-01T00:00:00Z"}))
 
 
+@pytest.mark.slow
 def test_the_peer_signs_in_after_a_long_absence_but_does_not_bring_back_a_deleted_user(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
@@ -139,6 +143,7 @@ def test_the_peer_signs_in_after_a_long_absence_but_does_not_bring_back_a_delete
     assert "ben" not in ana.run("cluster", "users", "list", *operator).stdout
 
 
+@pytest.mark.slow
 def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
@@ -150,6 +155,7 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
     assert dev.answer("start")["started"]
 
 
+@pytest.mark.slow
 def test_a_link_with_a_new_address_reaches_the_running_peer(
     ana: Person, person: Callable[[str], Person]
 ) -> None:

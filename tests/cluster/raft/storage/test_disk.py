@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import multiprocessing
 import os
 import re
 import resource
@@ -13,7 +12,6 @@ import sys
 import tempfile
 import threading
 from collections.abc import Iterator
-from multiprocessing.context import ForkServerContext
 from pathlib import Path
 
 import disk_life
@@ -26,6 +24,7 @@ from cluster.raft.runtime import AsyncioRuntime
 from cluster.raft.storage.journal import Journal
 from cluster.raft.storage.journal_format import Identity
 from cluster.raft.storage.snapshot_store import SnapshotStore
+from testkit.fork_server import FORK_SERVER
 
 IDENTITY = Identity("n1", "c1")
 
@@ -222,17 +221,6 @@ async def test_out_of_descriptors_a_new_segment_waits_for_one(tmp_path: Path) ->
     disk.close()
 
 
-@pytest.fixture(scope="module")
-def processes() -> Iterator[ForkServerContext]:
-    """Processes that need not import everything anew."""
-    context = multiprocessing.get_context("forkserver")
-    with pytest.MonkeyPatch.context() as patch:
-        # 3.11's fork server looks for what it is to preload on the environment's path only.
-        patch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
-        context.set_forkserver_preload(["disk_life"])
-        yield context
-
-
 @pytest.fixture
 def quick_folder() -> Iterator[Path]:
     """In memory where there is such a place: a kill leaves there what it leaves elsewhere, and syncs are free."""
@@ -241,12 +229,10 @@ def quick_folder() -> Iterator[Path]:
         yield Path(folder)
 
 
-def live(
-    processes: ForkServerContext, folder: Path, point: str, rounds: int
-) -> tuple[int | None, list[tuple[int, int]], tuple[int, int]]:
+def live(folder: Path, point: str, rounds: int) -> tuple[int | None, list[tuple[int, int]], tuple[int, int]]:
     """(exit status, what it said was synced, what it had found at its start), as (index, term)."""
     output = folder.with_suffix(".txt")
-    process = processes.Process(target=disk_life.run, args=(folder, output, point, rounds))
+    process = FORK_SERVER.Process(target=disk_life.run, args=(folder, output, point, rounds))
     process.start()
     process.join(60)
     assert process.exitcode in (0, EXIT_STATUS), "it failed: see its output"
@@ -258,21 +244,19 @@ def live(
 
 
 @pytest.mark.parametrize("name", kill_point_names())
-def test_killed_at_any_step_nothing_synced_is_lost(
-    quick_folder: Path, name: str, processes: ForkServerContext
-) -> None:
+def test_killed_at_any_step_nothing_synced_is_lost(quick_folder: Path, name: str) -> None:
     folder = quick_folder / "data"
     promised = (0, 0)
     died = False
     for nth in (1, 4):
         if name.startswith("journal.truncate"):
-            live(processes, folder, "journal.append:5", 9)  # leaves a tail to cut
-        status, synced, found = live(processes, folder, f"{name}:{nth}", 9)
+            live(folder, "journal.append:5", 9)  # leaves a tail to cut
+        status, synced, found = live(folder, f"{name}:{nth}", 9)
         died |= status == EXIT_STATUS
         if status == 0 or found != (0, 0):
             assert found >= promised, "what was promised in an earlier life is gone"
         promised = max([promised, *synced])
-    status, _, found = live(processes, folder, "", 1)
+    status, _, found = live(folder, "", 1)
     assert status == 0
     assert found[0] >= promised[0]
     assert found[1] >= promised[1]
