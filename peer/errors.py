@@ -15,6 +15,7 @@ from typing import Final
 from cluster.api import problems
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from peer.api import Exit, TrimaranError
+from state_machine.hints import command_line
 
 _EXIT_BY_CODE: Final = {
     "over-limit": Exit.CONFLICT,
@@ -46,7 +47,7 @@ _HINT_BY_CODE: Final = {
 _HINT_BY_ADVICE: Final = {  # only where the tracker gave the general advice of the error's kind
     problems.INVALID.advice: "Correct it and try again. Nothing was done.",
     problems.NO_SUCH_ROUTE.advice: "Nothing was done. Check the names. If they are right, a tracker "
-    "may need an upgrade. See the versions: trimaran cluster status",
+    f"may need an upgrade. See the versions: {command_line('cluster status')}",
     problems.INTERNAL.advice: "See what is there now, and run the command again if it is still wanted; the "
     "tracker's log has the details.",
 }
@@ -60,7 +61,7 @@ def translate_tracker_error(error: TrackerError) -> TrimaranError:
         exit_code = _EXIT_BY_STATUS.get(status, Exit.CLUSTER_UNAVAILABLE)
     hint = sentence(_hint(error))
     if not hint and exit_code is Exit.CLUSTER_UNAVAILABLE:
-        hint = "Look at the nodes with: trimaran cluster status"
+        hint = f"Look at the nodes with: {command_line('cluster status')}"
     message = sentence(error.message)
     return TrimaranError(message, exit_code=exit_code, code=error.code, outcome=error.outcome, hint=hint)
 
@@ -84,7 +85,7 @@ def sentence(text: str) -> str:
     if re.match(r"[a-z]+([ ,;']|: )", text):
         text = text[0].upper() + text[1:]
     # A user copies the command, so no full stop follows it.
-    ends_in_command = "trimaran " in text.partition(": ")[2]
+    ends_in_command = ": trimaran " in text
     return text if not text or text[-1] in ".!?" or ends_in_command else f"{text}."
 
 
@@ -109,7 +110,8 @@ def not_signed_in(hint: str = "") -> TrimaranError:
         "Nobody is signed in on this peer.",
         exit_code=Exit.DENIED,
         code="unauthenticated",
-        hint=hint or "Sign in: trimaran login USER (or make an account: trimaran register USER)",
+        hint=hint
+        or f"Make an account with `{command_line('register', 'USER')}`, or sign in: {command_line('login', 'USER')}",
     )
 
 
@@ -120,7 +122,7 @@ def in_quarantine(group: str, peer_id: str) -> TrimaranError:
         exit_code=Exit.DENIED,
         code="quarantined",
         hint="What was fetched is kept. Check this machine's disk and memory, then ask an admin of the group: "
-        f"trimaran group quarantine {group} --lift {peer_id}",
+        f"{command_line('group quarantine', group, lift=peer_id)}",
     )
 
 

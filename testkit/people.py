@@ -1,4 +1,4 @@
-"""People who type commands in homes of their own, as processes, without any variable or option but the home."""
+"""People who type commands in homes of their own, as processes. They inherit no setting of Trimaran."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pty
 import subprocess
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -24,18 +24,19 @@ class Person:
     home: Path
     python_path: str = str(ROOT)  # where Python looks for modules first
     host: Host = LOOPBACK
+    variables: dict[str, str] = field(default_factory=dict)
 
     @property
-    def _environment(self) -> dict[str, str]:
+    def environment(self) -> dict[str, str]:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-        return clean | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path}
+        return clean | self.variables | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path}
 
     def start(self, *words: str) -> Process:
         """Start a command with `--json`, and with a user's folder of its own. The caller ends it."""
         return Process(
             [sys.executable, "-m", "trimaran", *words, "--json"],
             self.home.with_suffix(f".{words[0]}.log"),
-            environment=self._environment | {"HOME": str(self.home.with_suffix(".user"))},
+            environment=self.environment | {"HOME": str(self.home.with_suffix(".user"))},
             prefix=self.host.prefix,
         )
 
@@ -44,7 +45,7 @@ class Person:
         return subprocess.run(
             [*self.host.prefix, sys.executable, "-m", "trimaran", *words],
             input=stdin,
-            env=self._environment,
+            env=self.environment,
             cwd=self.home.parent,
             capture_output=True,
             text=True,
@@ -57,7 +58,7 @@ class Person:
         ours, theirs = pty.openpty()
         with subprocess.Popen(
             [sys.executable, "-m", "trimaran", *words],
-            env=self._environment | {"TERM": "xterm"},
+            env=self.environment | {"TERM": "xterm"},
             cwd=self.home.parent,
             stdin=theirs,
             stdout=theirs,

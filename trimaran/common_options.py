@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Group, Parameter
 
+from state_machine.hints import command_line
+
 from .errors import usage_error
 from .values import parse_host_port, parse_rate, parse_urls
 
@@ -114,8 +116,8 @@ def peer_settings(
     if not trackers:
         raise usage_error(
             "No tracker is known.",
-            "To begin: trimaran start. If you were sent a link: trimaran join. "
-            "Or name a cluster's nodes once with --trackers URL,URL,URL (or TRIMARAN_TRACKERS).",
+            f"If you were sent a link, use `{command_line('join')}`. If you know a cluster, name its nodes once with "
+            f"--trackers URL,URL,URL (or TRIMARAN_TRACKERS). To begin your own: {command_line('start')}",
         )
     plain = [url for url in trackers if url.startswith("http:")]
     if plain and not common.insecure:

@@ -14,6 +14,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from state_machine.hints import command_line
+
 if TYPE_CHECKING:
     from peer.api import TrimaranError
 
@@ -93,7 +95,7 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
         has_no_node = error.field == "node_id"
         return usage_error(
             message,
-            "Name an existing node's data folder with --data-dir. To make a new node: trimaran tracker init --node-id ID"
+            f"Name an existing node's data folder with --data-dir. To make a new node: {command_line('tracker init', data_dir='DIR', node_id='ID')}"
             if has_no_node
             else "",
         )

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from peer.api import Exit, TrimaranError
+from state_machine.hints import command_line
 
 from .common_options import CommonOptions
 from .connections import tracker_client
@@ -26,7 +27,9 @@ if TYPE_CHECKING:
     from cluster.client.client import TrackerClient
 
 _NOTE = "tracker-folder"
-_NEW_OPERATOR = "Make a new one on the machine of any member: trimaran tracker operator new --data-dir DIR"
+_NEW_OPERATOR = (
+    f"Make a new one on the machine of any member: {command_line('tracker operator new', data_dir='DIR')}"
+)
 RENEWAL = timedelta(days=365)  # before its end, a certificate is renewed when it is used
 WARNING = timedelta(days=90)
 
@@ -127,7 +130,7 @@ def operator_folder(common: CommonOptions, folder: str) -> Path:
         raise usage_error(
             "No operator's certificate is known.",
             "Name its folder with --operator DIR (or TRIMARAN_OPERATOR). To make one on the machine of any member: "
-            "trimaran tracker operator new --data-dir DIR",
+            f"{command_line('tracker operator new', data_dir='DIR')}",
         )
     return data_dir
 

@@ -21,6 +21,7 @@ import orjson
 
 from cluster.api.child_processes import child_options, module_command
 from peer.api import Exit, TrimaranError
+from state_machine.hints import shell_line
 
 READY_SECONDS_MAX = 30.0
 STOP_SECONDS_MAX = 5.0
@@ -64,7 +65,7 @@ class BackgroundCommand:
         except orjson.JSONDecodeError:
             self.stop()
             raise TrimaranError(
-                f"`trimaran {' '.join(self._arguments[:2])}` did not start: {self._last_error()}",
+                f"`{shell_line('trimaran', *self._arguments[:2])}` did not start: {self._last_error()}",
                 exit_code=Exit.UNEXPECTED,
                 code="not-started",
                 hint=f"Its log is {self._log}.",

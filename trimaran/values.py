@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 import unicodedata
 
+from state_machine.hints import command_line
+
 from .errors import usage_error
 
 _RATE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmg]?)(?:i?b)?(?:/s)?", re.IGNORECASE)
@@ -94,7 +96,7 @@ def parse_shared_name(text: str) -> tuple[str, str]:
     if not (group and top_name):
         raise usage_error(
             f"“{text}” does not name a shared file.",
-            "Write it as GROUP/NAME. To list the names: trimaran files GROUP",
+            f"Write it as GROUP/NAME. To list the names: {command_line('files', 'GROUP')}",
         )
     if slash:
         raise usage_error(

@@ -19,6 +19,7 @@ from typing import NamedTuple, TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
 from cluster.api import certificates
+from state_machine.hints import command_line
 
 VERSION = "1"
 _BITS_128 = re.compile(r"[A-Za-z0-9_-]{22}")
@@ -80,7 +81,9 @@ def parse_link(text: str) -> Link:
     if not text:
         raise LinkError("There is no link.", f"Paste the whole link that you were sent. {_EXAMPLE}")
     if text.startswith(("trimaran:", "magnet:")):
-        raise LinkError("That is not a link to a group.", "It leads to a file: trimaran get LINK")
+        raise LinkError(
+            "That is not a link to a group.", f"It leads to a file: {command_line('get', 'LINK')}"
+        )
     address, _, rest = text.partition("#")
     try:
         parts = urlsplit(address)

@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from state_machine.hints import command_line
+
 Outcome = Literal["definite", "indefinite"]
 
 
@@ -33,14 +35,14 @@ UNAUTHENTICATED = Kind(
     "Not signed in",
     "The request has no session, or the session is malformed, has expired, or was ended by signing out or by a "
     "change of password.",
-    "Sign in again: `trimaran login USER`.",
+    f"Sign in again: `{command_line('login', 'USER')}`.",
 )
 BAD_CREDENTIALS = Kind(
     "bad-credentials",
     401,
     "Wrong user or password",
     "No user has this name and this password. The answer does not say which of the two is wrong.",
-    "Check both. Without an account yet, make one: `trimaran register USER`.",
+    f"Check both. Without an account yet, make one: `{command_line('register', 'USER')}`.",
 )
 DENIED = Kind(
     "denied",
@@ -48,13 +50,13 @@ DENIED = Kind(
     "Not allowed",
     "The caller is not a member of the group, or does not have the role that the request needs. For a group that "
     "does not exist, the answer is the same.",
-    "Ask to join (`trimaran group join GROUP`), or ask an admin of the group.",
+    f"Ask to join (`{command_line('group join', 'GROUP')}`), or ask an admin of the group.",
 )
 OPERATORS_ONLY = Kind(
     "operators-only",
     403,
     "For operators only",
-    "The request needs an operator's client certificate, which `trimaran tracker init` makes. No account can "
+    "The request needs an operator's client certificate, which each tracker has in its data folder. No account can "
     "become an operator.",
     "Run the command on the tracker's machine, or with the operator's certificate.",
 )
@@ -63,7 +65,7 @@ NOT_FOUND = Kind(
     404,
     "Not found",
     "The group, file, user or peer in the request does not exist, or no longer exists.",
-    "See what there is: `trimaran group list`, `trimaran files GROUP`, `trimaran group members GROUP`.",
+    f"See what there is: `{command_line('group list')}`, `{command_line('files', 'GROUP')}`, `{command_line('group members', 'GROUP')}`.",
 )
 NO_SUCH_ROUTE = Kind(
     "no-such-route",
@@ -84,7 +86,7 @@ CONFLICT = Kind(
     409,
     "Conflict",
     "The request does not fit the present state: for example, the name is taken, or the user is already a member.",
-    "See the present state (`trimaran files GROUP`, `trimaran group members GROUP`), then decide.",
+    f"See the present state (`{command_line('files', 'GROUP')}`, `{command_line('group members', 'GROUP')}`), then decide.",
 )
 INVALID = Kind(
     "invalid",

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from state_machine.hints import command_line
 
-INVITE = "trimaran invite --tracker"
+INVITE = command_line("invite", tracker=True)
 FORMER_CA = "its certificate is from a former CA, so users refuse it"  # why a node is not ready
 
 
@@ -24,7 +24,7 @@ def health_in_words(answers: Mapping[str, bool]) -> str:
     if may_fail < 0:
         return (
             f"{state}Sharing and joining wait until {-may_fail} more of the {count} trackers can be reached. "
-            f"If they are lost for good, type on a machine that still has a tracker: {command_line('tracker', 'recover')}"
+            f"If they are lost for good, type on a machine that still has a tracker: {command_line('tracker recover')}"
         )
     if count == 2:
         return (

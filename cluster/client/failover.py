@@ -29,6 +29,7 @@ from cluster.api.types import Problem
 from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.http_exchange import Answered, End, Exchange, Failed, Refused, Request, rests_on_one_node
+from state_machine.hints import command_line
 
 _log = logging.getLogger("trimaran.trackers")
 
@@ -193,7 +194,7 @@ def _error(call: _Call) -> TrackerError:
     hint = next((failure.hint for failure in call.failures.values() if failure.hint), "")
     return Unavailable(
         f"no tracker could answer: {reasons}",
-        hint=hint or "nothing was changed; see `trimaran cluster status`, and try again",
+        hint=hint or f"nothing was changed; see `{command_line('cluster status')}`, and try again",
     )
 
 

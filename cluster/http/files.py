@@ -10,6 +10,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import PublishFile, RemoveFile
+from state_machine.hints import command_line
 from state_machine.queries import FileInfo
 from state_machine.timestamps import rfc3339
 
@@ -19,7 +20,7 @@ def file_not_found(request: Request) -> ProblemError:
         kinds.NOT_FOUND,
         f"Group {request.group!r} shares no file {request.params['name']!r}.",
         field="name",
-        hint="See what it shares: trimaran files GROUP",
+        hint=f"See what it shares: {command_line('files', request.group)}",
     )
 
 

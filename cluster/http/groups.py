@@ -27,6 +27,7 @@ from state_machine.commands import (
     TransferGroup,
     WithdrawRequest,
 )
+from state_machine.hints import command_line
 from state_machine.queries import Membership
 from state_machine.rules.tracker_owners import is_stranger
 from state_machine.state.rows import LogEntry
@@ -46,7 +47,9 @@ async def require_member(service: Service, request: Request) -> Membership:
         raise ProblemError(
             kinds.DENIED,
             f"{request.user!r} is not a member of group {request.group!r}.",
-            hint="You have asked to join; an admin of the group must accept." if asked else "",
+            hint="You have asked to join; an admin of the group must accept."
+            if asked
+            else f"If the name is right, ask to join: {command_line('group join', request.group)}",
         )
     return membership
 
@@ -111,7 +114,7 @@ async def show_group(service: Service, request: Request) -> t.GroupAnswer:
             kinds.NOT_FOUND,
             f"There is no group {request.group!r}.",
             field="group",
-            hint="See all groups: trimaran group list",
+            hint=f"See all groups: {command_line('group list')}",
         )
     members = [] if group.role is None else _members(service, request.group)
     return t.GroupAnswer(

@@ -17,6 +17,7 @@ from cluster.http.operating.operators import revoke_operators_of
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
+from state_machine.hints import command_line
 
 _A = TypeVar("_A")
 
@@ -74,11 +75,11 @@ async def _change_membership(change: Awaitable[_A]) -> _A:
         raise ProblemError(
             kinds.OUTCOME_UNKNOWN,
             str(error),
-            hint="See the nodes (trimaran cluster status), and repeat the change if it is missing.",
+            hint=f"Repeat the change if it is missing here: {command_line('cluster status')}",
         ) from None
     except MembershipError as error:
         raise ProblemError(
-            kinds.CONFLICT, str(error), hint="See the nodes, then decide: trimaran cluster status"
+            kinds.CONFLICT, str(error), hint=f"See the nodes, then decide: {command_line('cluster status')}"
         ) from None
 
 
@@ -117,7 +118,7 @@ async def remove_node(service: Service, request: Request) -> t.RemoveNodeAnswer:
             kinds.NOT_FOUND,
             f"The cluster has no node {node_id!r}.",
             field="id",
-            hint="See its nodes: trimaran cluster status",
+            hint=f"See its nodes: {command_line('cluster status')}",
         )
     for retirement in service.retirements(node_id):
         await service.write_idempotent(retirement)

@@ -26,6 +26,7 @@ from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine import names, queries
 from state_machine.commands import Announcement, Fact, LiftQuarantine, PutPeer, RemovePeer, ReportPeer
+from state_machine.hints import command_line
 from state_machine.outcomes import AnnounceValue
 from state_machine.queries import SwarmPeerInfo
 from state_machine.rules.tracker_owners import is_stranger
@@ -139,7 +140,7 @@ async def remove_peer(service: Service, request: Request) -> t.Done:
             kinds.CONFLICT,
             "This is the peer that you use now.",
             field="peer_id",
-            hint="To sign out on it: trimaran logout",
+            hint=f"To sign out on it: {command_line('logout')}",
         )
     expiry_ms = last_session_expiry_ms(service, request.user)
     command = RemovePeer(peer_id, request.user, service.wall_ms(), expiry_ms, service.token_expiry_ms())

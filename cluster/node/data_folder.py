@@ -21,6 +21,7 @@ import msgspec
 from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError
 from state_machine.commands import ClaimTracker
+from state_machine.hints import command_line
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +110,7 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
             advice = (
                 "put that file back from a copy, or replace the node"
                 if is_lost
-                else "make one with `trimaran tracker init`"
+                else f"make one with `{command_line('tracker init', data_dir=folder.path)}`"
             )
             raise ConfigError(
                 f"{folder.path} is not a node's data folder ({folder.cluster.name}: {error.strerror}); {advice}",

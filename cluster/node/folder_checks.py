@@ -24,6 +24,7 @@ from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import sync_data
 from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.data_folder import DataFolder
+from state_machine.hints import command_line, shell_line
 
 _LOG_BYTES: Final = 64 << 20
 _SYNCS: Final = 5
@@ -77,7 +78,10 @@ def _certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
             ends = certificates.load_certificate(path).not_valid_after_utc
         except CertificateError as error:
             yield Finding(
-                f"certificate: {name}", State.BROKEN, str(error), "Replace this node: trimaran cluster remove"
+                f"certificate: {name}",
+                State.BROKEN,
+                str(error),
+                f"Replace this node: {command_line('cluster remove', 'NODE')}",
             )
         else:
             yield certificate_finding(name, ends, now, soon_days, advice)
@@ -89,7 +93,10 @@ def _keys(folder: DataFolder) -> Finding:
         with suppress(OSError, CertificateError):  # the loop below reports them
             if ClusterAuthority.load(folder.ca, folder.ca_key).pem != folder.ca.read_text():
                 return Finding(
-                    "keys", State.SOON, "a rotation of the CA is not finished", "trimaran cluster ca rotate"
+                    "keys",
+                    State.SOON,
+                    "a rotation of the CA is not finished",
+                    command_line("cluster ca rotate"),
                 )
         pairs.append((folder.ca, folder.ca_key))
     if folder.operator.exists():
@@ -105,7 +112,9 @@ def _keys(folder: DataFolder) -> Finding:
                 "keys", State.BROKEN, f"{key} is not the key of {certificate}", "Put the right file back."
             )
         if stat.S_IMODE(key.stat().st_mode) & 0o077:
-            return Finding("keys", State.BROKEN, f"other users can read {key}", f"chmod 600 {key}")
+            return Finding(
+                "keys", State.BROKEN, f"other users can read {key}", shell_line("chmod", "600", key)
+            )
     if not folder.ca_key.exists():
         return Finding(
             "keys",

@@ -25,6 +25,7 @@ from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import ConfigError
 from cluster.node.invites import Invite, wall_ms
 from cluster.service.authority import AuthorityError
+from state_machine.hints import command_line
 
 OPERATOR = "operator"
 JOIN_SECONDS = 30.0
@@ -90,7 +91,9 @@ async def init_join(
     invite = Invite.decode(invite_text)
     if wall_ms() >= invite.expires_at_ms:
         raise AuthorityError(
-            "this invite has expired", denied=True, hint="make a new one: trimaran tracker invite"
+            "this invite has expired",
+            denied=True,
+            hint=f"make a new one: {command_line('tracker invite', invite.node_id, raft=invite.raft)}",
         )
     for name, invited in (("node_id", invite.node_id), ("raft", invite.raft)):
         if flags.get(name) not in (None, invited):
@@ -157,7 +160,7 @@ def check_is_new(folder: DataFolder) -> None:
     """Raise `ConfigError` for a folder that belongs to a node already, or cannot be written."""
     if folder.cluster.exists() or folder.has_run_marker.exists():
         raise ConfigError(
-            f"{folder.path} already is a node's data folder; run it with `trimaran tracker run`, "
+            f"{folder.path} already is a node's data folder; run it with `{command_line('tracker run', data_dir=folder.path)}`, "
             "or give another folder",
             field="data_dir",
         )

@@ -38,7 +38,7 @@ class Invite(msgspec.Struct, frozen=True, kw_only=True):
         """Read an invite, ignoring line breaks. Raises `AuthorityError` when it is damaged or none at all."""
         stripped = "".join(text.split())
         if not stripped.startswith(INVITE_PREFIX):
-            raise AuthorityError("this is not an invite made by `trimaran tracker invite`", field="join")
+            raise AuthorityError("this is not an invite for a tracker", field="join")
         coded = stripped.removeprefix(INVITE_PREFIX)
         try:
             data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)

@@ -20,7 +20,7 @@ def file_unknown() -> TrimaranError:
         "No tracker answers, and this peer does not know the file yet.",
         exit_code=Exit.CLUSTER_UNAVAILABLE,
         code="cluster-unavailable",
-        hint="Look at the nodes with: trimaran cluster status",
+        hint=f"Look at the nodes with: {command_line('cluster status')}",
     )
 
 
@@ -35,7 +35,7 @@ def bad_name(name: str, error: PathError) -> TrimaranError:
 
 def obeyed(file: t.FileView, path: str, folder: Path) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
-    getting = command_line("get", f"--output={folder}", "--replace", "--", name_of(file))
+    getting = command_line("get", name_of(file), output=folder, replace=True)
     return TrimaranError(
         f"other programs obey {path!r}. If you trust {file.shared_by} with this machine: {getting}",
         exit_code=Exit.DENIED,
@@ -81,7 +81,7 @@ def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
         code="complete" if is_complete else "not-downloading",
         hint=f"To remove its row and keep the file: {command_line('unshare', f'{group}/{name}')}"
         if is_complete
-        else "See what it has with: trimaran ps",
+        else f"See what it has with: {command_line('ps')}",
     )
 
 
@@ -91,8 +91,8 @@ def downloading_elsewhere(record: ShareRecord) -> TrimaranError:
         f"{name_of(record)} was begun at {path} and is not complete. Nothing was changed.",
         exit_code=Exit.CONFLICT,
         code="downloading-elsewhere",
-        hint=f"Continue there with: trimaran get {name_of(record)} -o {path.parent}; or give that download up with: "
-        f"trimaran cancel {name_of(record)}",
+        hint=f"Give that download up with `{command_line('cancel', name_of(record))}`, or continue it: "
+        f"{command_line('get', name_of(record), output=path.parent)}",
     )
 
 
@@ -101,7 +101,7 @@ def downloading_whole(file: t.FileView) -> TrimaranError:
         f"{name_of(file)} is being downloaded as a whole. Nothing was changed.",
         exit_code=Exit.CONFLICT,
         code="downloading-elsewhere",
-        hint="Look at it with: trimaran ps",
+        hint=f"Look at it with: {command_line('ps')}",
     )
 
 
@@ -121,7 +121,7 @@ def not_complete(record: ShareRecord) -> TrimaranError:
     """The download stopped without an error: it was paused, or waits."""
     if record.state is State.PAUSED and not record.reason:
         message = f"{name_of(record)} was paused by another command; what was fetched is kept."
-        hint = f"Continue with: trimaran resume {name_of(record)}; or get it again."
+        hint = f"Get it again, or continue with: {command_line('resume', name_of(record))}"
     else:
         message = f"{name_of(record)} is not complete: {record.reason or record.state.value}."
         hint = "What was fetched is kept. Get it again to continue."
@@ -190,7 +190,7 @@ def verifying_already(record: ShareRecord) -> TrimaranError:
         f"{name_of(record)} is being verified already.",
         exit_code=Exit.CONFLICT,
         code="verifying",
-        hint="Look at it with: trimaran ps",
+        hint=f"Look at it with: {command_line('ps')}",
     )
 
 
@@ -199,7 +199,7 @@ def verification_interrupted(record: ShareRecord) -> TrimaranError:
         f"{name_of(record)} was not verified completely: another command needed it.",
         exit_code=Exit.UNFINISHED,
         code="unfinished",
-        hint=f"Verify it again with: trimaran verify {name_of(record)}",
+        hint=f"Verify it again with: {command_line('verify', name_of(record))}",
     )
 
 
@@ -208,7 +208,7 @@ def share_ended(group: str, name: str) -> TrimaranError:
         f"{group}/{name} was not verified completely: it is no longer shared, or has a new version.",
         exit_code=Exit.UNFINISHED,
         code="unfinished",
-        hint="See what this peer has with: trimaran ps",
+        hint=f"See what this peer has with: {command_line('ps')}",
     )
 
 

@@ -28,6 +28,7 @@ from peer.patterns import Patterns
 from peer.storage.part_store import DiskError, no_space
 from peer.storage.selected_files import SelectedFiles
 from peer.swarm.swarm import Swarm, SwarmKey
+from state_machine.hints import command_line
 
 
 class Selections:
@@ -54,7 +55,7 @@ class Selections:
                 f"{errors.name_of(file)} has no such file.",
                 exit_code=Exit.NOT_FOUND,
                 code="not-found",
-                hint=f"To list its files: trimaran files {file.group}/{file.name}",
+                hint=f"To list its files: {command_line('files', f'{file.group}/{file.name}')}",
             )
         await asyncio.to_thread(check_target, self._context.home, file, layout, request)
         selected, driver = await self._fetch(file, result, request, numbers, down_bytes_per_second)

@@ -226,7 +226,7 @@ class GroupFollower:
                 f"This peer does not follow {name}.",
                 exit_code=Exit.NOT_FOUND,
                 code="not-followed",
-                hint="See what it follows with: trimaran follow",
+                hint=f"See what it follows with: {command_line('follow')}",
             )
         await self._stop_downloads(group)
         await self._save()

@@ -24,6 +24,7 @@ from peer.guests.seeding import Seeding
 from peer.manifest import Layout, Manifest, piece_digest
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
+from state_machine.hints import command_line
 
 PROGRESS_SECONDS: Final = 0.25
 
@@ -177,5 +178,5 @@ def _changed(link: GuestLink) -> TrimaranError:
         f"{link.name} is no longer on this disk as it was shared. No link was made.",
         exit_code=Exit.INTEGRITY,
         code="source-changed",
-        hint=f"Check it: trimaran verify {link.group}/{link.name}",
+        hint=f"Check it: {command_line('verify', f'{link.group}/{link.name}')}",
     )

@@ -29,6 +29,7 @@ from peer.home.state_db import ShareKey, StateDatabase
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
+from state_machine.hints import command_line
 from state_machine.timestamps import rfc3339
 
 log = logging.getLogger("trimaran.peer.guests")
@@ -221,7 +222,7 @@ class GuestLinks:
                 f"The owner of {group} has not allowed guest links.",
                 exit_code=Exit.DENIED,
                 code="guest-links-off",
-                hint=f"The owner can allow them: trimaran group links {group} on",
+                hint=f"The owner can allow them: {command_line('group links', group, 'on')}",
             )
         file = answer.file
         record = context.catalog.records.get((group, name, file.manifest_id))
@@ -231,14 +232,14 @@ class GuestLinks:
                 + (f" {record.reason}" if record is not None and record.reason else ""),
                 exit_code=Exit.NOT_FOUND,
                 code="not-shared-here",
-                hint=f"Get it first: trimaran get {group}/{name}",
+                hint=f"Get it first: {command_line('get', f'{group}/{name}')}",
             )
         if len(self) >= LINKS_MAX:
             raise TrimaranError(
                 f"This peer has {LINKS_MAX} guest links already.",
                 exit_code=Exit.CONFLICT,
                 code="over-limit",
-                hint="End some of them: trimaran unlink LINK",
+                hint=f"End some of them: {command_line('unlink', 'LINK')}",
             )
         now_ms = time.time_ns() // 1_000_000
         link = GuestLink(
@@ -275,7 +276,7 @@ class GuestLinks:
                 f"There is no guest link {named} in this home.",
                 exit_code=Exit.NOT_FOUND,
                 code="no-such-link",
-                hint="See the links: trimaran links",
+                hint=f"See the links: {command_line('links')}",
             )
         del self._links[link.secret]
         self._is_saved = False

@@ -19,6 +19,7 @@ from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.torrent.compact import Address
 from peer.torrent.messages import Seed
 from peer.torrent.process import require_libtorrent, start_program
+from state_machine.hints import command_line
 
 log = logging.getLogger("trimaran.peer.guests")
 
@@ -94,7 +95,7 @@ class Seeding:
                 f"This peer seeds {SEEDED_MAX} links already. No link was made.",
                 exit_code=Exit.CONFLICT,
                 code="over-limit",
-                hint="Leave out --seed: the torrent works without it. Or end a link: trimaran unlink LINK",
+                hint=f"Leave out --seed: the torrent works without it. Or end a link: {command_line('unlink', 'LINK')}",
             )
 
     def update(self, host: str) -> None:

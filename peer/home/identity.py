@@ -23,6 +23,7 @@ from cluster.api import certificates
 from cluster.api.durable_files import write_durably
 from peer.api import Exit, TrimaranError
 from peer.home.home import SESSION_FILE, Home
+from state_machine.hints import command_line
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
 NOT_YET_VALID_SECONDS = 60.0  # until another attempt to get a certificate that is valid now
@@ -185,7 +186,7 @@ class Identity:
                 f"{problem}.",
                 exit_code=Exit.DENIED,
                 code="no-certificate",
-                hint="Sign in again while a tracker answers: trimaran login USER",
+                hint=f"Sign in again while a tracker answers: {command_line('login', 'USER')}",
             ) from problem
 
 

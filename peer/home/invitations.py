@@ -15,6 +15,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.api import Exit, TrimaranError
 from peer.home.account import Account
+from state_machine.hints import command_line
 from state_machine.limits import GROUP_LINK_USES_MAX
 
 WEEK_SECONDS = 7 * 86_400
@@ -38,7 +39,7 @@ async def make_link(
             "This cluster has no CA of its own, and links need one.",
             exit_code=Exit.USAGE,
             code="no-ca",
-            hint=f"The other person can ask to join: trimaran group join {group}",
+            hint=f"The other person can ask to join: {command_line('group join', group)}",
         )
     if not 1 <= uses <= GROUP_LINK_USES_MAX:
         raise TrimaranError(
@@ -86,14 +87,14 @@ async def enter_by_link(account: Account, text: str) -> tuple[str, bool]:
             "This link adds a tracker, and cannot be used here.",
             exit_code=Exit.USAGE,
             code="bad-link",
-            hint="Type in a terminal: trimaran join",
+            hint=f"Type in a terminal: {command_line('join')}",
         )
     if account.ca is None or pin_of(await account.trackers.show_ca()) != link.pin:
         raise TrimaranError(
             "This link belongs to another cluster. Nothing was sent.",
             exit_code=Exit.CONFLICT,
             code="other-cluster",
-            hint="Type in a terminal: trimaran join",
+            hint=f"Type in a terminal: {command_line('join')}",
         )
     answer = await account.write(
         ("enter", link.group), lambda key: account.trackers.enter_group(link.group, link.secret, key=key)

@@ -17,6 +17,7 @@ from peer.api import Exit, TrimaranError
 from peer.errors import translate_system_error
 from peer.paths import PathError, check_name
 from peer.storage.obeyed_names import refuse_group_folder
+from state_machine.hints import command_line
 
 DOWNLOADS_FOLDER: Final = "Trimaran"  # in the user's home folder
 
@@ -33,7 +34,7 @@ def group_folder(group: str) -> Path:
             f"The folder {folder} cannot be created: {error.strerror}.",
             exit_code=Exit.DENIED,
             code="folder-unusable",
-            hint="Choose another folder in a terminal: trimaran get GROUP/NAME -o FOLDER",
+            hint=f"Choose another folder in a terminal: {command_line('get', f'{group}/NAME', output='FOLDER')}",
         ) from error
     return folder
 
@@ -50,7 +51,7 @@ async def save_copy(group: str, name: str, size_bytes: int | None, content: Asyn
                 f"There is not enough space for {name} in {folder}. Nothing was copied.",
                 exit_code=Exit.NO_SPACE,
                 code="no-space",
-                hint="Share it without a copy, in a terminal: trimaran share FILE --group GROUP",
+                hint=f"Share it without a copy, in a terminal: {command_line('share', 'FILE', group=group)}",
             )
         with part.open("xb") as file:
             async for data in content:

@@ -30,6 +30,7 @@ from peer.page.followed import FollowedDocuments
 from peer.page.groups import GroupDocuments
 from peer.page.site import HEADERS, json_answer, json_body, local_site, refuse, site_runner
 from peer.page.transfers import TransferDocuments
+from state_machine.hints import command_line
 
 log = logging.getLogger("trimaran.peer.page")
 
@@ -102,7 +103,7 @@ class PageServer:
         code = (await json_body(request)).get("code")
         token = self._access.enter(code) if isinstance(code, str) else None
         if token is None:
-            hint = "Open the page again, in a terminal: trimaran open"
+            hint = f"Open the page again, in a terminal: {command_line('open')}"
             return refuse(403, "code-used", "This address was used already, or is too old.", hint)
         return json_answer({"token": token})
 

@@ -22,6 +22,7 @@ from cluster.api.safe_logs import server_log
 from peer.api import Exit, TrimaranError
 from peer.page.access import is_of_this_user
 from peer.page.actions import described
+from state_machine.hints import command_line
 
 BODY_BYTES_MAX: Final = 64 << 10
 _HOSTS: Final = frozenset({"127.0.0.1", "localhost", "::1"})
@@ -114,7 +115,9 @@ async def _refusal(request: web.Request, is_valid: Callable[[str], bool]) -> web
         return refuse(403, "other-site", "Only the page itself may ask for this.")
     kind, _, token = request.headers.get("Authorization", "").partition(" ")
     if request.path != "/api/enter" and not (kind == "Bearer" and is_valid(token)):
-        return refuse(401, "not-entered", "This browser has not been let in.", "In a terminal: trimaran open")
+        return refuse(
+            401, "not-entered", "This browser has not been let in.", f"In a terminal: {command_line('open')}"
+        )
     return None
 
 

@@ -26,6 +26,7 @@ from msgspec import Struct
 from peer.api import Exit, OnProgress, Progress, TrimaranError
 from peer.errors import translate_system_error
 from peer.home.home import Home
+from state_machine.hints import command_line
 
 log = logging.getLogger("trimaran.peer.control")
 
@@ -209,7 +210,7 @@ class ControlServer:
             code="unexpected",
             outcome="indefinite",
             hint=f"The details are in {self._log_file}; please report them. "
-            "See what the peer has with: trimaran ps; then repeat the command.",
+            f"Before you repeat the command, see what the peer has: {command_line('ps')}",
         )
 
 
@@ -253,7 +254,7 @@ def _peer_stopped() -> TrimaranError:
         exit_code=Exit.UNFINISHED,
         code="peer-stopped",
         outcome="indefinite",
-        hint="Start it again (trimaran peer run), or repeat this command without it: what is complete is kept.",
+        hint=f"What is complete is kept. Repeat this command, or first start the peer again: {command_line('start')}",
     )
 
 

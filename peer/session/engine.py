@@ -58,6 +58,7 @@ from peer.swarm.swarm import Swarm, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
+from state_machine.hints import command_line
 
 T = TypeVar("T")
 
@@ -193,7 +194,7 @@ class Engine:
                 f"This peer has no certificate yet, and the trackers issued none: {error.message}.",
                 exit_code=Exit.CLUSTER_UNAVAILABLE,
                 code=error.code,
-                hint=error.hint or "Look at the nodes with: trimaran cluster status",
+                hint=error.hint or f"Look at the nodes with: {command_line('cluster status')}",
             ) from error
 
     async def _listen(self) -> tuple[str, int]:

@@ -30,6 +30,7 @@ from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.sharing.choices import SavedChoices, changed
 from peer.storage.content import Content
 from peer.storage.scanner import Hasher, Scan, scan
+from state_machine.hints import command_line
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -164,7 +165,7 @@ class Publisher:
                 f"This peer does not share {group}/{name}.",
                 exit_code=Exit.NOT_FOUND,
                 code="not-shared",
-                hint="See what it shares with: trimaran ps",
+                hint=f"See what it shares with: {command_line('ps')}",
             )
         return records
 

@@ -28,6 +28,7 @@ from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import PartStore
 from peer.storage.verification import looks_unchanged, same_content
+from state_machine.hints import command_line
 
 
 def conflict(target: Path) -> TrimaranError:
@@ -57,7 +58,7 @@ def changed_by_user(target: Path) -> TrimaranError:
         f"{target} was not replaced: you changed it. It was left as it is.",
         exit_code=Exit.CONFLICT,
         code="changed-by-user",
-        hint="To have the new version too: trimaran get GROUP/NAME --replace. Yours is then kept beside it.",
+        hint=f"To get the new version, and keep yours beside it: {command_line('get', 'GROUP/NAME', output=target.parent, replace=True)}",
     )
 
 

@@ -30,6 +30,7 @@ from peer.storage.content import Content, SourceChangedError
 from peer.storage.part_files import PROCESS_UMASK, find_doubtful, make_part, open_part, remove_part
 from peer.storage.piece_map import PieceMap, PieceMapDamagedError, file_system_of
 from peer.storage.verification import signatures_of, wrong_pieces
+from state_machine.hints import command_line
 
 _CANNOT_COPY: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
 
@@ -62,7 +63,7 @@ class PartAwayError(TrimaranError):
             f"{target} cannot be continued now: {self.reason}.",
             exit_code=Exit.UNFINISHED,
             code="folder-away",
-            hint="The download continues when it is back. If it was deleted, give the download up with: trimaran cancel",
+            hint=f"The download continues when it is back. If it was deleted, give the download up with: {command_line('cancel', 'GROUP/NAME')}",
         )
 
 

@@ -14,7 +14,6 @@ import asyncio
 import hashlib
 import itertools
 import os
-import shlex
 import stat
 from collections.abc import Sequence
 from concurrent.futures import Executor
@@ -38,6 +37,7 @@ from peer.manifest import (
 from peer.paths import is_unfinished, path_errors
 from peer.patterns import LEFT_BEHIND, Patterns, pattern_of
 from peer.storage.secret_files import is_private, looks_secret, secret_file, secret_folder
+from state_machine.hints import shell_line
 
 _READ_BYTES: Final = 1 << 20
 _DETAILS_MAX: Final = 50  # names listed in an error
@@ -209,7 +209,7 @@ def _refusal(root: Path, refused: Sequence[tuple[Path, str]]) -> TrimaranError:
         hint = hint.replace(" it", " them")
     names = [str(path.relative_to(root)) for path, _ in refused if path != root]
     if 0 < len(names) <= _EXCLUDES_PROPOSED_MAX and all(name.isprintable() for name in names):
-        hint += " To share the rest, add: " + shlex.join(f"--exclude={pattern_of(name)}" for name in names)
+        hint += " To share the rest, add: " + shell_line(*(f"--exclude={pattern_of(name)}" for name in names))
     return TrimaranError(message, exit_code=Exit.USAGE, code="not-shareable", hint=hint, details=details)
 
 

@@ -111,7 +111,7 @@ class Credentials:
                 f"You are no longer a member of {group}.",
                 exit_code=Exit.DENIED,
                 code="denied",
-                hint=f"See your groups: {command_line('group', 'list')}",
+                hint=f"See your groups: {command_line('group list')}",
             )
         return group_id
 

@@ -20,6 +20,7 @@ from peer.tracker.cache import TrackerCache
 from peer.tracker.saved_rights import SavedRights
 from peer.trackerless.link_homes import LinkHome, home_for_group
 from peer.trackerless.link_trackers import KnownSwarms
+from state_machine.hints import command_line
 
 
 def load_fallback(home: Path, user: str, group: str) -> tuple[LinkHome, KnownSwarms]:
@@ -34,7 +35,7 @@ def load_fallback(home: Path, user: str, group: str) -> tuple[LinkHome, KnownSwa
             f"This home has no fallback secret of {group}. The owner did not allow it, or this peer has not run since.",
             exit_code=Exit.DENIED,
             code="no-fallback",
-            hint="You can send single files without trackers: trimaran send PATH",
+            hint=f"You can send single files without trackers: {command_line('send', 'PATH')}",
         )
     files = cache.files(group)
     current = {(group, file.name, file.manifest_id) for file in files}

@@ -12,6 +12,7 @@ from typing import Any
 from state_machine import limits
 from state_machine.commands import PublishFile, RemoveFile
 from state_machine.draft import Draft
+from state_machine.hints import command_line
 from state_machine.levels import GUEST_GRANTS_LEVEL
 from state_machine.names import file_name_bytes, is_sha256, name_fault, quoted
 from state_machine.outcomes import Code, Refused
@@ -175,7 +176,7 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
             Code.NOT_FOUND,
             f"group {quoted(group)} shares no {quoted(name)}",
             "name",
-            "See what it shares: trimaran files GROUP",
+            f"See what it shares: {command_line('files', 'GROUP')}",
         )
     if command.actor != file.shared_by and actor.role == "member":
         return draft.refuse(

@@ -20,6 +20,7 @@ from state_machine.commands import (
     RevokeGroupLinks,
 )
 from state_machine.draft import Draft
+from state_machine.hints import command_line
 from state_machine.names import is_sha256, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import GroupLink, group_link_id
@@ -53,7 +54,7 @@ def create_group_link(state: State, command: CreateGroupLink, draft: Draft) -> A
             Code.OVER_LIMIT,
             f"{quoted(group)} has {limits.GROUP_LINKS_PER_GROUP_MAX} links already",
             "group",
-            "Revoke some: trimaran invite GROUP --revoke ID",
+            f"Revoke some: {command_line('invite', 'GROUP', revoke='ID')}",
         )
     link = GroupLink(
         command.actor, command.at_ms, command.expires_ms, command.uses, command.ask, draft.revision
@@ -77,7 +78,7 @@ def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) ->
             Code.NOT_FOUND,
             f"{quoted(group)} has no link {quoted(link_id)} that can still be used",
             "link_id",
-            "See the links: trimaran invite GROUP --list",
+            f"See the links: {command_line('invite', 'GROUP', list=True)}",
         )
     ended = end_group_links(state, draft, group, link_id=link_id)
     if ended:

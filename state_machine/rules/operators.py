@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
 from state_machine.draft import Draft
+from state_machine.hints import command_line
 from state_machine.names import is_sha256, quoted
 from state_machine.outcomes import Code
 from state_machine.state.rows import Operator, OperatorAct
@@ -32,7 +33,7 @@ def put_operator(state: State, command: PutOperator, draft: Draft) -> Any:
             Code.CONFLICT,
             "this operator was revoked",
             "key",
-            "Make another one in the data folder of a member: trimaran tracker operator new --data-dir DIR",
+            f"Make another one in the data folder of a member: {command_line('tracker operator new', data_dir='DIR')}",
         )
     if existing is not None:
         if command.expires_ms > existing.expires_ms:

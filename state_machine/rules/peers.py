@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import ExpirePeers, PutPeer, RemovePeer, RenewPeers
 from state_machine.draft import Draft
+from state_machine.hints import command_line
 from state_machine.levels import USER_TOKENS_LEVEL
 from state_machine.names import is_peer_id, quoted
 from state_machine.outcomes import Code
@@ -81,14 +82,14 @@ def remove_peer(state: State, command: RemovePeer, draft: Draft) -> Any:
             Code.NOT_FOUND,
             f"{quoted(user)} has no peer {quoted(peer_id)}",
             "peer_id",
-            "See your peers: trimaran peer list",
+            f"See your peers: {command_line('peer list')}",
         )
     if not peer.session_id:
         return draft.refuse(
             Code.CONFLICT,
             f"the session of peer {peer_id} is not known, because it signed in before the trackers were upgraded",
             "peer_id",
-            "Change your password, which ends all sessions: trimaran passwd",
+            f"Change your password, which ends all sessions: {command_line('passwd')}",
         )
     refused = end_session(state, draft, user, peer.session_id, command.session_expiry_ms)
     if refused is not None:

@@ -23,6 +23,7 @@ from state_machine.commands import (
     SetQuota,
 )
 from state_machine.draft import Draft
+from state_machine.hints import command_line
 from state_machine.levels import LASTING_LINKS_LEVEL, WRONG_CLOCK_LEVEL
 from state_machine.names import is_sha256, name_fault, quoted
 from state_machine.outcomes import Code, Refused
@@ -53,7 +54,7 @@ def _user_not_found(draft: Draft, user: str) -> Refused:
 
 def _no_such_user(draft: Draft, user: str) -> Refused:
     """The refusal for an operator."""
-    hint = "See all users: trimaran cluster users list"
+    hint = f"See all users: {command_line('cluster users list')}"
     return draft.refuse(Code.NOT_FOUND, f"there is no user {quoted(user)}", "user", hint)
 
 
@@ -95,7 +96,7 @@ def check_new_user(state: State, draft: Draft, user: str, password_hash: str) ->
             Code.CONFLICT,
             f"the user name {quoted(user)} is taken",
             "user",
-            "Choose another name; or sign in if it is yours: trimaran login USER",
+            f"Choose another name; or sign in if it is yours: {command_line('login', 'USER')}",
         )
     if len(state.users) >= (users_max := state.quota("users")):
         return draft.refuse(Code.OVER_LIMIT, f"the cluster has {users_max} users already", "user")
@@ -120,7 +121,7 @@ def change_password(state: State, command: ChangePassword, draft: Draft) -> Any:
             Code.CONFLICT,
             "the password was changed in the meantime, by another request or an operator",
             "password",
-            "Sign in with the new password: trimaran login USER",
+            f"Sign in with the new password: {command_line('login', 'USER')}",
         )
     refused = _check_password_hash(draft, command.password_hash)
     if refused is not None:

@@ -8,10 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from state_worlds import request_hash, request_id, run
 
 from state_machine import codec, limits, queries
 from state_machine import commands as c
+from state_machine.invites import InvitedNode, NodeInvite
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Code, Refused
 
@@ -352,6 +354,20 @@ def test_operators_and_their_acts_have_limits(machine: StateMachine, monkeypatch
     acts = queries.operator_acts(machine.state)
     assert [(act.number, act.at_ms) for act in acts] == [(4, 4), (3, 3), (2, 2)]
     assert {len(act.subject) for act in acts} == {limits.OPERATOR_TEXT_CHARS_MAX}
+
+
+def test_invites_for_trackers_have_limits(machine: StateMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "NODE_INVITES_MAX", 2)
+    invite = NodeInvite("ann", None, "n1", "pin", expires_ms=100, only_for=None)
+    used, unused, third, fourth = (str(number) * 64 for number in range(4))
+    node = InvitedNode("n2", "h:1", "https://h:2", "key")
+    ok(machine, c.RaiseLevel(3), c.CreateNodeInvite(used, invite), c.CreateNodeInvite(unused, invite))
+    ok(machine, c.UseNodeInvite(used, "pin", node, None, "", 50))
+    over(machine, c.CreateNodeInvite(third, invite))
+    ok(machine, c.Prune(100 + limits.NODE_START_MS_MAX))  # the node of the used invite may still start
+    ok(machine, c.CreateNodeInvite(third, replace(invite, expires_ms=2**50)))
+    over(machine, c.CreateNodeInvite(fourth, invite))
+    ok(machine, c.Prune(101 + limits.NODE_START_MS_MAX), c.CreateNodeInvite(fourth, invite))
 
 
 def test_every_limit_is_used_by_a_test() -> None:

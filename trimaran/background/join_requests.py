@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from peer.api import TrimaranError
+from state_machine.hints import command_line
 from trimaran.output import Output
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ class JoinRequest(NamedTuple):
     user: str
 
     def __str__(self) -> str:
-        return f"{self.user} asks to join {self.group}. To accept: trimaran group accept {self.group} {self.user}"
+        return f"{self.user} asks to join {self.group}. To accept: {command_line('group accept', self.group, self.user)}"
 
 
 async def waiting_requests(account: Account) -> list[JoinRequest]:

@@ -20,6 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from state_machine.hints import command_line
 from trimaran.background.account import kept_account
 from trimaran.common_options import CommonOptions, kept_ca
 from trimaran.operator_access import note_folder
@@ -253,7 +254,7 @@ class OutsideAddress:
             return ""
         return (
             f"The tracker has the new outside address {self._present}. "
-            "Run `trimaran stop` and `trimaran start`, and send a new link to the members in other networks."
+            f"Run `{command_line('stop')}` and `{command_line('start')}`, and send a new link to the members in other networks."
         )
 
 

@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from state_machine.hints import shell_line
 from trimaran.common_options import CommonOptions
 from trimaran.errors import usage_error
 from trimaran.other_clusters import forget_group, home_of_group, other_homes
@@ -45,7 +46,7 @@ def _refuse_if_ambiguous(common: CommonOptions, group: str, other: Path) -> None
         forget_group(other, group)
         raise usage_error(
             f"You have a group {group} in two clusters. Nothing was done.",
-            f"From now on the name means that of your first cluster. For the other one, add: --home {other}",
+            f"From now on the name means that of your first cluster. For the other one, add: {shell_line('--home', other)}",
         )
 
 

@@ -61,6 +61,7 @@ def dispatch(arguments: Sequence[str]) -> int:
 
 
 def _run(arguments: list[str]) -> int:
+    from state_machine.hints import shell_line
     from trimaran.common_options import DEFAULTS, NO_HOME
     from trimaran.errors import usage_error
     from trimaran.other_clusters import forget_group, other_homes
@@ -98,14 +99,14 @@ def _run(arguments: list[str]) -> int:
         return _call(function, bound, words)
     home = home_for(common, words, bound.arguments)
     if home != common.home_folder:
-        exit_code = _run(in_home(words, home))
-        if words[:2] in (["group", "leave"], ["group", "delete"]):
+        exit_code = dispatch(in_home(words, home))
+        if exit_code == 0 and words[:2] in (["group", "leave"], ["group", "delete"]):
             forget_group(home, bound.arguments["group"])
         return exit_code
     exit_code = _call(function, bound, words)
     if not common.json and is_for_each_cluster(words, bound.arguments):  # scripts expect one document
         for other in others:
-            Output.of(common).lines("", f"In another cluster (--home {other}):")
+            Output.of(common).lines("", f"In another cluster ({shell_line('--home', other)}):")
             exit_code = dispatch(in_home(words, other)) or exit_code
     return exit_code
 
@@ -148,6 +149,7 @@ def _report(error: BaseException, arguments: Sequence[str], out: Output) -> int:
     from cyclopts import CycloptsError
 
     from peer.api import Exit
+    from state_machine.hints import command_line, shell_line
     from trimaran.errors import user_error
 
     from .arguments import home_of
@@ -164,9 +166,11 @@ def _report(error: BaseException, arguments: Sequence[str], out: Output) -> int:
         else user_error(error, home_of(arguments))
     )
     if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and _has_stopped_tracker(home_of(arguments)):
-        shown.hint = f"{shown.hint} The tracker of this home runs only after: trimaran start".strip()
+        shown.hint = f"{shown.hint} The tracker of this home runs only after: {command_line('start')}".strip()
     try:
         out.error(shown)
+        if "trimaran " in shown.hint and not out.json and home_of(arguments) != home_of([]):
+            out.note(f"  Add this to the command: {shell_line('--home', home_of(arguments))}")
     except BrokenPipeError:
         _discard(2)
     return int(shown.exit_code)

@@ -87,7 +87,7 @@ def _print_report(out: Output, group: str, name: str, report: GetReport) -> None
         f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
     ]
     if report.is_own_copy and group:
-        sharing = command_line("share", report.path, f"--group={group}")
+        sharing = command_line("share", report.path, group=group)
         lines.append(f"  It was here already, and is not offered to the group. To offer it: {sharing}")
     if report.kept_path:
         lines.append(f"  what was there before is kept as {report.kept_path}")

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -18,6 +17,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from peer.api import Exit, PeerSession, PsRow, State, TrimaranError
+from state_machine.hints import command_line
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import current_revision, peer_session
 from trimaran.formatting import format_rate, format_size
@@ -144,14 +144,15 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
         out.lines("", reachability)
     if repeated:
         out.lines(
-            "", "Some files have several versions. To see which one the group has: trimaran info GROUP/NAME"
+            "",
+            f"Some files have several versions. To see which one the group has: {command_line('info', 'GROUP/NAME')}",
         )
         out.table(("VERSION", "PATH"), [(name_of(row), row.path) for row in repeated], empty="")
 
 
 def new_version_line(row: PsRow) -> str:
     shared = f"{row.group}/{row.name}"
-    command = shlex.join(["trimaran", "get", shared, "--replace", "-o", str(Path(row.path).parent)])
+    command = command_line("get", shared, replace=True, output=Path(row.path).parent)
     return f"{shared} has a new version. To get it: {command}"
 
 

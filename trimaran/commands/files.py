@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import difflib
-import shlex
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -17,6 +16,7 @@ from cyclopts import Parameter
 from cluster.client.errors import TrackerError
 from peer.api import Exit
 from peer.patterns import pattern_of
+from state_machine.hints import command_line, shell_line
 from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import peer_session, serve_until_stopped, signed_in
 from trimaran.errors import usage_error
@@ -117,7 +117,7 @@ async def share(
         size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
         out.answer(report, f"Sharing {report.group}/{report.name}: {size}.")
         if report.kept:
-            out.note(f"Kept from the earlier version: {shlex.join(report.kept)}")
+            out.note(f"Kept from the earlier version: {shell_line(*report.kept)}")
         if report.left_out:
             out.note(f"Left out by patterns: {format_count(report.left_out, 'name')}.")
         if session.is_peer_run:
@@ -125,7 +125,7 @@ async def share(
             return
         if session.is_remote:
             out.note("Another command in this home serves it. When that command ends, this one continues.")
-        out.note("Serving until Ctrl-C. To serve in the background, run: trimaran peer run")
+        out.note(f"Serving until Ctrl-C. To serve in the background, run: {command_line('start')}")
         await serve_until_stopped(session)
 
 
@@ -216,7 +216,7 @@ async def files(
         lambda: out.table(
             ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "SHARED BY"),
             rows,
-            empty=f"{group} has no files yet. To share one: trimaran share PATH --group {group}",
+            empty=f"{group} has no files yet. To share one: {command_line('share', 'PATH', group=group)}",
         ),
     )
 
@@ -236,7 +236,7 @@ async def _list_folder(shared: str, common: CommonOptions) -> None:
             empty=f"{shared} has no files.",
         )
         if listed:
-            out.note(f"To download some of them: trimaran get {group}/{name}/PATH")
+            out.note(f"To download some of them: {command_line('get', f'{group}/{name}/PATH')}")
 
     out.answer(listed, print_for_people)
 
@@ -343,7 +343,7 @@ async def get(
         if others or seed:
             raise usage_error(
                 "Without trackers, a command downloads from one group, and then ends.",
-                "To go on sharing: trimaran group serve GROUP",
+                f"To go on sharing: {command_line('group serve', first)}",
             )
         opening = fallback_session(common, peer_settings(common, up=up), first, meeting)
     else:

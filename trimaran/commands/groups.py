@@ -12,6 +12,7 @@ from cyclopts import App, Parameter
 
 from cluster.api.types import Done, GroupAnswer
 from peer.home.account import Account
+from state_machine.hints import command_line
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import signed_in
 from trimaran.errors import usage_error
@@ -51,7 +52,7 @@ async def list_groups(*, common: CommonOptions = DEFAULTS) -> None:
         lambda: out.table(
             ("GROUP", "OWNER", "MEMBERS", "YOUR ROLE"),
             rows,
-            empty="There are no groups yet. To create one: trimaran group create GROUP",
+            empty=f"There are no groups yet. To create one: {command_line('group create', 'GROUP')}",
         ),
     )
 
@@ -170,7 +171,7 @@ async def kick(group: GroupName, user: UserName, /, *, common: CommonOptions = D
         if user == account.user:
             raise usage_error(
                 "You cannot remove yourself. Nothing was changed.",
-                f"To leave the group: trimaran group leave {group}",
+                f"To leave the group: {command_line('group leave', group)}",
             )
         done = await account.write(
             ("kick", group, user), lambda key: account.trackers.remove_member(group, user, key=key)
@@ -179,7 +180,9 @@ async def kick(group: GroupName, user: UserName, /, *, common: CommonOptions = D
     out.answer({"revision": done.revision}, f"{user} is no longer a member of {group}.")
     if done.links_ended:
         links = format_count(done.links_ended, "link")
-        out.note(f"{links} to {group} can no longer be used. To make a new one: trimaran invite {group}")
+        out.note(
+            f"{links} to {group} can no longer be used. To make a new one: {command_line('invite', group)}"
+        )
 
 
 @app.command
@@ -260,7 +263,7 @@ async def links(
         common,
         ("guest-links", group, allowed),
         lambda account, key: account.trackers.allow_guest_links(group, is_on, key=key),
-        f"Members of {group} may make guest links: trimaran link {group}/NAME"
+        f"Members of {group} may make guest links: {command_line('link', f'{group}/NAME')}"
         if is_on
         else f"All guest links to {group} have ended, and no new ones can be made.",
     )

@@ -14,6 +14,7 @@ from cyclopts import App, Parameter
 from msgspec.structs import replace
 
 from peer.api import Exit, LimitsChange, PeerSettings, TrimaranError
+from state_machine.hints import command_line
 from trimaran.background.account import sign_in_if_needed
 from trimaran.background.join_requests import note_requests
 from trimaran.background.peer import running_peer
@@ -85,7 +86,7 @@ def _home_in_use(home: Path) -> TrimaranError:
         f"A peer already runs in the home {home}.",
         exit_code=Exit.CONFLICT,
         code="home-in-use",
-        hint="Stop it first (trimaran stop), or choose another home for this one with --home.",
+        hint=f"Choose another home for this peer with --home, or stop the other one first: {command_line('stop')}",
     )
 
 

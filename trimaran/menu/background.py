@@ -16,6 +16,7 @@ from rich.console import Console
 from peer.api import TrimaranError
 from peer.home.home import lock_holder
 from peer.home.identity import load_sign_in
+from state_machine.hints import command_line
 from trimaran.background.tracker import has_tracker
 from trimaran.formatting import format_count
 from trimaran.output import Output
@@ -38,7 +39,9 @@ class BackgroundProcesses:
     ) -> None:
         if self._peer is not None and self._peer.is_alive:
             with suppress(OSError):  # the terminal may be gone
-                self._console.print("Sharing ends with the menu. To share without it, run: trimaran peer run")
+                self._console.print(
+                    f"Sharing ends with the menu. To share without it, run: {command_line('peer run')}"
+                )
             self._peer.stop()
 
     def knows_trackers(self) -> bool:

@@ -6,7 +6,6 @@ users learn them.
 
 from __future__ import annotations
 
-import shlex
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -17,6 +16,7 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
+from state_machine.hints import shell_line
 from trimaran.formatting import printable
 from trimaran.output import recorded_errors
 from trimaran.signals import signal_handlers
@@ -93,7 +93,7 @@ def _orderly_exit() -> AbstractContextManager[None]:
 
 
 def _run_command(console: Console, questions: Questions, arguments: list[str], dispatch: Dispatch) -> None:
-    line = shlex.join(["trimaran", *arguments])
+    line = shell_line("trimaran", *arguments)
     console.print(Text(f"$ {printable(line)}", "bright_black"), soft_wrap=True)
     # A command removes the signal handlers of the menu; `_orderly_exit` restores them.
     with recorded_errors() as errors, _orderly_exit():

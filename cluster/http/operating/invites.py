@@ -84,7 +84,7 @@ async def revoke_tracker_link(service: Service, request: Request) -> t.LinksEnde
             kinds.NOT_FOUND,
             f"There is no tracker link {link_id!r} that can still be used.",
             field="link_id",
-            hint=f"See the links: {command_line('invite', '--tracker', '--list')}",
+            hint=f"See the links: {command_line('invite', tracker=True, list=True)}",
         )
     return t.LinksEndedAnswer(links_ended=outcome.value["links_ended"], revision=outcome.revision)
 

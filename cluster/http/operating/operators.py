@@ -27,6 +27,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
+from state_machine.hints import command_line
 from state_machine.levels import OPERATORS_LEVEL
 from state_machine.state.rows import group_link_id
 
@@ -69,7 +70,7 @@ async def check_operator(service: Service, request: Request) -> Operator:
         raise ProblemError(
             kinds.OPERATORS_ONLY,
             f"The operator {operator.name!r} was revoked, or was never listed in this cluster.",
-            hint="Make a new one in the data folder of a member: trimaran tracker operator new --data-dir DIR",
+            hint=f"Make a new one in the data folder of a member: {command_line('tracker operator new', data_dir='DIR')}",
         )
     key = service.authority.node_key_of(connection)
     if key is not None and request.route.name in _FOR_NODES:
@@ -79,7 +80,7 @@ async def check_operator(service: Service, request: Request) -> Operator:
         raise ProblemError(
             kinds.OPERATORS_ONLY,
             "This node is not a member of the cluster, so it has no rights in it.",
-            hint="Use the data folder of a member. See the members: trimaran cluster status",
+            hint=f"Use the data folder of a member. See the members: {command_line('cluster status')}",
         )
     raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
 

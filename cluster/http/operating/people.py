@@ -14,6 +14,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import AssignGroup, ChangePassword, DeleteUser, DisableUser, EnableUser, SetQuota
+from state_machine.hints import command_line
 from state_machine.limits import Quota
 from state_machine.timestamps import rfc3339
 
@@ -90,7 +91,7 @@ def _user(service: Service, name: str) -> queries.UserInfo:
             kinds.NOT_FOUND,
             f"There is no user {name!r}.",
             field="user",
-            hint="See all users: trimaran cluster users list",
+            hint=f"See all users: {command_line('cluster users list')}",
         )
     return user
 

@@ -33,6 +33,7 @@ from cluster.node.recovery.saved_state import SavedState, interrupted_recovery, 
 from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
+from state_machine.hints import command_line
 from state_machine.new_cluster import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 
@@ -173,8 +174,8 @@ async def _refuse_while_majority_answers(config: NodeConfig, old: SavedState) ->
     names = " and ".join(answering)
     raise NodeConflictError(
         f"the cluster has not lost its majority: {names} answer{'s' * (len(answering) == 1)}",
-        hint=f"Start this node: trimaran tracker run --data-dir {config.data_dir}. If its folder is damaged, remove the node "
-        "and invite a new one: trimaran cluster remove, trimaran tracker invite.",
+        hint=f"If this node's folder is damaged, use `{command_line('cluster remove', config.node_id)}` and invite a new node. "
+        f"If not, start it: {command_line('tracker run', data_dir=config.data_dir)}",
     )
 
 

@@ -21,6 +21,7 @@ from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.node.recovery.sealed_key import seal
+from state_machine.hints import command_line
 
 SUFFIX = ".snapshot"
 
@@ -73,7 +74,7 @@ def _check_key(ca: Path, ca_key: Path) -> None:
     except CertificateError as error:
         raise NodeConflictError(
             f"{ca_key} is not the key of the cluster's present CA",
-            hint="Nothing was saved. Use another node's folder, or finish a rotation: trimaran cluster ca rotate",
+            hint=f"Nothing was saved. Use another node's folder, or finish a rotation: {command_line('cluster ca rotate')}",
         ) from error
 
 

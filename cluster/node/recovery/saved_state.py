@@ -21,6 +21,7 @@ from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.raft.recovery.stopped_folder import read_folder
 from cluster.raft.storage.journal_format import Identity
 from state_machine import codec
+from state_machine.hints import command_line
 from state_machine.machine import StateMachine
 
 
@@ -115,7 +116,7 @@ def _no_running_node(folder: DataFolder) -> Iterator[None]:
     except BlockingIOError:
         raise NodeConflictError(
             f"a node runs on {folder.path}",
-            hint="See how it is: trimaran cluster status. Or stop it first.",
+            hint=f"Stop it first, or ask the running node: {command_line('cluster status')}",
         ) from None
     finally:
         os.close(descriptor)

@@ -10,6 +10,7 @@ from cluster.raft.algorithm.elections import Elections
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.disk import DiskFullError
 from cluster.raft.messages import Ack, AppendEntries, Entry
+from state_machine.hints import command_line
 
 
 class Follower:
@@ -51,9 +52,9 @@ class Follower:
         if (entries and contradicts_commit) or self._has_other_log(m):
             state.host.fatal(
                 f"This node has another log than the leader {node_id}, so one of the two was put back from an old copy. "
-                "If the other nodes go on, replace this one: `trimaran cluster remove`, then `trimaran tracker invite`. If all "
+                f"If the other nodes go on, replace this one: `{command_line('cluster remove', 'NODE')}`, then `{command_line('tracker invite', 'NODE', raft='HOST:PORT')}`. If all "
                 "nodes were put back from copies, begin a new cluster with the copy that has the most: "
-                "`trimaran tracker inspect DIR`, then `trimaran tracker recover --data-dir DIR`."
+                f"`{command_line('tracker inspect', 'DIR')}`, then `{command_line('tracker recover', data_dir='DIR')}`."
             )
             return
         committed_before = state.commit_index

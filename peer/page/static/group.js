@@ -134,7 +134,7 @@ function Request({ group, user }) {
     ${error && html`<${Trouble} error=${error}/>`}</div>`;
 }
 
-/** Makes a link for one person. Only admins can; others, and clusters without a CA, use the way by a request. */
+/** Makes a link for one person. Only admins can. */
 function Invite({ group }) {
   const [made, setMade] = useState(null), [isCopied, setCopied] = useState(false), [busy, error, run] = useAction();
   useEffect(() => { if (isAdmin(group)) run(async () => setMade(await act("invite", { group: group.name }))); }, []);
@@ -148,9 +148,8 @@ function Invite({ group }) {
         : "It works only for people who have an account here: new people need a link from the tracker's owner first. They type:"} <code>trimaran join</code></p></section>`;
   }
   return html`<section class="card" aria-label="Invite"><h3>Invite somebody to ${group.name}</h3>
-    ${error && error.code !== "no-ca" && html`<${Trouble} error=${error}/>`}
-    <p>They type this in a terminal:</p><p><code>trimaran group join ${group.name}</code></p>
-    <p class="quiet">${isAdmin(group) ? "Their request then appears here, and you let them in." : "An admin of the group then lets them in."}</p></section>`;
+    ${error && html`<${Trouble} error=${error}/>`}
+    ${!isAdmin(group) && html`<p>Only the owner and the admins can make a link. Ask one of them.</p>`}</section>`;
 }
 
 /** Whether files arrive by themselves, and which are held back. */

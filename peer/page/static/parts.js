@@ -70,7 +70,7 @@ export function Speeds({ now }) {
 }
 
 /** Commands in a text, such as "Sign in: trimaran login USER", are set in another type. */
-const withCommands = (text) => text.split(/(trimaran(?: [\w/.<>-]+)+)/).map((part, index) => index % 2 ? html`<code>${part}</code>` : part);
+const withCommands = (text) => text.split(/(trimaran(?: (?:[\p{L}\p{N}_@%+=:,/.$-]|'[^']*'|\\.)+)+)/u).map((part, index) => index % 2 ? html`<code>${part}</code>` : part);
 
 export function Trouble({ error, onClose, children }) {
   return html`<div class="note bad" role="alert"><div class="grow"><strong>${withCommands(error.message)}</strong>

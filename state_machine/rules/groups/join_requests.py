@@ -13,6 +13,7 @@ from state_machine.commands import (
     WithdrawRequest,
 )
 from state_machine.draft import Draft
+from state_machine.hints import command_line
 from state_machine.levels import FULL_REQUESTS_LEVEL, REJECTIONS_LEVEL
 from state_machine.names import quoted
 from state_machine.outcomes import Code, Refused
@@ -25,7 +26,7 @@ from state_machine.timestamps import rfc3339
 
 from .members import SEE_MEMBERS, add_member, log_action
 
-_SEE_GROUPS = "See all groups, and what you are in them: trimaran group list"
+_SEE_GROUPS = f"See all groups, and what you are in them: {command_line('group list')}"
 
 
 def request_join(state: State, command: RequestJoin, draft: Draft) -> Any:
@@ -104,7 +105,7 @@ def _require_request(
         Code.NOT_FOUND,
         f"{quoted(user)} has not asked to join {quoted(group)}",
         "user",
-        "See the requests to join: trimaran group requests GROUP",
+        f"See the requests to join: {command_line('group requests', 'GROUP')}",
     )
 
 

@@ -25,6 +25,7 @@ from state_machine.commands import (
     TransferGroup,
 )
 from state_machine.draft import Draft
+from state_machine.hints import command_line
 from state_machine.levels import ENABLED_OWNERS_LEVEL
 from state_machine.names import name_fault, quoted
 from state_machine.outcomes import Code, Refused
@@ -72,7 +73,7 @@ def _change_role(state: State, draft: Draft, group: str, user: str, role: Role) 
     _put_member(state, draft, "member.changed", group, user, changed)
 
 
-SEE_MEMBERS = "See its members and their roles: trimaran group members GROUP"
+SEE_MEMBERS = f"See its members and their roles: {command_line('group members', 'GROUP')}"
 
 
 def _member_not_found(draft: Draft, group: str, user: str) -> Refused:
@@ -329,7 +330,7 @@ def assign_group(state: State, command: AssignGroup, draft: Draft) -> Any:
             Code.NOT_FOUND,
             f"there is no group {quoted(group)} with the member {quoted(user)}",
             "user",
-            "See the groups of a user: trimaran cluster users show USER",
+            f"See the groups of a user: {command_line('cluster users show', 'USER')}",
         )
     refused = _check_enabled(state, draft, user)
     if refused is not None:

@@ -8,6 +8,7 @@ from typing import Annotated
 from cyclopts import Parameter, validators
 
 from peer.api import FollowOptions, FollowReport
+from state_machine.hints import command_line
 from trimaran.background.peer import running_peer
 from trimaran.commands.arguments import GroupName, check_name
 from trimaran.common_options import DEFAULTS, CommonOptions
@@ -95,7 +96,7 @@ async def unfollow(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> 
 
 def _print_reports(out: Output, reports: list[FollowReport]) -> None:
     if not reports:
-        out.note("This peer follows no group. To follow one: trimaran follow GROUP")
+        out.note(f"This peer follows no group. To follow one: {command_line('follow', 'GROUP')}")
     for report in reports:
         coming = f", {report.coming} coming" if report.coming else ""
         out.lines(f"{report.group} in {report.folder}: {format_count(report.here, 'file')} here{coming}.")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 from cyclopts import Parameter
 
 from cluster.api.types import INVITE_SECONDS
+from state_machine.hints import command_line
 from trimaran.commands.arguments import OperatorFolder, check_name, check_not_empty
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import signed_in
@@ -72,7 +73,7 @@ async def invite(
         if group or uses != 1 or ask is not None:
             raise usage_error(
                 "--tracker is used alone, or with --for, --list or --revoke.",
-                "Try: trimaran invite --tracker",
+                f"Try: {command_line('invite', tracker=True)}",
             )
         if list_links:
             await list_tracker_links(common, operator)
@@ -82,7 +83,7 @@ async def invite(
             await invite_tracker(common, operator, INVITE_SECONDS if valid is None else parse_time(valid))
         return
     if not group:
-        raise usage_error("Which group?", "Name it: trimaran invite GROUP")
+        raise usage_error("Which group?", f"Name it: {command_line('invite', 'GROUP')}")
     check_name(str, group)
     async with signed_in(common) as account:
         if list_links:
@@ -136,10 +137,12 @@ def _print_link(out: Output, made: NewLink, uses: int, ask: bool) -> None:
             "New people first need a link from the tracker's owner, or from one of the owner's admins.",
         )
     if ask:
-        out.lines(f"You or another admin then accept each of them: trimaran group requests {link.group}")
+        out.lines(
+            f"You or another admin then accept each of them: {command_line('group requests', link.group)}"
+        )
     out.lines(
-        "They install Trimaran and type: trimaran join",
-        f"To take it back: trimaran invite {link.group} --revoke {link_id}",
+        f"They install Trimaran and type: {command_line('join')}",
+        f"To take it back: {command_line('invite', link.group, revoke=link_id)}",
     )
     if sys.stdout.isatty() and not out.quiet:
         import segno
@@ -172,6 +175,6 @@ async def _print_links(common: CommonOptions, account: Account, group: str) -> N
         lambda: out.table(
             ("ID", "MADE BY", "USES LEFT", "LETS PEOPLE", "UNTIL"),
             rows,
-            empty=f"No link to {group} can be used now. To make one: trimaran invite {group}",
+            empty=f"No link to {group} can be used now. To make one: {command_line('invite', group)}",
         ),
     )

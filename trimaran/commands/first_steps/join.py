@@ -5,12 +5,12 @@ The command first checks that the cluster of the link answers. Only then it send
 
 from __future__ import annotations
 
-import shlex
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from state_machine.hints import command_line, shell_line
 from trimaran.background.peer import is_kept_running, running_peer, stop_peer
 from trimaran.commands.arguments import check_name
 from trimaran.commands.questions import ask_text, note_unused_name
@@ -30,6 +30,8 @@ from .more_trackers import check_has_no_tracker, run_new_tracker
 from .start import start_with_own_port
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from cluster.api.group_links import Link
 
 FILES_SHOWN_MAX = 5
@@ -78,8 +80,7 @@ async def join(
         await stop_peer(common.home_folder)  # it may know only addresses that the tracker has left
     if await running_peer(common.home_folder) is None:
         await start_with_own_port(common)
-    option = await _note_group(first, common, parsed.group)
-    await _report(common, parsed.group, asked, option)
+    await _report(common, parsed.group, asked, await _note_group(first, common, parsed.group))
 
 
 async def _home_for(common: CommonOptions, link: Link) -> CommonOptions:
@@ -102,34 +103,32 @@ async def _home_for(common: CommonOptions, link: Link) -> CommonOptions:
     return next((each for each in homes if has_ca_of(each, link)), new)
 
 
-async def _note_group(first: CommonOptions, joined: CommonOptions, group: str) -> str:
-    """Let the group's name lead to the home that has joined it. Return the option that commands need if it cannot.
+async def _note_group(first: CommonOptions, joined: CommonOptions, group: str) -> Path | None:
+    """Let the group's name lead to the home that has joined it. If it cannot, return the home that commands must name.
 
     A link to another cluster never takes a name away from a group, because shared files would go to the wrong people.
     """
     out, home = Output.of(first), joined.home_folder
     present = home_of_group(first.home_folder, group)
     if present == home:
-        return ""
+        return None
     if home == first.home_folder:
         forget_group(present, group)
-        out.note(
-            f"From now on, commands for your other group {group} need: --home {shlex.quote(str(present))}"
-        )
+        out.note(f"From now on, commands for your other group {group} need: {shell_line('--home', present)}")
     elif present == first.home_folder and await has_group(first, group) is False:
         note_groups(home, {*groups_of(home), group})
     else:
         out.note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
-        return f" --home {shlex.quote(str(home))}"
-    return ""
+        return home
+    return None
 
 
-async def _report(common: CommonOptions, group: str, asked: bool, option: str) -> None:
+async def _report(common: CommonOptions, group: str, asked: bool, home: Path | None) -> None:
     out = Output.of(common)
     if asked:
         out.answer(
             {"user": stored_sign_in(common).user, "group": group, "role": None, "asked": True},
-            f"You have asked to join {group}. When an admin accepts, see its files with: trimaran files {group}{option}",
+            f"You have asked to join {group}. When an admin accepts, see its files with: {command_line('files', group, home=home)}",
         )
         return
     async with signed_in(common) as account:
@@ -141,10 +140,10 @@ async def _report(common: CommonOptions, group: str, asked: bool, option: str) -
     lines = [f"You are in {group}: {people}, {format_count(len(files), 'file')} ({size})."]
     lines += [f"  {file.name}  {format_size(file.size_bytes)}" for file in files[:FILES_SHOWN_MAX]]
     if files:
-        lines.append(f"To get one: trimaran get {group}/{shlex.quote(files[0].name)}{option}")
-        lines.append(f"To get all, also later ones: trimaran follow {group}{option}")
+        lines.append(f"To get one: {command_line('get', f'{group}/{files[0].name}', home=home)}")
+        lines.append(f"To get all, also later ones: {command_line('follow', group, home=home)}")
     else:
-        lines.append(f"To share a file: trimaran share FILE --group {group}{option}")
+        lines.append(f"To share a file: {command_line('share', 'FILE', group=group, home=home)}")
     document = {
         "user": account.user,
         "group": group,

@@ -53,7 +53,7 @@ async def invite_tracker(common: CommonOptions, operator: str, valid_seconds: in
         raise usage_error(
             "This home has no tracker, so it cannot invite another one.",
             "Type this on a machine with a tracker. For a cluster that others run, its operators use: "
-            "trimaran tracker invite",
+            f"{command_line('tracker invite', 'NODE', raft='HOST:PORT')}",
         )
     config = load_config(tracker_folder(common.home_folder), environment={})
     link = TrackerLink(config.http, new_secret(), pin_of(config.folder.ca.read_bytes()))
@@ -70,9 +70,9 @@ async def invite_tracker(common: CommonOptions, operator: str, valid_seconds: in
             "",
             f"  {link}",
             "",
-            "Type there: trimaran join",
+            f"Type there: {command_line('join')}",
             "Send it only to somebody whom you trust with all groups: who has a tracker can change everything.",
-            f"To take it back: {command_line('invite', '--tracker', '--revoke', made.link_id)}",
+            f"To take it back: {command_line('invite', tracker=True, revoke=made.link_id)}",
         ),
     )
 
@@ -114,7 +114,7 @@ async def revoke_tracker_link(common: CommonOptions, operator: str, link_id: str
         if link.used_by is not None and link_id in ("all", link.link_id):
             out.note(
                 f"{link.used_by} had used its link, and has the CA's key. "
-                f"Replace that key: {command_line('cluster', 'ca', 'rotate')}"
+                f"Replace that key: {command_line('cluster ca rotate')}"
             )
 
 

@@ -13,6 +13,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from state_machine.hints import command_line
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import peer_session, serve_until_stopped
 from trimaran.output import Output
@@ -46,7 +47,9 @@ async def open_page(
         show(await session.open_page())
         if session.is_peer_run:
             return
-        out.note("It is there until you press Ctrl-C. To keep it without this command: trimaran start")
+        out.note(
+            f"It is there until you press Ctrl-C. To keep it without this command: {command_line('start')}"
+        )
         await serve_until_stopped(session, is_peer_run=True)
 
 

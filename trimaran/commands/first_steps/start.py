@@ -14,6 +14,7 @@ from cyclopts import Parameter
 from peer.api import TrimaranError
 from peer.errors import not_signed_in
 from peer.home.identity import load_sign_in
+from state_machine.hints import command_line
 from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.names import name_fault
 from trimaran.background.account import keep_new_account, kept_account
@@ -77,7 +78,7 @@ async def start(
     if peer is not None:
         if map_port:
             out.note(
-                "If --map-port is new, it counts from the next start: trimaran stop, then trimaran start"
+                f"If --map-port is new, it counts from the next start: `{command_line('stop')}`, then `{command_line('start')}`"
             )
         if at_login:
             start_at_login(home)
@@ -107,7 +108,7 @@ async def start(
 
     document, _ = await read_status(common)
     lines = [
-        f"This machine now shares the files of {document['user']} while it is on. To end that: trimaran stop"
+        f"This machine now shares the files of {document['user']} while it is on. To end that: {command_line('stop')}"
     ]
     if has_tracker(home):
         lines.append("It also has the tracker, which others need to find the files.")
@@ -117,8 +118,10 @@ async def start(
             lines.append(
                 f"The router opened no port, so only this network reaches it. The reason is in {home / LOG}"
             )
-    lines.append("To see it in a browser: trimaran open")
-    lines.append("Next:  trimaran share FILE --group GROUP     then     trimaran invite GROUP")
+    lines.append(f"To see it in a browser: {command_line('open')}")
+    lines.append(
+        f"Next:  {command_line('share', 'FILE', group='GROUP')}     then     {command_line('invite', 'GROUP')}"
+    )
     out.answer(document | {"started": True}, lambda: out.lines(*lines))
 
 
@@ -151,7 +154,7 @@ async def stop(*, common: CommonOptions = DEFAULTS) -> None:
         was_running |= await stop_peer(home)
     Output.of(common).answer(
         {"stopped": was_running},
-        "Stopped. This machine shares nothing now. To start again: trimaran start"
+        f"Stopped. This machine shares nothing now. To start again: {command_line('start')}"
         if was_running
         else "No peer runs in the background.",
     )

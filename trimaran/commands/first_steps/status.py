@@ -38,7 +38,9 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
 
     sign_in = load_sign_in(common.home_folder)
     if sign_in is None and not common.tracker_urls:
-        raise not_signed_in("To begin: trimaran start. If you were sent a link: trimaran join")
+        raise not_signed_in(
+            f"If you were sent a link, use `{command_line('join')}`. To begin without one: {command_line('start')}"
+        )
     if sign_in is None:
         raise not_signed_in()
     peer = await running_peer(common.home_folder)
@@ -79,7 +81,7 @@ async def read_status(common: CommonOptions) -> tuple[dict[str, Any], list[str]]
     if not is_signed_in:
         ended = (
             f"The session of {sign_in.user} has ended, so this machine shares and gets nothing. "
-            f"Sign in again: trimaran login {sign_in.user}"
+            f"Sign in again: {command_line('login', sign_in.user)}"
         )
         return document, [_peer_line(sign_in.user, peer), ended, trackers_line]
     lines = [_peer_line(sign_in.user, peer), *([reachability] if reachability else []), trackers_line]
@@ -93,7 +95,7 @@ def _waiting_lines(rows: list[PsRow], followed: list[FollowReport]) -> list[str]
 
     lines = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason]
     if (more := len(lines) - REASONS_SHOWN_MAX) > 0:
-        lines[REASONS_SHOWN_MAX:] = [f"And {more} more: trimaran ps"]
+        lines[REASONS_SHOWN_MAX:] = [f"And {more} more: {command_line('ps')}"]
     held = [
         f"{report.group}/{each.name} is held back: {each.why}"
         for report in followed
@@ -112,5 +114,5 @@ def _time(peer: RunningPeer) -> datetime:
 
 def _peer_line(user: str, peer: RunningPeer | None) -> str:
     if peer is None:
-        return f"Nothing runs: {user} shares nothing from this machine now. To start: trimaran start"
+        return f"Nothing runs: {user} shares nothing from this machine now. To start: {command_line('start')}"
     return f"The peer of {user} has run since {_time(peer):%A %d %B, %H:%M} (process {peer.pid})."

@@ -14,6 +14,7 @@ from cyclopts import Parameter
 from msgspec.structs import replace
 
 from peer.api import Exit, PeerSession, PeerSettings, TrimaranError
+from state_machine.hints import command_line
 from trimaran.commands.arguments import Advertise, GroupName, Listen, UploadLimit
 from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import serve_until_stopped, signed_in, stored_sign_in, tracker_client
@@ -47,7 +48,7 @@ async def fallback(
         is_on = bool((await account.trackers.list_revocations(group)).fallback_secret)
     Output.of(common).answer(
         {"fallback": is_on},
-        f"If the trackers are lost, members can go on with: trimaran group serve {group}"
+        f"If the trackers are lost, members can go on with: {command_line('group serve', group)}"
         if is_on
         else f"The fallback of {group} is off.",
     )
@@ -75,7 +76,7 @@ async def serve(
         def report_ready() -> None:
             out.answer(
                 {"group": group, "listen": session.listen_address},
-                f"Serving until Ctrl-C. Members type: trimaran get {group}/NAME --without-trackers",
+                f"Serving until Ctrl-C. Members type: {command_line('get', f'{group}/NAME', without_trackers=True)}",
             )
 
         serving = asyncio.create_task(serve_until_stopped(session, report_ready))
@@ -117,5 +118,5 @@ async def _refuse_while_trackers_work(common: CommonOptions) -> None:
                     "The trackers work, so the group needs no fallback.",
                     exit_code=Exit.CONFLICT,
                     code="trackers-work",
-                    hint="Share and download as usual: trimaran start",
+                    hint=f"Share and download as usual: {command_line('start')}",
                 )

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 from cyclopts import Parameter
 
+from state_machine.hints import command_line
 from trimaran.commands.arguments import SharedName, check_not_empty
 from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import peer_session, serve_until_stopped
@@ -78,7 +79,7 @@ async def link(
             return
         if session.is_remote:
             out.note("Another command in this home serves it. When that command ends, this one continues.")
-        out.note("Serving until Ctrl-C. To serve in the background, run: trimaran start")
+        out.note(f"Serving until Ctrl-C. To serve in the background, run: {command_line('start')}")
         await serve_until_stopped(session)
 
 
@@ -89,7 +90,7 @@ def _print_link(out: Output, made: GuestLinkReport) -> None:
         out.lines("It is not encrypted on the way: others on the network can read the link and the file.")
     if _is_local(made.url):
         out.lines("It has an address of your local network, so it works only there.")
-    out.lines(f"To end it: trimaran unlink {made.link_id}")
+    out.lines(f"To end it: {command_line('unlink', made.link_id)}")
 
 
 def _is_local(url: str) -> bool:
@@ -120,7 +121,7 @@ async def links(*, common: CommonOptions = DEFAULTS) -> None:
         out.table(
             ("ID", "NAME", "ENDS", "FETCHED", "LINK"),
             rows,
-            empty="This peer has no guest links. To make one: trimaran link GROUP/NAME",
+            empty=f"This peer has no guest links. To make one: {command_line('link', 'GROUP/NAME')}",
         )
         for reason in dict.fromkeys(each.reason for each in found if each.reason):
             out.note(f"Not all links work now: {reason}.")

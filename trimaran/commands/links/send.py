@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from state_machine.hints import command_line, shell_line
 from trimaran.commands.arguments import MapPort, UploadLimit, check_not_empty
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import serve_until_stopped
@@ -109,7 +109,7 @@ async def send(
                 on_progress=display.update,
             )
         if report.kept:
-            out.note(f"Kept from the last time: {shlex.join(report.kept)}")
+            out.note(f"Kept from the last time: {shell_line(*report.kept)}")
         link = session.link(report.name, lan=meeting.lan, dht=meeting.dht)
         if session.engine is not None and session.engine.port_mapping is not None:
             out.note(session.engine.port_mapping.report)
@@ -130,7 +130,7 @@ async def send(
                 "",
                 f"  {link}",
                 "",
-                "They install Trimaran and type: trimaran get LINK",
+                f"They install Trimaran and type: {command_line('get', 'LINK')}",
             ),
         )
         if report.left_out:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from peer.api import TrimaranError
+from state_machine.hints import command_line
 from trimaran.common_options import CommonOptions
 from trimaran.errors import usage_error
 
@@ -66,5 +67,6 @@ def _source_of(argument: str) -> Source:
 
 def _is_group_link() -> TrimaranError:
     return usage_error(
-        "That is a link to a group, not to a file.", "Enter the group: trimaran join. Then get its files."
+        "That is a link to a group, not to a file.",
+        f"To get its files, first enter the group: {command_line('join')}",
     )

@@ -13,6 +13,7 @@ from peer.api import Progress, ShareReport
 from peer.errors import path_as_utf8
 from peer.torrent.messages import Complete, Download, Running
 from peer.torrent.process import download
+from state_machine.hints import command_line
 from trimaran.common_options import peer_settings
 from trimaran.connections import peer_session, serve_until_stopped, signed_in
 from trimaran.errors import usage_error
@@ -55,7 +56,9 @@ async def _share(complete: Complete, seconds: float, group: str, options: GetOpt
     settings = peer_settings(
         options.common, listen=options.listen, advertise=options.advertise, up=options.up
     )
-    out.note(f"{complete.path} is complete. If sharing it fails, use: trimaran share PATH --group {group}")
+    out.note(
+        f"{complete.path} is complete. If sharing it fails, use: {command_line('share', 'PATH', group=group)}"
+    )
     async with peer_session(options.common, settings) as session:
         with ProgressDisplay(out) as display:
             report = await session.share(
@@ -73,7 +76,7 @@ async def _share(complete: Complete, seconds: float, group: str, options: GetOpt
             out.note("Sharing until Ctrl-C.")
             await serve_until_stopped(session)
         else:
-            out.note("The group can get it while this peer runs: trimaran peer run")
+            out.note(f"The group can get it while this peer runs: {command_line('peer run')}")
 
 
 def _check_options(options: GetOptions) -> None:

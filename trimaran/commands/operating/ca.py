@@ -5,6 +5,7 @@ from __future__ import annotations
 from cyclopts import App
 
 from peer.api import Exit, TrimaranError
+from state_machine.hints import command_line
 from trimaran.commands.arguments import OperatorFolder, Yes
 from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions
@@ -43,13 +44,13 @@ async def rotate(
                 f"The rotation is not finished, and the cluster serves as before: {error.message.rstrip('.')}.",
                 exit_code=Exit.UNFINISHED,
                 code="rotation-unfinished",
-                hint="Start that node. If it is lost, or has missed an earlier rotation, remove it (trimaran cluster remove). "
+                hint=f"Start that node. If it is lost, or has missed an earlier rotation, remove it with `{command_line('cluster remove', 'NODE')}`. "
                 "Then run this command again.",
             ) from error
         await client.status()  # replaces this operator's copy of the CA
     out.answer(
         {"pin": pin_of(key_pem), "nodes": [node.id for node in nodes]},
-        "The cluster has a new CA. Older snapshots have the old one, so save one now: trimaran cluster snapshot save",
+        f"The cluster has a new CA. Older snapshots have the old one, so save one now: {command_line('cluster snapshot save', 'FILE')}",
     )
 
 

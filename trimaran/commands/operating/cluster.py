@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 from cyclopts import App, Parameter
 
 from cluster.api.types import AddNodeBody, QuotaBody
+from state_machine.hints import command_line
 from state_machine.limits import Quota
 from trimaran.commands.arguments import (
     InvitationSeconds,
@@ -62,9 +63,7 @@ async def status(*, common: CommonOptions = DEFAULTS) -> int:
         except Unavailable as error:
             shown = translate_tracker_error(error)
             if error.code == "cluster-unavailable":  # the usual hint is to run this command
-                shown.hint = (
-                    "Check that the nodes run (trimaran tracker run), their addresses, and the network."
-                )
+                shown.hint = f"Check the nodes' addresses, and the network. To start a node: {command_line('tracker run', data_dir='DIR')}"
             raise shown from error
     out = Output.of(common)
     out.answer(status_document(status), lambda: print_status(out, status))
@@ -145,7 +144,9 @@ async def remove(
     if done.revoked_operators:
         out.note(f"Revoked, because their keys were on {node_id}: {', '.join(done.revoked_operators)}")
     if not common.insecure:
-        out.note("Its disk has the CA's key. If others may read that disk, run: trimaran cluster ca rotate")
+        out.note(
+            f"Its disk has the CA's key. If others may read that disk, run: {command_line('cluster ca rotate')}"
+        )
 
 
 @app.command

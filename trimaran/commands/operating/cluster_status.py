@@ -9,13 +9,14 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from cluster.api.types import NodeView, StatusAnswer
+from state_machine.hints import command_line
 from trimaran.output import Output
 
 if TYPE_CHECKING:
     from cluster.client.client import TrackerClient
 
 FIRST_ANSWER_SECONDS_MIN = 5.0
-REPLACE = "Replace it: trimaran cluster remove, then trimaran tracker invite"
+REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('tracker invite', 'NODE', raft='HOST:PORT')}`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,9 +192,9 @@ def _state(node: NodeStatus) -> str:
 
 def _advice(status: ClusterStatus) -> str:
     if not status.has_quorum:
-        return " Start the other nodes. If most of them are lost for good: trimaran tracker recover --help"
+        return f" Start the other nodes. If most of them are lost for good: {command_line('tracker recover', help=True)}"
     if len({node.version for node in status.nodes if node.is_reachable}) > 1:
         return " The nodes run different versions. Upgrade the older ones."
     if len(status.voters) == 2:
-        return " A cluster of two nodes stops when either of them fails. Add a third: trimaran tracker invite"
+        return f" A cluster of two nodes stops when either of them fails. Add a third: {command_line('tracker invite', 'NODE', raft='HOST:PORT')}"
     return ""

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from cluster.api.tracker_health import FORMER_CA
+from state_machine.hints import command_line
 from trimaran.commands.arguments import DataDir
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import tracker_client
@@ -75,7 +76,12 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
         try:
             status = await fetch_status(client, node_seconds_max=_CONNECT_SECONDS)
         except TrackerError as error:
-            yield Finding("nodes", State.BROKEN, error.message, "Start the nodes: trimaran tracker run")
+            yield Finding(
+                "nodes",
+                State.BROKEN,
+                error.message,
+                f"Start the nodes: {command_line('tracker run', data_dir='DIR')}",
+            )
             return
         for finding in _check_status(status):
             yield finding
@@ -110,7 +116,7 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
         found = f"the clock of {wrong.view.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
         yield Finding("clocks", State.BROKEN, found, "Set it right, and keep it right with NTP.")
     elif silent := [node.view.id for node in status.nodes if not node.is_reachable]:
-        advice = "A node whose clock is far off refuses certificates. See: trimaran cluster status"
+        advice = f"A node whose clock is far off refuses certificates. See: {command_line('cluster status')}"
         yield Finding("clocks", State.SOON, f"not known of {', '.join(silent)}", advice)
     else:
         yield Finding("clocks", State.FINE, f"they differ by less than {_CLOCK_MS // 1000} s")
@@ -163,7 +169,7 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
             datetime.fromtimestamp(each.expires_at_ms / 1000, UTC),
             now,
             OPERATOR_DAYS,
-            "It is renewed when it is used: trimaran cluster operators --operator DIR",
+            f"It is renewed when it is used: {command_line('cluster operators', operator='DIR')}",
         )
         for each in (await client.list_operators()).operators
         if not each.revoked_at_ms and each.expires_at_ms > now_ms
@@ -174,7 +180,7 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
                 "operators",
                 State.SOON,
                 "there is none",
-                "Make one: trimaran tracker operator new --data-dir DIR",
+                f"Make one: {command_line('tracker operator new', data_dir='DIR')}",
             )
         )
     acts = (await client.operators_log()).acts
@@ -186,7 +192,7 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
             "last snapshot",
             State.FINE if is_fine else State.SOON,
             "none was saved" if days is None else f"{days:.0f} days ago",
-            "" if is_fine else "Save one every night: trimaran cluster snapshot save",
+            "" if is_fine else f"Save one every night: {command_line('cluster snapshot save', 'FILE')}",
         )
     )
     return findings

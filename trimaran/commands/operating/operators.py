@@ -11,6 +11,7 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
+from state_machine.hints import command_line
 from trimaran.commands.arguments import DataDir, OperatorFolder, Yes
 from trimaran.commands.questions import confirm
 from trimaran.common_options import DEFAULTS, CommonOptions, login_name
@@ -129,7 +130,8 @@ async def revoke(
         if len(found) != 1:
             problem = "Several operators have" if found else "No operator has"
             raise usage_error(
-                f"{problem} the name or key {operator_key!r}.", "See the keys: trimaran cluster operators"
+                f"{problem} the name or key {operator_key!r}.",
+                f"See the keys: {command_line('cluster operators')}",
             )
         done = await client.revoke_operator(found[0].key)
     Output.of(common).answer(

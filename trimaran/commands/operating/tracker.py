@@ -15,6 +15,7 @@ from cyclopts import App, Parameter
 
 from cluster.api.types import INVITE_SECONDS
 from peer.api import Exit, TrimaranError
+from state_machine.hints import command_line, option_words, shell_line
 from trimaran.commands.arguments import DataDir, InvitationSeconds, NodeHttp, NodeRaft, OperatorFolder
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.errors import usage_error
@@ -68,7 +69,7 @@ async def local(
 
     def report_death(node_id: str, exit_code: int) -> None:
         reason = signal.Signals(-exit_code).name if exit_code < 0 else f"exit code {exit_code}"
-        command = f"trimaran tracker run --data-dir {folder / node_id}"
+        command = command_line("tracker run", data_dir=folder / node_id)
         out.note(f"The node {node_id} died ({reason}). To start it again: {command}")
 
     cluster = LocalCluster(
@@ -151,7 +152,7 @@ async def init(
     )
     if ca and not join:
         out.note(f"Users need the certificate of the cluster's CA: {ca}")
-    out.note(f"To start the node: trimaran tracker run --data-dir {config.data_dir}")
+    out.note(f"To start the node: {command_line('tracker run', data_dir=config.data_dir)}")
 
 
 @app.command
@@ -245,8 +246,8 @@ def _print_cluster(out: Output, cluster: LocalCluster) -> None:
         empty="The cluster has no nodes.",
     )
     trackers = ",".join(node.http for node in cluster.nodes)
-    security = f"--ca {cluster.ca}" if cluster.ca is not None else "--insecure"
-    out.lines(f"Ready. Options for peers: --trackers {trackers} {security}", "Ctrl-C stops all nodes.")
+    options = option_words(trackers=trackers, ca=cluster.ca, insecure=cluster.ca is None)
+    out.lines(f"Ready. Options for peers: {shell_line(*options)}", "Ctrl-C stops all nodes.")
 
 
 def _node_document(config: NodeConfig) -> dict[str, object]:
@@ -273,7 +274,7 @@ def _read_invite(file: str) -> str:
         reason = error.strerror if isinstance(error, OSError) else "it is not text"
         raise usage_error(
             f"The invite {file} cannot be read: {reason}.",
-            "Create one on the first node: trimaran tracker invite NODE --raft HOST:PORT > FILE",
+            f"Create one on the first node: {command_line('tracker invite', 'NODE', raft='HOST:PORT')} > FILE",
         ) from error
     try:
         return str(orjson.loads(text)["invite"])

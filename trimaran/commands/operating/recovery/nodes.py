@@ -169,7 +169,7 @@ def _report(common: CommonOptions, cluster: NewCluster) -> None:
         out.note(f"The folder was damaged, and what could not be read is lost too. {state.damage}")
     if _is_of_home(common, config.data_dir):
         out.note(f"To start it: {command_line('start')}")
-        out.note(f"Then add trackers with: {command_line('invite', '--tracker')}")
+        out.note(f"Then add trackers with: {command_line('invite', tracker=True)}")
         return
-    out.note(f"To start the node: trimaran tracker run --data-dir {config.data_dir}")
-    out.note("Then add nodes with: trimaran tracker invite")
+    out.note(f"To start the node: {command_line('tracker run', data_dir=config.data_dir)}")
+    out.note(f"Then add nodes with: {command_line('tracker invite', 'NODE', raft='HOST:PORT')}")
