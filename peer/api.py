@@ -140,6 +140,7 @@ class PsRow(Struct, frozen=True, kw_only=True):
     # Of an unfinished download: a digit for each part of the file, from 0 (nothing of it is complete) to 9 (all of it).
     piece_map: str = ""
     has_new_version: bool = False  # in the group, and not on this peer
+    is_removed: bool = False  # from its group; a file that has its name now is no version of it
 
 
 class StatusReport(Struct, frozen=True, kw_only=True):

@@ -84,6 +84,7 @@ class FileInfo(msgspec.Struct, frozen=True):
     leechers: int
     shared_by: str
     shared_ms: int
+    file_id: int  # see `FileView`
 
 
 class SwarmPeerInfo(msgspec.Struct, frozen=True):
@@ -330,6 +331,7 @@ def _file_info(state: State, group: str, name: str, row: File) -> FileInfo:
         count.leechers,
         row.shared_by,
         row.shared_ms,
+        row.first_revision or 0,
     )
 
 

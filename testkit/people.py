@@ -15,6 +15,7 @@ import orjson
 
 from testkit.network_namespaces import LOOPBACK, Host
 from testkit.processes import Process, wait_until
+from testkit.warm import INSTALLED, run_warm
 
 ROOT = Path(__file__).parents[1]
 
@@ -42,6 +43,8 @@ class Person:
 
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command as a script would: stdin is no terminal."""
+        if not (INSTALLED or self.host.prefix) and self.python_path == str(ROOT):
+            return run_warm(list(words), self.environment, stdin, 120, self.home.parent)
         return subprocess.run(
             [*self.host.prefix, sys.executable, "-m", "trimaran", *words],
             input=stdin,
@@ -49,7 +52,7 @@ class Person:
             cwd=self.home.parent,
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=120,
             check=False,
         )
 

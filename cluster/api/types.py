@@ -439,6 +439,9 @@ class FileBody(Body, frozen=True, kw_only=True):
 
 
 class FileView(Struct, frozen=True, kw_only=True):
+    """All versions of a file have one `file_id`. A file that gets the name of a removed one has a higher id. It is 0 for
+    files from before level 3 of the log."""
+
     group: str
     name: str
     kind: KIND
@@ -451,6 +454,7 @@ class FileView(Struct, frozen=True, kw_only=True):
     leechers: int
     shared_by: str
     shared_at: str
+    file_id: int = 0
 
 
 class FilesAnswer(Answer, frozen=True, kw_only=True):

@@ -38,6 +38,7 @@ def file_view(info: FileInfo) -> t.FileView:
         leechers=info.leechers,
         shared_by=info.shared_by,
         shared_at=rfc3339(info.shared_ms),
+        file_id=info.file_id,
     )
 
 
@@ -94,6 +95,7 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
             0,
             request.user,
             now_ms,
+            outcome.revision,  # not below the file's id, and below that of any later file
         )
     return t.FileAnswer(file=file_view(info), revision=outcome.revision)
 

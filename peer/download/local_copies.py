@@ -55,7 +55,7 @@ async def find_local_copies(
     shares: list[LocalCopy] = []
     versions: list[LocalCopy] = []
     for record in list(context.catalog.records.values()):
-        if not record.is_of(download.record.group, download.record.group_id):
+        if record.is_removed or not record.is_of(download.record.group, download.record.group_id):
             continue
         swarm = context.swarms.get(record.swarm_key)
         is_version = record.key[:2] == download.key[:2]
@@ -74,7 +74,9 @@ async def find_local_copies(
                     unchanged = Content(content.path, manifest.layout, signatures)
                     versions.append(LocalCopy(manifest, unchanged, is_version=True, have=0))
     for other in unfinished_versions:
-        if other.record.group_id != download.record.group_id:
+        if other.record.group_id != download.record.group_id or other.record.is_before(
+            download.record.file_id or 0
+        ):
             continue
         have = await asyncio.to_thread(pieces_on_disk, Path(other.record.map), other.manifest.pieces)
         content = Content(Path(other.record.part), other.manifest.layout, None)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -77,8 +77,8 @@ class DownloadManager:
 
     # --- start and stop of the peer -------------------------------------------------------------
 
-    async def restore(self, *, resume: bool) -> None:
-        """Load the unfinished downloads of the home. With `resume`, start those that are not paused."""
+    async def restore(self) -> None:
+        """Load the unfinished downloads of the home. `resume_all` starts them."""
         context = self._context
         for record in await asyncio.to_thread(context.database.records):
             if record.user != context.user or not record.part:
@@ -97,8 +97,6 @@ class DownloadManager:
             download.have = await asyncio.to_thread(pieces_on_disk, Path(record.map), manifest.pieces)
             self.unfinished[record.key] = download
             context.agent.join_group(record.group)
-        if resume:
-            await self.resume_all()
 
     async def resume_all(self) -> None:
         """Start all downloads that are not paused."""
@@ -301,6 +299,13 @@ class DownloadManager:
                 error = errors.of_earlier_group(download.record)
                 self._fail(download, error, error.message)
 
+    def files_seen(self, group: str, file_ids: Mapping[str, int]) -> None:
+        """Cancel the downloads of removed files whose names belong to other files now. `file_ids` is by name."""
+        for download in self.unfinished.values():
+            record = download.record
+            if record.group == group and record.is_before(file_ids.get(record.name, 0)):
+                self._context.run_in_background(download.cancel())
+
     def file_removed(self, group: str, name: str) -> None:
         reason = "it was taken off the group"
         for download in list(self.unfinished.values()):
@@ -336,6 +341,8 @@ class DownloadManager:
     def _row_of_share(self, record: ShareRecord) -> PsRow:
         row = row_of_share(record, self._context.swarms.get(record.swarm_key))
         current = self._context.agent.cache.file(record.group, record.name)
+        if record.is_removed:
+            return row
         if current and (record.group, record.name, current.manifest_id) not in self._context.catalog.records:
             row = msgspec.structs.replace(row, has_new_version=True)
         if row.state is State.COMPLETE and self._context.agent.credentials.session_error is not None:

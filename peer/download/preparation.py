@@ -115,6 +115,8 @@ class DownloadPreparation:
         """Return the record of a complete copy at the target, or else the download of this version, which may exist
         already. If the file gets a new version meanwhile, continue with the new version. Raises TrimaranError."""
         while True:
+            if (existing := self._existing(file)) is not None and existing.record.is_before(file.file_id):
+                await existing.cancel()
             try:
                 return self._existing(file) or await self._prepare_version(file, request)
             except TrimaranError as error:
@@ -243,6 +245,7 @@ class DownloadPreparation:
             size_bytes=file.size_bytes,
             state=state,
             group_id=self._context.agent.credentials.require_group_id(file.group),
+            file_id=file.file_id,
         )
 
 

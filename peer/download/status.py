@@ -166,4 +166,5 @@ def _row_of_record(record: ShareRecord) -> PsRow:
         manifest_id=record.manifest_id,
         path=record.path,
         reason=record.reason,
+        is_removed=record.is_removed,
     )

@@ -79,6 +79,8 @@ class ShareRecord(Struct, frozen=True, kw_only=True):
     watch: bool = False  # share the folder again when it has changed
     # Distinguishes groups that had the same name. 0, which no group has, in file links and from trackers of earlier builds.
     group_id: int = 0
+    file_id: int | None = None  # see `FileView`; earlier builds saved none
+    is_removed: bool = False  # from its group; only a `share` or a download offers it again
 
     @property
     def key(self) -> ShareKey:
@@ -87,6 +89,10 @@ class ShareRecord(Struct, frozen=True, kw_only=True):
     @property
     def swarm_key(self) -> tuple[str, int, str]:
         return self.group, self.group_id, self.manifest_id
+
+    def is_before(self, file_id: int) -> bool:
+        """Whether this is of a file that had its name before the file with this id."""
+        return self.file_id is not None and self.file_id < file_id
 
     def is_of(self, group: str, group_id: int | None) -> bool:
         return (self.group, self.group_id) == (group, group_id)

@@ -177,7 +177,9 @@ class Actions:
             rows = [
                 row for row in await self._session.ps() if (row.group, row.name) == (file.group, file.name)
             ]
-            paths = [Path(row.path) for row in rows if Path(row.path).name == file.name]
+            paths = [
+                Path(row.path) for row in rows if Path(row.path).name == file.name and not row.is_removed
+            ]
             await self._session.get(
                 file.group,
                 file.name,

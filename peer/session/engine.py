@@ -158,9 +158,10 @@ class Engine:
         self.run_in_background(self.folder_watch.run())
         self.run_in_background(self._trial_fetch.run(self.listen_address))
         self.run_in_background(self.guest_links.keep_confirming())
+        await self.downloads.restore()  # first, so that they hear what was removed meanwhile
         await self.agent.start()
-        await self.downloads.restore(resume=resume)
         if resume:
+            await self.downloads.resume_all()
             self.follower.start()
 
     async def _find_addresses(self, host: str, port: int) -> None:
@@ -356,12 +357,16 @@ class Engine:
         for driver in self._drivers(group):
             driver.feed(ev.TokenExpired())
 
-    def file_published(self, group: str, name: str, manifest_id: str) -> None:
-        self.run_in_background(self.catalog.offer_again(group, name, manifest_id))
-        self.follower.file_published(group, name)
+    def file_published(self, file: t.FileView) -> None:
+        self.catalog.file_published(file)
+        self.downloads.files_seen(file.group, {file.name: file.file_id})
+        self.follower.file_published(file.group, file.name)
 
-    def files_listed(self, group: str, files: list[t.FileView]) -> None:
-        self.follower.files_listed(group, files)
+    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
+        file_ids = {file.name: file.file_id for file in listed.files}
+        self.catalog.files_listed(group, file_ids, listed.revision)
+        self.downloads.files_seen(group, file_ids)
+        self.follower.files_listed(group, listed.files)
 
     def file_removed(self, group: str, name: str) -> None:
         self.catalog.file_removed(group, name)

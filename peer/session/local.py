@@ -216,7 +216,10 @@ class LocalSession(AccountSession):
         )
 
     async def unshare(self, group: str, name: str) -> int:
-        return await (await self.start_engine()).publisher.unshare(group, name)
+        engine = await self.start_engine()
+        revision = await engine.publisher.unshare(group, name)
+        engine.guest_links.check()
+        return revision
 
     async def forget_group(self, group: str) -> int:
         engine = await self.start_engine()

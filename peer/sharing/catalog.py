@@ -11,7 +11,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -20,6 +20,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from cluster.api.types import FileView
 from peer.api import State, TrimaranError
 from peer.bitfield import PieceSet, full_mask, without
 from peer.home.home import Home
@@ -38,6 +39,7 @@ from state_machine.hints import command_line
 EARLIER_GROUP: Final = (
     "the group was deleted, and another group has its name; share it again to offer it there"
 )
+TAKEN_OFF: Final = "it was taken off the group"
 
 T = TypeVar("T")
 log = logging.getLogger("trimaran.peer.sharing")
@@ -87,7 +89,7 @@ class ShareCatalog:
 
     def has_version(self, key: SwarmKey) -> bool:
         """Whether the user has shared this content in this group, or has downloaded all of it from there."""
-        return any(record.swarm_key == key for record in self.records.values())
+        return any(record.swarm_key == key and not record.is_removed for record in self.records.values())
 
     async def save_complete(
         self, record: ShareRecord, signatures: Sequence[StatSignature], replaced: Sequence[ShareRecord] = ()
@@ -100,6 +102,7 @@ class ShareCatalog:
         own = self.records.get(record.key)
         if (
             own is not None
+            and not own.is_removed
             and (own.watch or own.exclude)
             and (record.origin, record.group_id) == ("get", own.group_id)
             and await asyncio.to_thread(os.path.lexists, own.path)
@@ -142,6 +145,8 @@ class ShareCatalog:
             return
         try:
             await asyncio.to_thread(self._context.database.put, record)
+            if (present := self.records.get(record.key, record)) is not record:
+                await self._save(present)  # this write may have come after that of the newer record
         except OSError as error:
             log.warning("not saved: %s/%s: %s", record.group, record.name, error.strerror or error)
 
@@ -175,7 +180,7 @@ class ShareCatalog:
     ) -> ShareRecord:
         """Save and offer a share whose files were just hashed and are right. Return its record. Raises OSError."""
         known = self.records.get(record.key)
-        if known is not None and (known.path, known.group_id) == (record.path, record.group_id):
+        if known and not known.is_removed and (known.path, known.group_id) == (record.path, record.group_id):
             record = msgspec.structs.replace(known, state=State.COMPLETE, reason="", damaged=False)
         stored = await asyncio.to_thread(signatures_for, self._context.database, record)
         if record != known or stored != signatures:
@@ -200,6 +205,8 @@ class ShareCatalog:
             return msgspec.structs.replace(record, state=State.MISSING, reason="it is no longer shared")
         if present is not record or self._is_stopped.is_set():  # it changed during the inspection
             return present
+        if record.is_removed:
+            return record
         if self._is_of_earlier_group(record):
             await self.set_state(record, State.WAITING, EARLIER_GROUP)
             return self.records.get(record.key, record)
@@ -404,11 +411,17 @@ class ShareCatalog:
         """See `TrackerEvents.group_identified`."""
         for record in list(self.records.values()):
             if record.is_of(group, 0):
-                changed = self.records[record.key] = msgspec.structs.replace(record, group_id=group_id)
-                self._context.run_in_background(self._save(changed))
-                self._context.run_in_background(
-                    self.check(changed)
-                )  # an inspection of the old record is void
+                self._identified(msgspec.structs.replace(record, group_id=group_id))
+
+    def _identified(self, record: ShareRecord) -> None:
+        """Save the record of an earlier build, which has an id now. A running inspection of the old record is void."""
+        self.records[record.key] = record
+        self._context.run_in_background(self._save(record))
+        self._context.run_in_background(self._check_unless_waiting(record.key))
+
+    async def _check_unless_waiting(self, key: ShareKey) -> None:
+        if (record := self.records.get(key)) is not None and record.state is not State.WAITING:
+            await self.check(record)
 
     def stop_earlier_group(self, group: str) -> None:
         """Stop offering shares that belong to an earlier group of the same name. Its members had a right to them; the
@@ -420,10 +433,35 @@ class ShareCatalog:
     def _is_of_earlier_group(self, record: ShareRecord) -> bool:
         return self._context.agent.credentials.is_earlier_group(record.group, record.group_id)
 
+    def files_listed(self, group: str, file_ids: Mapping[str, int], revision: int) -> None:
+        """Stop offering the files that were removed while this peer did not watch. `file_ids` is by name, and has all
+        files of the group at that revision."""
+        for record in list(self.records.values()):
+            if record.group != group:
+                continue
+            if record.file_id is None:
+                record = msgspec.structs.replace(record, file_id=file_ids.get(record.name, 0))
+                self._identified(record)
+            if record.name in file_ids:
+                self._end_if_before(record, file_ids[record.name])
+            elif record.is_before(revision) and record.state is not State.WAITING:
+                self.share_rejected(record.key, TAKEN_OFF)
+
+    def file_published(self, file: FileView) -> None:
+        for record in self.find(file.group, file.name):
+            self._end_if_before(record, file.file_id)
+        self._context.run_in_background(self.offer_again(file.group, file.name, file.manifest_id))
+
+    def _end_if_before(self, record: ShareRecord, file_id: int) -> None:
+        """Any member can publish the name and the hash of a removed file. That must not bring its bytes back."""
+        if record.is_before(file_id) and not record.is_removed:
+            reason = f"not offered: {TAKEN_OFF}, and another file has its name now"
+            self.set_state(msgspec.structs.replace(record, is_removed=True), State.WAITING, reason)
+
     def file_removed(self, group: str, name: str) -> None:
         """Stop offering a file that was removed from its group."""
         for record in self.find(group, name):
-            self.share_rejected(record.key, "it was taken off the group")
+            self.share_rejected(record.key, TAKEN_OFF)
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
         """Stop offering a share that the trackers do not accept: the file was removed, or the user is no member."""

@@ -120,7 +120,8 @@ class Publisher:
                 if _choices(renews) not in map(_choices, self._catalog.find(group, name)):
                     raise _changed_since_shared(group, name)
                 await self._ensure_current(renews)
-            await self.publish(manifest, group, name, replace=replace)
+            file = await self.publish(manifest, group, name, replace=replace)
+            record = msgspec.structs.replace(record, file_id=file.file_id)
             if renews is None:
                 await asyncio.to_thread(saved.save, choices)
             async with self._catalog.replacing(record) as replaced:
@@ -182,7 +183,11 @@ class Publisher:
             and (record.group, record.name, file.manifest_id) not in self._catalog.records
         )
         is_same_group = self._context.agent.credentials.group_id(record.group) == record.group_id
-        if not is_same_group or (file.manifest_id != record.manifest_id and not is_unrecorded):
+        if (
+            not is_same_group
+            or record.is_before(file.file_id)
+            or (file.manifest_id != record.manifest_id and not is_unrecorded)
+        ):
             raise TrimaranError(
                 "The group has another version now.",
                 exit_code=Exit.CONFLICT,
@@ -265,7 +270,7 @@ class Publisher:
             return manifest  # there is no such file yet; or no tracker answers, as `publish` will find
         return with_other_mode if in_group == with_other_mode.id else manifest
 
-    async def publish(self, manifest: Manifest, group: str, name: str, *, replace: bool) -> None:
+    async def publish(self, manifest: Manifest, group: str, name: str, *, replace: bool) -> t.FileView:
         """Add the file to the group on the trackers. Raises TrimaranError."""
         layout = manifest.layout
         body = t.FileBody(
@@ -279,7 +284,7 @@ class Publisher:
         )
         client = self._context.client
         try:
-            await PendingWrites(self._context.database).once(
+            answer = await PendingWrites(self._context.database).once(
                 f"{self._context.user}/publish/{group}/{name}",
                 lambda key: client.publish_file(group, name, body, key=key),
                 body=msgspec.msgpack.encode(body),
@@ -288,6 +293,7 @@ class Publisher:
             if error.code == "conflict" and await self._is_own(group, name):
                 raise _changed_since_shared(group, name) from error
             raise translate_tracker_error(error) from error
+        return answer.file
 
     async def _is_own(self, group: str, name: str) -> bool:
         """Whether this user shared the file that the group has under a name."""

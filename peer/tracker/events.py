@@ -35,8 +35,8 @@ class TrackerEvents(Protocol):
     def token_expired(self, group: str) -> None:
         """This peer has no valid token for the group any more."""
 
-    def file_published(self, group: str, name: str, manifest_id: str) -> None: ...
-    def files_listed(self, group: str, files: list[t.FileView]) -> None:
+    def file_published(self, file: t.FileView) -> None: ...
+    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
         """These are all files of the group now."""
 
     def file_removed(self, group: str, name: str) -> None: ...

@@ -22,6 +22,7 @@ from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.client.errors import HistoryGone, TrackerError
 from cluster.client.watch_stream import Heartbeat
+from peer.errors import is_unanswered
 from peer.swarm.authorization import Authorizer
 from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
@@ -127,14 +128,17 @@ class GroupWatch:
                 self._credentials.renew_all_tokens()
                 self._cached_groups.clear()  # events were missed, so the files are listed again
             except TrackerError as error:
-                self._authorizer.release_all()
-                if self._credentials.ended_session(error):
+                has_ended = self._credentials.ended_session(error)
+                if has_ended or is_unanswered(error):  # a tracker that is only busy will tell the rights soon
+                    self._authorizer.release_all()
+                if has_ended:
                     return
+                self._cached_groups.clear()  # events are missed meanwhile
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
     async def _list_rights(self, groups: Iterable[str]) -> int:
-        """List keys, revocations and quarantines. Return the revision from which on events are needed."""
+        """List keys, revocations, quarantines, and files that may have changed unseen. Return the revision from which on events are needed."""
         keys = await self._client.list_keys()
         self._on_answer()
         self._rights.set_keys(keys.keys)
@@ -143,6 +147,7 @@ class GroupWatch:
             try:
                 revocations = await self._client.list_revocations(group)
                 quarantine = await self._client.list_quarantine(group)
+                files = None if group in self._cached_groups else await self._client.list_files(group)
             except TrackerError as error:
                 if error.code != "denied":
                     raise
@@ -158,11 +163,13 @@ class GroupWatch:
             self._rights.set_fallback_secret(group, revocations.fallback_secret)
             self._events.guest_links_allowed(group, revocations.guest_links)
             self._authorizer.quarantined[group] = frozenset(peer.peer_id for peer in quarantine.peers)
+            if files is not None:
+                self._cached_groups.add(group)
+                self._cache.set_files(group, files.files)
+                self._events.files_listed(group, files)
+                self._run_in_background(self._cache_peers(group, files.files))
             self._authorizer.release(group)
         self._events.rights_changed()
-        for group in self.groups.intersection(groups) - self._cached_groups:
-            self._cached_groups.add(group)
-            self._run_in_background(self._fill_cache(group))
         return revision
 
     async def _follow_until_groups_change(self, groups: list[str], revision: int) -> None:
@@ -247,7 +254,7 @@ class GroupWatch:
         self._cache.put_file(file)
         self._rights.allow_again(file.group, file.manifest_id)
         self._events.rights_changed()
-        self._events.file_published(file.group, file.name, file.manifest_id)
+        self._events.file_published(file)
 
     def _file_removed(self, event: GroupEvent) -> None:
         for manifest_id in event.value.get("revoked_manifest_ids", ()):
@@ -303,14 +310,11 @@ class GroupWatch:
                 self._rights.set_keys((await self._client.list_keys()).keys)
             await asyncio.sleep(KEYS_SECONDS_MIN)
 
-    async def _fill_cache(self, group: str) -> None:
-        """List the group's files, and the peers of the newest ones, for the cache. Events bring all later changes."""
+    async def _cache_peers(self, group: str, files: list[t.FileView]) -> None:
+        """List the peers of the group's newest files for the cache. Events bring all later changes."""
         # Wait a random time, so that not all peers ask at once when the trackers answer again.
         await asyncio.sleep(_random.random())
         try:
-            files = (await self._client.list_files(group)).files
-            self._cache.set_files(group, files)
-            self._events.files_listed(group, files)
             for file in sorted(files, key=lambda file: file.shared_at, reverse=True)[:SWARMS_LISTED_MAX]:
                 answer = await self._client.show_swarm(group, file.name)
                 self._cache.set_peers(answer.manifest_id, answer.peers)

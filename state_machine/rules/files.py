@@ -41,6 +41,7 @@ def _event_value(state: State, group: str, name: str, file: File) -> dict[str, A
         "leechers": count.leechers,
         "shared_by": file.shared_by,
         "shared_at": rfc3339(file.shared_ms),
+        "file_id": file.first_revision or 0,
     }
 
 

@@ -33,7 +33,7 @@ TABLE = {
     "page's token": Row(ends=(*SIGN_IN, "off", "signed out")),
     "operator": Row(ends=("revoke",)),
     "fallback secret": Row(ends=(*MEMBERSHIP, *SIGN_IN), pauses=("signed out",)),
-    "serving": Row(ends=("group deleted",), pauses=("kick", "leave", *SIGN_IN, "file removed", "signed out")),
+    "serving": Row(ends=("group deleted", "file removed"), pauses=("kick", "leave", *SIGN_IN, "signed out")),
 }
 
 

@@ -17,13 +17,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from warm import run_warm
-
 from testkit.ports import free_base_port
+from testkit.warm import INSTALLED, run_warm
 
 COMMAND = str(Path(sys.executable).with_name("trimaran"))
 PASSWORD = "correct horse battery"
-INSTALLED = bool(os.environ.get("TRIMARAN_INSTALLED") or os.environ.get("TRIMARAN_FULL"))
 CLEAN = {
     name: value
     for name, value in os.environ.items()
@@ -142,11 +140,10 @@ def run(
             timeout=timeout_seconds,
             check=False,
         )
-        code, out, err = done.returncode, done.stdout, done.stderr
     else:
-        code, out, err = run_warm(whole, CLEAN | environment, stdin, timeout_seconds)
-    assert "Traceback" not in out + err, err
-    return Done(code, out, err)
+        done = run_warm(whole, CLEAN | environment, stdin, timeout_seconds, Path.cwd())
+    assert "Traceback" not in done.stdout + done.stderr, done.stderr
+    return Done(done.returncode, done.stdout, done.stderr)
 
 
 class Person:

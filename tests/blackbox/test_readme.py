@@ -5,15 +5,55 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 from rig import PASSWORD, Process, run
 
+from testkit.network_namespaces import hosts_or_loopback
+from testkit.people import Person
 from testkit.ports import free_base_port
 
 README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
+
+
+def block_of(heading: str) -> str:
+    return README.split(f"\n## {heading}\n")[1].split("```sh\n")[1].split("```")[0]
+
+
+@pytest.mark.slow
+def test_the_first_commands_move_a_folder_between_two_hosts_and_let_no_stranger_in(tmp_path: Path) -> None:
+    lines = block_of("How it looks").replace("holiday.mkv", "docs").splitlines()
+    start, share, invite, join, get = (
+        words[1:] for line in lines if (words := shlex.split(line, comments=True))
+    )
+    docs = shutil.copytree(Path(__file__).parents[2] / "docs", tmp_path / "ana/docs")
+    (tmp_path / "ben").mkdir()
+    port = free_base_port(1)
+    with hosts_or_loopback(2) as hosts:
+        ana, ben = (
+            Person(
+                tmp_path / name / "home",
+                host=host,
+                variables={"TRIMARAN_LISTEN": "0.0.0.0:0"},
+            )
+            for name, host in zip(("ana", "ben"), hosts, strict=True)
+        )
+        try:
+            ana.answer(*start, "--name", "ana", "--base-port", str(port))
+            ana.answer(*share)
+            assert ben.run(*join, "--name", "ben", stdin=ana.answer(*invite)["link"] + "\n").returncode == 0
+            ben.answer(*get)
+            stranger = Person(tmp_path / "mal", host=hosts[1], variables={"TRIMARAN_PASSWORD": PASSWORD})
+            cluster = ("--trackers", f"{hosts[0].address}:{port}", "--ca", str(ben.home / "ca.pem"))
+            assert stranger.refusal("register", "mal", *cluster)[0] == 4
+        finally:
+            ben.run("stop")
+            ana.run("stop")
+    assert subprocess.run(["diff", "-r", docs, tmp_path / "ben/docs"], check=False).returncode == 0
 
 
 def test_three_trackers_go_on_when_their_leader_is_killed(
@@ -21,8 +61,7 @@ def test_three_trackers_go_on_when_their_leader_is_killed(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     port = free_base_port(3)
-    block = README.split("\n## Three trackers\n")[1].split("```sh\n")[1].split("```")[0]
-    block = re.sub(r":700(\d)", lambda found: f":{port + int(found[1])}", block)
+    block = re.sub(r":700(\d)", lambda found: f":{port + int(found[1])}", block_of("Three trackers"))
     launch, register, kill, go_on, status = (
         shlex.split(line, comments=True)[1:] for line in block.splitlines()
     )

@@ -31,11 +31,12 @@ DANGEROUS = st.text(st.sampled_from(list("'\"\\$`(){}[]*?~=%#!&|;<> -a\n\x1b\u20
 def modules() -> Iterator[tuple[str, ast.Module]]:
     for package in ("state_machine", "cluster", "peer", "trimaran"):
         for path in (ROOT / package).rglob("*.py"):
-            yield str(path.relative_to(ROOT)), ast.parse(path.read_text())
+            if "command_line" in (text := path.read_text()) or NAMES_A_COMMAND.search(text):
+                yield str(path.relative_to(ROOT)), ast.parse(text)
 
 
 def is_hinted(node: ast.AST) -> bool:
-    return isinstance(node, ast.Call) and ast.unparse(node.func) == "command_line"
+    return isinstance(node, ast.Call) and getattr(node.func, "id", "") == "command_line"
 
 
 def test_no_message_has_a_command_as_text() -> None:
@@ -78,10 +79,13 @@ def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
     calls = [node for _, module in modules() for node in ast.walk(module) if is_hinted(node)]
     assert len(calls) > 100
+    lines = set()
     for call in calls:
         assert isinstance(call, ast.Call)
         options = {str(keyword.arg): value(keyword.value) for keyword in call.keywords}
-        parsed(command_line(ast.literal_eval(call.args[0]), *map(value, call.args[1:]), **options))
+        lines.add(command_line(ast.literal_eval(call.args[0]), *map(value, call.args[1:]), **options))
+    for line in lines:
+        parsed(line)
 
 
 @pytest.mark.parametrize("name", ["-x", "--", "--help", "--replace", "--home=/tmp", "-"])

@@ -17,7 +17,8 @@ import pytest
 from peer.page.access import is_of_this_user
 from peer.page.welcome import welcome
 from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers
+from testkit.peers.sessions import Peers, share
+from testkit.waiting import until
 
 
 class Client:
@@ -163,6 +164,23 @@ async def test_wrong_arguments_are_refused(ana: LocalSession, http: aiohttp.Clie
         ("accept", b"{}"),
     ):
         assert (await page.ask("POST", f"/api/do/{action}", data=body))[0] == 400
+
+
+async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
+    ana: LocalSession, peers: Peers, http: aiohttp.ClientSession, home_folder: Path, tmp_path: Path
+) -> None:
+    (own := tmp_path / "project").write_text("ana's")
+    await share(ana, own)
+    await peers.trackers.call("DELETE", "/v1/groups/boats/files/project", session=peers.owner)
+    (other := tmp_path / "other").write_text("mal's")
+    await share(await peers.open("mal"), other, "project")
+    cache = (await ana.start_engine()).agent.cache
+    await until(lambda: (file := cache.file("boats", "project")) and file.shared_by == "mal", 30)
+    page = Client(http, await ana.open_page())
+    await page.enter()
+    await page.ask("POST", "/api/do/get", json={"group": "boats", "name": "project"})
+    await until((home_folder / "Trimaran/boats/project").exists, 30)
+    assert own.read_text() == "ana's"
 
 
 async def test_a_copy_never_replaces_a_file(

@@ -192,3 +192,68 @@ async def test_the_rows_of_a_present_group_are_not_forgotten(peers: Peers, tmp_p
     with pytest.raises(TrimaranError):
         await ana.forget_group("boats")
     assert len(await ana.ps()) == 1
+
+
+async def remove(peers: Peers, name: str) -> None:
+    reply = await peers.trackers.call("DELETE", f"/v1/groups/boats/files/{name}", session=peers.owner)
+    assert reply.status == 200
+
+
+@pytest.mark.parametrize("state", ["running", "off", "off since an earlier build"])
+async def test_a_hash_does_not_bring_a_removed_file_back(peers: Peers, tmp_path: Path, state: str) -> None:
+    ana, mal = await peers.open("ana"), await peers.open("mal")
+    folder = folder_of_two_pieces(tmp_path / "own/pay")
+    report = await share(ana, folder)
+    manifest = (await ana.start_engine()).home.load_manifest(report.manifest_id)
+    assert manifest is not None
+    if state == "off since an earlier build":
+        await peers.close(ana)
+        with closing(StateDatabase(tmp_path / "ana/state.db")) as database:
+            database.put(replace(database.records()[0], file_id=None))
+        ana = await peers.add("ana")
+        await ana.start_engine()
+        assert await is_sent(ana, mal, manifest.id)
+    if state != "running":
+        await peers.close(ana)
+    await remove(peers, "pay")
+    await publish_bait(mal, manifest)
+    if state == "running":
+        catalog = (await ana.start_engine()).catalog
+        await until(lambda: all(record.is_removed for record in catalog.records.values()), 30)
+    else:
+        ana = await peers.add("ana")
+        await ana.start_engine()
+    assert not await is_sent(ana, mal, manifest.id)
+    await ana.verify("boats", "pay", ignore)
+    async with getting(ana, tmp_path / "got"):  # as her follower would
+        assert not await is_sent(ana, mal, manifest.id)
+    await ana.cancel("boats", "pay")
+    (row,) = await ana.ps()
+    assert (row.state, row.is_removed, row.has_new_version) == (State.WAITING, True, False)
+
+    await share(ana, folder)
+    await peers.close(ana)
+    ana = await peers.add("ana")
+    await ana.start_engine()
+    assert await is_sent(ana, mal, manifest.id)
+
+
+async def test_an_unfinished_download_of_a_removed_file_is_not_offered_again(
+    peers: Peers, tmp_path: Path
+) -> None:
+    ana, ben, mal = [await peers.open(user) for user in ("ana", "ben", "mal")]
+    report = await share(ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    manifest = (await ana.start_engine()).home.load_manifest(report.manifest_id)
+    assert manifest is not None
+    async with getting(ben, tmp_path / "got", down=PIECE // 2):
+        downloads = (await ben.start_engine()).downloads
+        await until(
+            lambda: any(each.have for each in downloads.unfinished.values()) or not downloads.unfinished, 30
+        )
+        await peers.close(ben)
+    await peers.close(ana)
+    await remove(peers, "pay")
+    await publish_bait(mal, manifest)
+    ben = await peers.add("ben")
+    async with getting(ben, tmp_path / "got"):
+        assert not any([await is_sent(ben, mal, manifest.id, f"pieces/{index}") for index in range(2)])

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from cluster.client.client import TrackerClient
-from cluster.client.errors import ApiProblem
+from cluster.client.errors import ApiProblem, TrackerError
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.agent import TrackerAgent
@@ -117,6 +117,30 @@ async def test_flush_raises_when_the_session_has_ended(tmp_path: Path) -> None:
                 with pytest.raises(ApiProblem) as refused:
                     await agent.announcer.flush()
                 assert refused.value.code == "unauthenticated"
+
+
+async def test_a_busy_tracker_does_not_let_a_peer_serve_by_old_rights(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authorizer, was_held = Authorizer(), list[bool]()
+    list_revocations = TrackerClient.list_revocations
+
+    async def busy_once(client: TrackerClient, group: str) -> Any:
+        was_held.append(not request.done())
+        if len(was_held) == 1:
+            raise TrackerError("too many requests", code="rate-limited", outcome="definite")
+        return await list_revocations(client, group)
+
+    monkeypatch.setattr(TrackerClient, "list_revocations", busy_once)
+    monkeypatch.setattr("peer.tracker.agent.SILENCE_SECONDS_MAX", 300)
+    async with running(tmp_path) as trackers:
+        session = await trackers.user("ada")
+        await trackers.group("boats", session)
+        async with agent_of(trackers, session, authorizer=authorizer) as agent:
+            agent.join_group("boats")
+            request = asyncio.create_task(authorizer.wait_while_held("boats"))
+            await asyncio.wait_for(request, 30)
+    assert was_held == [True, True]
 
 
 async def test_announcements_continue_after_a_full_disk(tmp_path: Path) -> None:

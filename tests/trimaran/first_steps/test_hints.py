@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -21,25 +20,16 @@ SHARED = f"{GROUP}/{FILE}"
 
 
 def paste(person: Person, said: str, after: str = ": ", **filled_in: object) -> str:
-    """Run the last command that follows `after` and ends a line of `said`. It must succeed. Return what it prints."""
+    """Let bash read the last command that follows `after` and ends a line of `said`, and run it. It must succeed."""
     lines = re.findall(rf"{re.escape(after)}(trimaran .*)$", said, re.MULTILINE)
     assert lines, f"no command after {after!r} in:\n{said}"
     line = lines[-1]
     for placeholder, word in filled_in.items():
         line = line.replace(placeholder, shlex.quote(str(word)))
-    done = subprocess.run(
-        ["bash", "-c", f'trimaran() {{ "$0" -m trimaran "$@"; }}; {line}', sys.executable],
-        env=person.environment,
-        cwd=person.home.parent,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert done.returncode == 0, f"{line}\n{done.stderr}"
+    script = f'trimaran() {{ printf "%s\\0" "$@"; }}; {line}'
+    words = subprocess.check_output(["bash", "-c", script], cwd=person.home.parent, text=True).split("\0")
     assert not (person.home.parent / "ran").exists()
-    return done.stdout + done.stderr
+    return says(person, *words[:-1])
 
 
 def says(person: Person, *words: str, exit_code: int = 0) -> str:

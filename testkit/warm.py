@@ -8,6 +8,7 @@ enters where the installed command enters. `TRIMARAN_INSTALLED=1` (or TRIMARAN_F
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping
@@ -15,24 +16,26 @@ from pathlib import Path
 
 from testkit.fork_server import FORK_SERVER
 
+INSTALLED = bool(os.environ.get("TRIMARAN_INSTALLED") or os.environ.get("TRIMARAN_FULL"))
+
 
 def run_warm(
-    argv: list[str], environment: Mapping[str, str], stdin: str, timeout_seconds: float
-) -> tuple[int, str, str]:
-    """Exit code, stdout, stderr. Raises `TimeoutError`."""
+    argv: list[str], environment: Mapping[str, str], stdin: str, timeout_seconds: float, cwd: Path
+) -> subprocess.CompletedProcess[str]:
+    """Raises `TimeoutError`."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "in").write_text(stdin)
-        process = FORK_SERVER.Process(
-            target=_enter, args=(argv, dict(environment), str(folder), str(Path.cwd()))
-        )
+        process = FORK_SERVER.Process(target=_enter, args=(argv, dict(environment), str(folder), str(cwd)))
         process.start()
         process.join(timeout_seconds)
         if process.exitcode is None:
             process.kill()
             process.join()
             raise TimeoutError(f"{argv} took longer than {timeout_seconds} s")
-        return process.exitcode, (folder / "out").read_text(), (folder / "err").read_text()
+        return subprocess.CompletedProcess(
+            argv, process.exitcode, (folder / "out").read_text(), (folder / "err").read_text()
+        )
 
 
 def _enter(argv: list[str], environment: dict[str, str], folder: str, working_folder: str) -> None:
