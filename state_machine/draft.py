@@ -27,10 +27,12 @@ class Draft:
         """Report a change that has no event."""
         self.changed = True
 
-    def emit(self, type_: str, path: str, value: dict[str, Any]) -> None:
+    def emit(
+        self, type_: str, path: str, value: dict[str, Any], former_members: frozenset[str] = frozenset()
+    ) -> None:
         """Report a change with its event (`state_machine/events.py`)."""
         self.changed = True
-        self.events.append(Event(type_, path, value))
+        self.events.append(Event(type_, path, value, former_members))
 
     def refuse(self, code: Code, message: str, field: str = "", hint: str = "") -> Refused:
         """Return the refusal of the command.

@@ -41,6 +41,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     type: str
     path: str
     value: Any
+    former_members: frozenset[str] = frozenset()  # of a deleted group: the state no longer has them
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):

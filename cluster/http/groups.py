@@ -29,7 +29,7 @@ from state_machine.commands import (
 )
 from state_machine.hints import command_line
 from state_machine.queries import Membership
-from state_machine.rules.tracker_owners import is_stranger
+from state_machine.rules.tracker_owners import is_stranger, may_see_group
 from state_machine.state.rows import LogEntry
 from state_machine.timestamps import rfc3339
 
@@ -80,6 +80,7 @@ async def groups_page(service: Service, request: Request, user: str) -> t.Groups
     """Return the groups that the query asks for, with the roles of `user`."""
     await service.wait_until_fresh(request)
     state, count_max = service.machine.state, limits.GROUPS_PER_PAGE_MAX
+    # A stranger's own groups are all that `may_see_group` allows.
     is_own = request.query("own") == "true" or (bool(user) and is_stranger(state, user))
     found = (
         queries.own_groups(state, user)
@@ -109,7 +110,7 @@ async def show_group(service: Service, request: Request) -> t.GroupAnswer:
     await service.wait_until_fresh(request)
     state = service.machine.state
     group = queries.show_group(state, request.group, request.user)
-    if group is None or (group.role is None and is_stranger(state, request.user)):
+    if group is None or not may_see_group(state, request.user, request.group):
         raise ProblemError(
             kinds.NOT_FOUND,
             f"There is no group {request.group!r}.",

@@ -232,11 +232,16 @@ async def relay_peer(service: Service, request: Request) -> web.StreamResponse:
     """Tell a peer of each connection for it, for as long as it may use the relay."""
     peer_id = await _require_own_peer(service, request)
     is_allowed = partial(_may_use_relay, service, request.session, peer_id)
-    if not is_allowed():
+    if is_stranger(service.machine.state, request.user):
         raise ProblemError(
             kinds.DENIED,
-            "The relay is only for invited users who are in a group.",
-            hint="Join a group first.",
+            "Your account is from before this tracker was closed. It gets the relay only while you are in a group "
+            "with the tracker's owner.",
+            hint=f"Ask the tracker's owner for a link to one of their groups, then run: {command_line('join')}",
+        )
+    if not is_allowed():
+        raise ProblemError(
+            kinds.DENIED, "The relay is only for members of a group.", hint="Join a group first."
         )
     with service.relay.waiting(peer_id, request.user, is_allowed) as peer:
         response = web.StreamResponse(

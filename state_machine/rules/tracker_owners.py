@@ -59,10 +59,15 @@ def may_invite_newcomers(state: State, user: str) -> bool:
 
 
 def is_stranger(state: State, user: str) -> bool:
-    """Whether the user registered uninvited before the cluster was closed, and is in no group with a tracker's owner."""
+    """Whether the user registered before the cluster was closed, and is in no group with a tracker's owner."""
     if not _is_closed(state) or user in state.invited_users or user in _owners(state):
         return False
     return not _shared_groups(state, user)
+
+
+def may_see_group(state: State, user: str, group: str) -> bool:
+    """Whether the user may know of the group, if it exists. A stranger must be in it, or have a request to join it."""
+    return group in state.groups_by_user.get(user, ()) or not is_stranger(state, user)
 
 
 def _is_closed(state: State) -> bool:

@@ -33,6 +33,7 @@ class WatchHistory:
         size = 0
         for event in change.events:  # an estimate, because measuring exactly would take too long
             size += _EVENT_BYTES + 2 * len(event.path) + _FIELD_BYTES * len(event.value or ())
+            size += _FIELD_BYTES * len(event.former_members)
         self._kept.append((change, size))
         self._kept_bytes += size
         settings = self._settings

@@ -4,7 +4,7 @@ The state machine calls `publish` once for each revision, in order (`state_machi
 hub sends each event to the watchers that asked for a prefix of its path and may see it. A watcher is one open stream;
 `cluster/http/watch.py` gives each a `Sink`. The path determines the users who may see an event:
 
-    /groups/{g}                       everyone
+    /groups/{g}                       all who may see the group (`may_see_group`); its deletion, also its last members
     /groups/{g}/join-requests/{u}     the admins of the group, and u
     /groups/{g}/members/{u}           the members, and u, who may have been removed
     /groups/{g}/...                   the members
@@ -38,6 +38,7 @@ from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from state_machine import queries
 from state_machine.events import Change, Event
 from state_machine.machine import StateMachine
+from state_machine.rules.tracker_owners import may_see_group
 
 log = logging.getLogger("cluster.service")
 
@@ -91,6 +92,7 @@ class _Topic(NamedTuple):
 
     prefix: str
     rights_path: str
+    former_members: frozenset[str]
 
 
 def normal_prefix(prefix: str) -> str | None:
@@ -288,7 +290,8 @@ class WatchHub:
             events = [
                 event
                 for event in change.events
-                if _is_watched(prefixes, event.path) and self._may_see(user, event.path, change.revision)
+                if _is_watched(prefixes, event.path)
+                and (user in event.former_members or self._may_see(user, event.path, change.revision))
             ]
             if events:
                 frames.append(frame(change.revision, events))
@@ -302,8 +305,8 @@ class WatchHub:
         """Whether the user may see an event of this revision."""
         parts = path.split("/", 4)
         match parts:
-            case ["", "groups", _]:
-                return True
+            case ["", "groups", group]:
+                return may_see_group(self._machine.state, user, group)
             case ["", "groups", group, "join-requests", subject]:
                 return subject == user or self._was_member(group, user, revision, is_admin=True)
             case ["", "groups", group, "links", _]:
@@ -354,11 +357,12 @@ class WatchHub:
         for number, event in enumerate(change.events):
             for prefix in _prefixes_of(event.path):
                 if prefix in self._by_prefix:
-                    numbers[_Topic(prefix, _rights_path(event.path))].append(number)
+                    numbers[_Topic(prefix, _rights_path(event.path), event.former_members)].append(number)
         topics: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
         for topic in numbers:
             for watcher in self._by_prefix[topic.prefix]:
-                if self._may_see(watcher.user, topic.rights_path, change.revision):
+                user = watcher.user
+                if user in topic.former_members or self._may_see(user, topic.rights_path, change.revision):
                     topics[watcher].append(topic)
         watchers: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
         for watcher, seen in topics.items():

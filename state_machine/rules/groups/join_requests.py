@@ -20,6 +20,7 @@ from state_machine.outcomes import Code, Refused
 from state_machine.rules.permissions import (
     require_admin,
 )
+from state_machine.rules.tracker_owners import may_see_group
 from state_machine.state.rows import JoinRequest, Rejection
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
@@ -33,7 +34,7 @@ def request_join(state: State, command: RequestJoin, draft: Draft) -> Any:
     group, actor = command.group, command.actor
     if actor not in state.users:
         return draft.refuse(Code.DENIED, f"there is no user {quoted(actor)}", hint="Register first.")
-    if group not in state.groups:
+    if group not in state.groups or not may_see_group(state, actor, group):
         return draft.refuse(Code.NOT_FOUND, f"there is no group {quoted(group)}", "group", _SEE_GROUPS)
     if state.members.get(group, actor) is not None:
         return draft.refuse(

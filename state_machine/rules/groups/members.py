@@ -140,10 +140,11 @@ def _remove_group(state: State, draft: Draft, group: str, token_expiry_ms: int) 
     state.revocations.drop_all(group)  # `revoke_tokens` below voids all tokens of the group
     row = state.groups.get(group)
     assert row is not None
+    members = frozenset(state.members.rows(group))
     state.drop_group(group)
     revoke_tokens(state, draft, group, expires_ms=expires_ms)
     value = {"group_id": row.group_id, "epoch": draft.revision}
-    draft.emit("group.deleted", f"/groups/{group}", value)
+    draft.emit("group.deleted", f"/groups/{group}", value, members)
 
 
 def delete_group(state: State, command: DeleteGroup, draft: Draft) -> Any:

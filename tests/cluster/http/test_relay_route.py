@@ -88,8 +88,21 @@ async def test_a_stranger_with_an_old_account_gets_neither_relay_nor_groups(trac
     await trackers.group("own", mal)
     peer = await trackers.peer("mal's", mal)
     await trackers[0].service.write_idempotent(c.ClaimTracker("n1", "ana", True, None))
-    assert (await trackers.call("POST", f"/v1/peers/{peer}/relay", session=mal)).status == 403
-    assert [
-        group["name"] for group in (await trackers.call("GET", "/v1/groups", session=mal)).json["groups"]
-    ] == ["own"]
-    assert (await trackers.call("GET", "/v1/groups/crew", session=mal)).status == 404
+    refused = await trackers.call("POST", f"/v1/peers/{peer}/relay", session=mal)
+    assert refused.status == 403 and "owner for a link" in refused.json["hint"]
+    for method, path in (("GET", "/v1/groups/{}"), ("POST", "/v1/groups/{}/join-requests")):
+        real, none = [
+            await trackers.call(method, path.format(name), session=mal) for name in ("crew", "none")
+        ]
+        assert (real.status, real.json["detail"]) == (404, none.json["detail"].replace("none", "crew"))
+    listed = await trackers.call("GET", "/v1/groups", session=mal)
+    assert [group["name"] for group in listed.json["groups"]] == ["own"]
+
+    for command in (
+        c.CreateGroupLink("crew", "a" * 64, 1, LATER_MS, False, "ana", 1),
+        c.EnterGroup("crew", "a" * 64, "mal", 1),
+    ):
+        await trackers[0].service.write_idempotent(command)
+    headers = {"Authorization": f"Bearer {mal}"}
+    async with trackers.http.post(f"{trackers[0].url}/v1/peers/{peer}/relay", headers=headers) as waiting:
+        assert waiting.status == 200, "the hint works"

@@ -265,6 +265,23 @@ def test_a_group_with_a_deleted_groups_name_does_not_show_its_past() -> None:
     ]
 
 
+def test_a_stranger_hears_only_of_his_own_groups_and_also_of_their_end() -> None:
+    world = World()
+    world.group("band", "ben", "carl")
+    world.group("crew", "anna", "carl")
+    world.do(c.RaiseLevel(3))
+    world.do(c.ClaimTracker("n1", "anna", True, None))
+    since = world.machine.revision
+    _, live = world.watch("carl", "/groups")
+    world.do(c.DeleteGroup("crew", "anna", 0, 0))  # makes carl a stranger
+    world.group("secret", "anna")
+    world.do(c.DeleteGroup("secret", "anna", 0, 0))
+    world.do(c.DeleteGroup("band", "ben", 0, 0))
+    _, later = world.watch("carl", "/groups", since=since)
+    for sink in (live, later):
+        assert [path for _, _, path in sink.events()] == ["/groups/crew", "/groups/band"]
+
+
 def test_a_new_member_does_not_see_what_happened_before() -> None:
     world = World()
     world.group("boats", "anna", "ben")
