@@ -51,7 +51,7 @@ from state_machine.commands import (
     RaiseLevel,
     RetireSigningKey,
 )
-from state_machine.levels import level_of
+from state_machine.levels import WRONG_CLOCK_LEVEL, level_of
 from state_machine.machine import StateMachine
 from state_machine.outcomes import AnnounceValue
 from state_machine.rules.node_invites import nodes_with_rights
@@ -177,7 +177,8 @@ class Service:
         is_new = (
             self.monotonic() - self._clock_set_at < self.settings.token_seconds + self.settings.skew_seconds
         )
-        if self.consensus.is_leader() and not was_set and not self.clock_error():
+        skips = was_set and self.machine.log_level < WRONG_CLOCK_LEVEL  # those levels ignore `is_new`
+        if self.consensus.is_leader() and not skips and not self.clock_error():
             await self.try_write(Prune(self.wall_ms() - round(self.settings.skew_seconds * 1000), is_new))
             signers = {key.node_id for key in queries.signing_keys(self.machine.state)}
             for node_id in signers - self.members():  # the removal of the node was interrupted

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from state_machine import limits
 from testkit.trackers.in_memory import Trackers, running
 from testkit.waiting import until
 
@@ -126,3 +127,18 @@ async def test_tokens_stay_revoked_until_their_time_has_really_passed(
     assert await revoked() == ["ben"]
     await an_hour_ahead_by(1, trackers, clock)
     assert await revoked() == []
+
+
+async def test_a_laptop_that_is_never_awake_for_long_still_makes_room(
+    trackers: Trackers, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "INVITATIONS_MAX", 1)
+
+    async def invite() -> int:
+        return (await trackers.call("POST", "/v1/invitations", body={}, key="")).status
+
+    assert await invite() == 200
+    assert await invite() != 200
+    clock.ahead_days = 8  # asleep: the monotonic clock stood still
+    await next_pruning(trackers, clock)
+    assert await invite() == 200
