@@ -1,12 +1,13 @@
 """Measures how soon a right ends after it is withdrawn: from the acknowledgement to the last byte that a peer serves.
 
-    python -m chaos_tests.revocation [--trials 21] [--others 6] [--seed N] [--out DIR] [--no-blackout]
+    python -m chaos_tests.revocation [--trials 21] [--others 8] [--seed N] [--out DIR] [--no-blackout]
 
 Three real trackers and a real seeder with a limited upload serve two members who ask for pieces all the time
 (`testkit/peers/piece_requester.py`). One of them loses the right, by a kick, by leaving, or because the file or the
-group is deleted; the other one must notice nothing. In every third trial the tracker that the seeder follows is killed,
-paused or cut off at that moment. At last all trackers are killed: nothing may be served after the tokens expire. A
-trial passes when the last byte comes within 1 s, or within 3 s with a fault.
+group is deleted; the other one must notice nothing. Or the seeder's own user is disabled. In every third trial the
+tracker that the seeder follows is killed, paused or cut off at that moment. At last all trackers are killed: nothing may
+be served after the tokens expire. A trial passes when the last byte comes within 1 s, within 2 s from a disabled seeder,
+or within 3 s with a fault.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from testkit.peers.piece_requester import Member, PieceRequester
 from testkit.peers.processes import PASSWORD, Peer
 
 WELL_SECONDS = 1.0
+DISABLED_SECONDS = 2.0
 HURT_SECONDS = 3.0
 WATCHED_AFTER_SECONDS = 1.0  # beyond the bar, to see that nothing comes any more
 DELIVERY_MS = 250  # bytes that left in time may be read so much later
@@ -47,7 +49,7 @@ UPLOAD = "6M"
 FILE_BYTES = 48 << 20
 FAULTS = ("killed", "paused", "cut off")
 GROUP, SOURCE = "boats", "hull.bin"
-OTHERS = ("leave", "remove file", "delete group")
+OTHERS = ("leave", "remove file", "delete group", "disable seeder")
 
 
 class Trial(Struct, kw_only=True):
@@ -143,6 +145,13 @@ class Setup:
                     self.cluster.way(node_id, other).set(held=True)
                     self.cluster.way(other, node_id).set(held=True)
 
+    async def enable_seeder(self) -> None:
+        async with operator.client(self.cluster) as client:
+            await client.enable_user(self.seeder.name)
+        await self.seeder.stop()  # a sign-in would move it to another free port
+        await self.seeder.run("login", self.seeder.name)
+        await self.seeder.start("--up", UPLOAD)
+
     async def heal(self) -> None:
         self.cluster.heal()
         for node_id in self.cluster.node_ids:
@@ -226,12 +235,15 @@ async def trial(setup: Setup, number: int, way: str, fault: str) -> Trial:
             await leaver.remove_member(group, thief.user)
         elif way == "remove file":
             await owner.remove_file(group, name)
+        elif way == "disable seeder":
+            async with operator.client(setup.cluster, hit) as client:
+                await client.disable_user(setup.seeder.name)
         else:
             await owner.delete_group(group)
         acknowledged = time.monotonic()
         refused_before = asker.refused
         witness_before = witness.bytes if witness else 0
-        bar = HURT_SECONDS if fault else WELL_SECONDS
+        bar = HURT_SECONDS if fault else DISABLED_SECONDS if way == "disable seeder" else WELL_SECONDS
         await asyncio.sleep(bar + WATCHED_AFTER_SECONDS)
         seconds = asker.last_byte_at - acknowledged
         seen = witness.bytes - witness_before if witness else 0
@@ -250,6 +262,8 @@ async def trial(setup: Setup, number: int, way: str, fault: str) -> Trial:
         await thief.close()
         if fault:
             await setup.heal()
+        if way == "disable seeder":
+            await setup.enable_seeder()
 
 
 def plan(trials: int, others: int) -> list[tuple[str, str]]:
@@ -267,7 +281,7 @@ async def withdraw(trials: list[tuple[str, str]], seed: int, out: Path) -> list[
             last = done[-1]
             mark = "" if last.held else "   <-- MISSED"
             print(
-                f"{number:3}  {way:12}  {fault or '-':8} {'led' if last.led else '':4}"
+                f"{number:3}  {way:14}  {fault or '-':8} {'led' if last.led else '':4}"
                 f"acknowledged in {last.acknowledged_seconds:6.3f} s, last byte {last.seconds:+7.3f} s  bar {last.bar_seconds:.0f} s"
                 f"  cut {last.cut}  refused {last.refused}{mark}",
                 flush=True,
@@ -340,7 +354,10 @@ def main() -> int:
     )
     parser.add_argument("--trials", type=int, default=21, help="kicks")
     parser.add_argument(
-        "--others", type=int, default=6, help="leaving, removing the file, deleting the group"
+        "--others",
+        type=int,
+        default=8,
+        help="leaving, removing the file, deleting the group, disabling the seeder",
     )
     parser.add_argument("--token-seconds", type=float, default=8.0, help="of the blackout")
     parser.add_argument("--seed", type=int, default=1)

@@ -1,4 +1,4 @@
-"""The last release, taken from the history of the repository. Tests and chaos runs upgrade clusters from it."""
+"""Earlier builds, taken from the history of the repository. Tests and chaos runs upgrade clusters from them."""
 
 from __future__ import annotations
 
@@ -8,15 +8,17 @@ from pathlib import Path
 
 from testkit.processes import ROOT
 
-EARLIER = "759750a"  # the last build that did not know of log levels
-MISSING = f"git is missing, or the history of the repository does not reach back to {EARLIER}"
+LAST_OF_LEVEL = {1: "759750a", 2: "2a019e3"}  # the last build of each log level
+MISSING = f"git is missing, or the history of the repository does not reach back to {LAST_OF_LEVEL[1]}"
 
 
-def unpack(tree: Path) -> dict[str, str] | None:
-    """Write that build to a new folder. Return the variables with which Python runs it; None without git or the history."""
+def unpack(tree: Path, level: int = 1) -> dict[str, str] | None:
+    """Write a build to a new folder. Return the variables with which Python runs it; None without git or the history."""
     if shutil.which("git") is None:
         return None
-    archive = subprocess.run(["git", "archive", EARLIER], cwd=ROOT, capture_output=True, check=False)
+    archive = subprocess.run(
+        ["git", "archive", LAST_OF_LEVEL[level]], cwd=ROOT, capture_output=True, check=False
+    )
     if archive.returncode:
         return None
     tree.mkdir()

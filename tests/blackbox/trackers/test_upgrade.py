@@ -26,9 +26,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def earlier(tmp_path: Path) -> dict[str, str]:
+def earlier(tmp_path: Path, level: int) -> dict[str, str]:
     """Return the environment in which the `trimaran` command runs the earlier build."""
-    return earlier_build.unpack(tmp_path / "earlier") or pytest.skip(earlier_build.MISSING)
+    return earlier_build.unpack(tmp_path / "earlier", level) or pytest.skip(earlier_build.MISSING)
 
 
 @pytest.fixture
@@ -39,11 +39,13 @@ def nodes() -> Iterator[dict[str, Process]]:
         yield running
 
 
+@pytest.mark.parametrize("level", range(FIRST_LEVEL, LEVEL))
 def test_nodes_are_upgraded_one_by_one(
-    earlier: dict[str, str], nodes: dict[str, Process], tmp_path: Path
+    level: int, earlier: dict[str, str], nodes: dict[str, Process], tmp_path: Path
 ) -> None:
     data, port = tmp_path / "cluster", free_base_port(3)
-    prepare = f"from cluster.local import prepare; prepare(__import__('pathlib').Path({str(data)!r}), 3, {port}, insecure=False)"
+    module = "cluster.local" if level == FIRST_LEVEL else "cluster.node.local_cluster"
+    prepare = f"from {module} import prepare; prepare(__import__('pathlib').Path({str(data)!r}), 3, {port}, insecure=False)"
     subprocess.run([sys.executable, "-c", prepare], env=os.environ | earlier, cwd=tmp_path, check=True)
     folders = {f"n{number}": str(data / f"n{number}") for number in (1, 2, 3)}
     urls = {f"n{number}": f"https://127.0.0.1:{port + number - 1}" for number in (1, 2, 3)}
@@ -60,6 +62,7 @@ def test_nodes_are_upgraded_one_by_one(
     for node_id in folders:
         start(node_id, earlier)
     wait_for(lambda: all(status(node_id).get("quorum") for node_id in folders), "the earlier build")
+    wait_for(lambda: all(status(node_id).get("log_level") == level for node_id in folders), "its log level")
     ana.ok("register", "ana")
 
     created: list[str] = []
@@ -86,7 +89,7 @@ def test_nodes_are_upgraded_one_by_one(
             start(node_id, {})
             wait_for(lambda: status(node_id).get("quorum"), f"{node_id} after its upgrade")  # noqa: B023
             if node_id != list(folders)[-1]:
-                assert status(node_id)["log_level"] == FIRST_LEVEL
+                assert status(node_id)["log_level"] == level
             wait_for(lambda: len(created) > before + 1, "writes that go on")  # noqa: B023
         wait_for(
             lambda: all(status(node_id).get("log_level") == LEVEL for node_id in folders), "the new log level"
@@ -97,6 +100,8 @@ def test_nodes_are_upgraded_one_by_one(
     assert {group["name"] for group in ana.ok("group", "list")} == set(created)
     # A command that one build applied and another refused would leave different revisions.
     wait_for(lambda: len({status(node_id)["revision"] for node_id in folders}) == 1, "equal states")
+    if level > FIRST_LEVEL:
+        return  # only a build that does not know of levels runs on a newer log
 
     # A node that gets the earlier build back does not know that ana is disabled. The others take nothing from it.
     operator = ("--operator", folders["n1"])
