@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -23,7 +24,7 @@ from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig, parse_config, render
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import ConfigError
-from cluster.node.invites import Invite, wall_ms
+from cluster.node.invites import Invite
 from cluster.service.authority import AuthorityError
 from state_machine.hints import command_line
 
@@ -89,7 +90,7 @@ async def init_join(
     `flags`: http, and the other settings. Raises as `join_cluster`, and `AuthorityError` for an invalid invite.
     """
     invite = Invite.decode(invite_text)
-    if wall_ms() >= invite.expires_at_ms:
+    if time.time() * 1000 >= invite.expires_at_ms:
         raise AuthorityError(
             "this invite has expired",
             denied=True,

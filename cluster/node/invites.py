@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import time
 
 import msgspec
 
@@ -47,7 +46,3 @@ class Invite(msgspec.Struct, frozen=True, kw_only=True):
             return msgspec.json.decode(data[4:], type=cls)
         except (ValueError, msgspec.MsgspecError) as error:
             raise AuthorityError("the invite is damaged: copy all of it again", field="join") from error
-
-
-def wall_ms() -> int:
-    return time.time_ns() // 1_000_000

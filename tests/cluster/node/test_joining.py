@@ -34,7 +34,7 @@ from cluster.node.config import NodeConfig
 from cluster.node.data_folder import ClusterIdentity
 from cluster.node.errors import ConfigError
 from cluster.node.init import init_first, init_join
-from cluster.node.invites import Invite, wall_ms
+from cluster.node.invites import Invite
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
@@ -106,7 +106,7 @@ class Inviter:
         valid_ms: int = 3_600_000,
         maker_node: str | None = None,
     ) -> str:
-        secret, expires_ms = new_secret(), wall_ms() + valid_ms
+        secret, expires_ms = new_secret(), self.service.wall_ms() + valid_ms
         row = NodeInvite(
             "ana", MAKER, maker_node, await self.authority.signing_pin(), expires_ms, (node_id, raft)
         )
