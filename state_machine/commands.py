@@ -229,8 +229,8 @@ class RevokeGroupLinks(Command, frozen=True, tag="group.unlink"):
     at_ms: int
 
 
-class EndAllGroupLinks(Command, frozen=True, tag="group.links.end_all"):
-    """End the links of all groups, because the cluster's CA is replaced."""
+class EndLinksAndInvitations(Command, frozen=True, tag="group.links.end_all"):
+    """End the links of all groups, and all invitations, because the cluster's CA is replaced."""
 
 
 class AllowGuestLinks(Command, frozen=True, tag="group.guest_links"):
@@ -409,7 +409,7 @@ class Prune(Command, frozen=True, tag="prune"):
     """
 
     before_ms: int
-    is_clock_new: bool = False  # the leader has just started, or its clock was set: remove nothing yet
+    is_clock_new: bool = False  # the leader has just started, or its clock was set: only make room
 
 
 class CreateNodeInvite(Command, frozen=True, tag="node.invite"):
@@ -537,7 +537,7 @@ AnyCommand = (
     | CreateNodeInvite
     | UseNodeInvite
     | EndNodeInvites
-    | EndAllGroupLinks
+    | EndLinksAndInvitations
     | ForgetNode
     | ClaimTracker
     | PutOperator

@@ -44,7 +44,7 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.CreateNodeInvite: 3,
     c.UseNodeInvite: 3,
     c.EndNodeInvites: 3,
-    c.EndAllGroupLinks: 3,
+    c.EndLinksAndInvitations: 3,
     c.ForgetNode: 3,
     c.ClaimTracker: 3,
 }
@@ -79,7 +79,7 @@ GUEST_GRANTS_LEVEL: Final = 3
 
 
 # From this level on, a new password and the removal of a peer end the group links that the user made.
-# A new CA ends all of them.
+# A new CA ends all of them. A new CA and the revocation of an operator end all invitations.
 STOLEN_LINKS_LEVEL: Final = 3
 
 

@@ -67,7 +67,7 @@ RULES: Final[dict[type[c.Command], Callable[[State, Any, Draft], Any]]] = {
     c.AllowGuestLinks: settings.allow_guest_links,
     c.CreateGroupLink: group_links.create_group_link,
     c.RevokeGroupLinks: group_links.revoke_group_links,
-    c.EndAllGroupLinks: group_links.end_all_group_links,
+    c.EndLinksAndInvitations: group_links.end_links_and_invitations,
     c.EnterGroup: group_links.enter_group,
     c.RegisterByLink: group_links.register_by_link,
     c.PublishFile: files.publish_file,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import (
     CreateGroupLink,
-    EndAllGroupLinks,
+    EndLinksAndInvitations,
     EnterGroup,
     RegisterByLink,
     RevokeGroupLinks,
@@ -86,8 +86,10 @@ def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) ->
     return {"links_ended": ended}
 
 
-def end_all_group_links(state: State, command: EndAllGroupLinks, draft: Draft) -> Any:
-    """Whoever has the old CA's key could pose as a tracker, and collect the secrets of these links."""
+def end_links_and_invitations(state: State, command: EndLinksAndInvitations, draft: Draft) -> Any:
+    """Whoever has the old CA's key could pose as a tracker, and collect their secrets."""
+    if state.drop_invitations():
+        draft.touch()
     for group in sorted(group for group, _ in state.group_links.items()):
         end_group_links(state, draft, group)
     return None

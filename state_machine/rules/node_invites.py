@@ -22,7 +22,7 @@ from state_machine.outcomes import Code
 from state_machine.state.rows import OperatorAct, group_link_id
 from state_machine.state.state import State
 
-from .operators import is_listed
+from .operators import add_act, is_listed
 from .users import add_user, check_new_user
 
 ENDED = "that link or invite does not count any more"
@@ -64,9 +64,9 @@ def use_node_invite(state: State, command: UseNodeInvite, draft: Draft) -> Any:
     state.node_invites.put(command.secret_hash, replace(invite, used_by=node))
     subject = f"{group_link_id(command.secret_hash)} of {invite.made_by}"
     who = f"node {node.node_id}"
-    state.put_operator_act(
-        OperatorAct(state.next_act, command.at_ms, who, "", command.address, "join_node", subject)
-    )
+    act = OperatorAct(state.next_act, command.at_ms, who, "", command.address, "join_node", subject)
+    add_act(state, act)
+    state.acts_done.put(str(act.number), True)
     draft.touch()
     return None
 

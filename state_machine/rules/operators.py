@@ -14,6 +14,7 @@ from state_machine import limits
 from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
 from state_machine.draft import Draft
 from state_machine.hints import command_line
+from state_machine.levels import STOLEN_LINKS_LEVEL
 from state_machine.names import is_sha256, quoted
 from state_machine.outcomes import Code
 from state_machine.state.rows import Operator, OperatorAct
@@ -59,6 +60,8 @@ def revoke_operator(state: State, command: RevokeOperator, draft: Draft) -> Any:
     if not operator.revoked_ms:
         state.operators.put(command.key, replace(operator, revoked_ms=max(1, command.at_ms)))
         state.drop_node_invites(lambda _, invite: invite.maker_key == command.key)
+        if state.level >= STOLEN_LINKS_LEVEL:
+            state.drop_invitations()  # the state does not know who made which
         draft.touch()
     return None
 
@@ -68,12 +71,17 @@ def record_act(state: State, command: RecordAct, draft: Draft) -> Any:
         return draft.refuse(Code.DENIED, "this operator is not listed, or was revoked")
     texts = (command.who, command.address, command.action, command.subject)
     who, address, action, subject = (text[: limits.OPERATOR_TEXT_CHARS_MAX] for text in texts)
-    number = state.next_act
-    state.put_operator_act(OperatorAct(number, command.at_ms, who, command.key, address, action, subject))
-    if (replaced := str(number - limits.OPERATOR_ACTS_MAX)) in state.acts_done:
-        state.acts_done.drop(replaced)
+    act = OperatorAct(state.next_act, command.at_ms, who, command.key, address, action, subject)
+    add_act(state, act)
     draft.touch()
-    return number
+    return act.number
+
+
+def add_act(state: State, act: OperatorAct) -> None:
+    """Add the next act to the log, and forget the outcome of the one that it replaces."""
+    state.put_operator_act(act)
+    if (replaced := str(act.number - limits.OPERATOR_ACTS_MAX)) in state.acts_done:
+        state.acts_done.drop(replaced)
 
 
 def end_act(state: State, command: EndAct, draft: Draft) -> Any:

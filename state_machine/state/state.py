@@ -170,6 +170,13 @@ class State:
         self.operator_acts.put(str(act.number % limits.OPERATOR_ACTS_MAX), act)
         self.next_act = max(self.next_act, act.number + 1)
 
+    def drop_invitations(self) -> int:
+        """Remove all invitations. Return how many."""
+        keys = [key for key, _ in self.invitations.items()]
+        for key in keys:
+            self.invitations.drop(key)
+        return len(keys)
+
     def drop_node_invites(self, ends: Callable[[str, NodeInvite], bool]) -> int:
         """Remove the invites for whose key and row `ends` is true. Return how many."""
         ended = [key for key, invite in self.node_invites.items() if ends(key, invite)]

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 
 import aiohttp
+import pytest
 from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
 
 from cluster.api import certificates
@@ -16,6 +17,7 @@ from cluster.api import types as t
 from cluster.api.group_links import hash_of, new_secret
 from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
+from cluster.client.errors import ApiProblem
 from peer.api import TrimaranError
 from peer.session.local import open_session
 from peer.trackerless.fallback import load_fallback
@@ -74,6 +76,19 @@ async def tracker_link(world: World) -> Probe:
     world.revokers.append(lambda: world.operator.revoke_tracker_link("all"))
     turns = itertools.cycle(joins)
     return lambda: is_accepted(world.stranger.join_node(next(turns)))
+
+
+async def invitation(world: World) -> Probe:
+    """The probe asks for a name that is taken, so that it does not use the invitation up."""
+    await world.operator.set_policy("invitation")
+    code = (await (await _new_operator(world, "eve")).create_invitation()).invitation
+
+    async def probe() -> bool:
+        with pytest.raises(ApiProblem) as refusal:
+            await world.stranger.register("ana", PASSWORD, code)
+        return {409: True, 403: False}[refusal.value.status]
+
+    return probe
 
 
 async def relay_connection(world: World) -> Probe:
@@ -138,21 +153,24 @@ async def pages_token(world: World) -> Probe:
 
 
 async def operator(world: World) -> Probe:
-    certificate, key, node = (
-        world.folder / "ben.pem",
-        world.folder / "ben.key",
-        world.trackers.nodes["n1"].config.folder,
-    )
-    request = certificates.make_request(certificates.load_or_make_key(key), "ben")
+    bens = await _new_operator(world, "ben")
+    return lambda: is_accepted(bens.list_users())
+
+
+async def _new_operator(world: World, name: str) -> TrackerClient:
+    """Return the client of a new operator, whom the act "revoke" revokes."""
+    certificate, key = world.folder / f"{name}.pem", world.folder / f"{name}.key"
+    node = world.trackers.nodes["n1"].config.folder
+    request = certificates.make_request(certificates.load_or_make_key(key), name)
     async with TrackerClient(
         [world.url], ca=world.ca, client_certificate=(node.certificate, node.key)
     ) as client:
-        made = await client.create_operator(t.OperatorBody(name="ben", csr_pem=request))
+        made = await client.create_operator(t.OperatorBody(name=name, csr_pem=request))
     certificate.write_text(made.certificate_pem)
     world.revokers.append(lambda: world.operator.revoke_operator(made.key))
-    bens = TrackerClient([world.url], ca=world.ca, client_certificate=(certificate, key))
-    world.stack.push_async_callback(bens.close)
-    return lambda: is_accepted(bens.list_users())
+    operators = TrackerClient([world.url], ca=world.ca, client_certificate=(certificate, key))
+    world.stack.push_async_callback(operators.close)
+    return operators
 
 
 async def fallback_secret(world: World) -> Probe:
@@ -173,6 +191,7 @@ KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "token": token,
     "group link": group_link,
     "tracker link": tracker_link,
+    "invitation": invitation,
     "guest link": guest_link,
     "relay connection": relay_connection,
     "page's token": pages_token,

@@ -28,6 +28,7 @@ TABLE = {
     "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=("file removed", "signed out")),
     "group link": Row(ends=(*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke")),
     "tracker link": Row(ends=("CA rotation", "revoke")),
+    "invitation": Row(ends=("CA rotation", "revoke")),
     "guest link": Row(ends=(*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "revoke", "signed out")),
     "relay connection": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke")),
     "page's token": Row(ends=(*SIGN_IN, "off", "signed out")),

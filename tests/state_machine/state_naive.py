@@ -188,6 +188,8 @@ class NaiveModel:
     def RevokeOperator(self, x: c.RevokeOperator) -> str | None:
         if x.key not in self.operators:
             return "not_found"
+        if self.level >= 3 and not self.operators[x.key].revoked:
+            self.invitations = {}
         self.operators[x.key].revoked = True
 
     def RecordAct(self, x: c.RecordAct) -> str | None:

@@ -231,7 +231,7 @@ def test_a_long_walk(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     names = {command.__name__ for command in c.AnyCommand.__args__}
     # The model has no nodes. See `test_state_tracker_owners.py` and `tests/cluster/node/test_joining.py`.
     names -= {"CreateNodeInvite", "UseNodeInvite", "EndNodeInvites", "ForgetNode", "ClaimTracker"}
-    names -= {"EndAllGroupLinks"}  # nor a CA; see `tests/access/`
+    names -= {"EndLinksAndInvitations"}  # nor a CA; see `tests/access/`
     for step in range(5 * STEPS):
         if (
             step >= STEPS and names == walker.applied

@@ -95,8 +95,8 @@ async def withdraw(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> 
 async def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Leave a group.
 
-    If you are the owner, the admin who joined first becomes the owner, or the member who joined first if there is no
-    admin. If you are the last member, the group is deleted.
+    If you are the owner, the member who has been admin for longest becomes the owner, or the member who joined first
+    if there is no admin. If you are the last member, the group is deleted.
     """
     confirm(
         f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?", yes=yes

@@ -15,7 +15,7 @@ from cluster.service.authority import AuthorityError, CaRotation
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.commands import EndAllGroupLinks, EndNodeInvites
+from state_machine.commands import EndLinksAndInvitations, EndNodeInvites
 from state_machine.levels import STOLEN_LINKS_LEVEL
 
 
@@ -31,7 +31,7 @@ async def use_ca(service: Service, request: Request) -> t.Done:
     with _rotation(service) as rotation:
         await rotation.use_ca(body.key_pem, publish=body.publish)
     if body.publish and service.machine.log_level >= STOLEN_LINKS_LEVEL:
-        await service.write_idempotent(EndAllGroupLinks())
+        await service.write_idempotent(EndLinksAndInvitations())
     return t.Done()
 
 

@@ -81,9 +81,9 @@ async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person,
     assert Person(tmp_path / "home").refusal("join", sent, "--name", "ana")[0] == 5
     assert [path.name for path in (tmp_path / "home").rglob("*") if path.suffix != ".log"] == []
     await ask_for_the_cas_key(ana, sent)
-    assert [act["action"] for act in ana.answer("cluster", "log")["acts"][:2]] == [
-        "join_node",
-        "create_tracker_link",
+    assert [(act["action"], act["outcome"]) for act in ana.answer("cluster", "log")["acts"][:2]] == [
+        ("join_node", "done"),
+        ("create_tracker_link", "done"),
     ]
 
 

@@ -22,7 +22,7 @@ async def rotate(
     """Replace the cluster's CA, so that a copy of its old key cannot pose as a tracker. The cluster serves meanwhile.
 
     All nodes must run. After an interruption, run the command again. Running peers take the new CA within minutes, the
-    others at their next start. Links of `trimaran invite` that were not used yet stop working.
+    others at their next start. Invitations and links of `trimaran invite` that were not used yet stop working.
     """
     from cluster.api.group_links import pin_of
     from cluster.client.errors import Unavailable

@@ -119,7 +119,7 @@ async def revoke(
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Revoke an operator for good. The certificate is refused from then on."""
+    """Revoke an operator for good. The certificate is refused from then on, and all unused invitations end."""
     confirm(f"Revoke the operator {operator_key} for good?", yes=yes)
     async with operator_client(common, operator) as client:
         found = [
