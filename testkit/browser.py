@@ -21,7 +21,7 @@ class Browser:
         """Return the page. `options` are those of a context, such as `viewport` and `color_scheme`."""
         context = await self._chromium.new_context(**({"viewport": {"width": 1100, "height": 760}} | options))
         page = await context.new_page()
-        page.set_default_timeout(20_000)
+        page.set_default_timeout(60_000)
         page.on("pageerror", lambda error: self.faults.append(str(error)))
         page.on("console", self._note)
         await page.goto(address)

@@ -101,7 +101,6 @@ def test_two_homes_need_no_server_if_one_router_opens_ports(stack: ExitStack, tm
         (tmp_path / name).write_bytes(os.urandom(500_000))
     said = ana.run("start", "--name", "ana", "--map-port").stdout
     assert f"reach the tracker at https://{router.address}:" in said
-    ana.answer(*said.partition("make an account: trimaran ")[2].splitlines()[0].split())
     ana.answer("share", str(tmp_path / "anas"), "--group", "crew")
     ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
     assert ben.answer("get", "crew/anas", "-o", str(tmp_path / "at-ben"))["verified"]

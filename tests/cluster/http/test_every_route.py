@@ -312,7 +312,9 @@ async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who:
                 assert hidden not in reply.body.decode().replace("hull.bin'", ""), route.name
             elsewhere = SAMPLES[route.name].path.replace("boats", "nothing")
             other = await trackers.call(route.method, elsewhere, body=sample.body, session=session)
-            same = reply.json | {"detail": reply.json["detail"].replace("boats", "nothing")}
+            same = reply.json | {
+                text: reply.json[text].replace("boats", "nothing") for text in ("detail", "hint")
+            }
             del same["revision"]
             assert same.items() <= other.json.items(), f"{route.name} tells that the group exists"
     assert trackers[0].machine.revision == before, "a refused request changed something"

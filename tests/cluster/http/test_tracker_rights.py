@@ -186,7 +186,7 @@ async def test_who_has_asked_to_join_is_told_to_wait(trackers: Trackers) -> None
     zoe = await trackers.user("zoe")
     path = "/v1/groups/boats/files"
     stranger = await trackers.call("GET", path, session=zoe)
-    assert "Ask to join" in stranger.json["hint"]
+    assert stranger.json["hint"].endswith("ask to join: trimaran group join boats")
     await trackers.call("POST", "/v1/groups/boats/join-requests", session=zoe)
     asked = await trackers.call("GET", path, session=zoe)
     assert (asked.status, asked.json["detail"]) == (403, stranger.json["detail"])
