@@ -236,6 +236,9 @@ class DownloadDriver:
                 self._report(self, action.peer_id, action.fault)
             case ev.FindPeers():
                 self._find_peers(self)
+                # A peer that refused a piece may have it again. Its link tells of each piece only once.
+                for link in self.swarm.links.values():
+                    self.feed(ev.Have(link.peer_id, link.have))
             case ev.Done():
                 if not self.done.done():
                     self.done.set_result(None)

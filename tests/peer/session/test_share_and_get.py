@@ -16,6 +16,7 @@ from peer.api import Exit, State, TrimaranError
 from peer.home.state_db import StateDatabase
 from peer.session.local import open_session
 from peer.sharing.connections import DESCRIPTORS
+from peer.storage.content import SourceChangedError
 from testkit.peers.sessions import Peers, get, ignore, share
 from testkit.waiting import until
 
@@ -369,6 +370,25 @@ async def test_a_deleted_copy_leaves_the_other_copy_shared(peers: Peers, tmp_pat
             await asyncio.sleep(0.02)
     await ada.unshare("boats", "copy.bin")
     assert not list((await ada.start_engine()).swarms)
+
+
+async def test_a_piece_that_a_peer_lacked_for_a_moment_is_requested_again(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As when it changes to another copy: its refusal arrives after its link has said that it has the piece."""
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await share(ada, some_file(tmp_path / "hull.bin", 1000))
+    engine = await ben.start_engine()
+
+    async def refuse_once(*_: object) -> None:
+        await until(lambda: any(swarm.links for swarm in engine.swarms))
+        patched.undo()
+        raise SourceChangedError("it is gone")
+
+    with monkeypatch.context() as patched:
+        patched.setattr((await ada.start_engine()).server.uploads, "send_piece", refuse_once)
+        async with asyncio.timeout(30):
+            await get(ben, "hull.bin", tmp_path / "there")
 
 
 async def test_a_cancelled_name_is_not_offered_beside_another_name_of_the_same_content(
