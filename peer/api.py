@@ -165,6 +165,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     peers: int
     sources: list[SourceReport]
     message: str = ""
+    arriving_bytes: int = 0  # received of pieces that are not complete yet
 
 
 OnProgress = Callable[[Progress], None]

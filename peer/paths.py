@@ -24,6 +24,7 @@ PATH_DEPTH_MAX: Final = 64
 FOLDERS_MAX: Final = 200_000  # that are not empty, in one manifest
 
 MARK: Final = ".trimaran"  # in a followed folder: has its old versions, and shows that its disk is connected
+VERSION_DATE: Final = "%Y-%m-%dT%H-%M-%S"  # the name of an old version begins with this local time
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
 _DRIVE: Final = re.compile(r"^[A-Za-z]:")

@@ -6,9 +6,10 @@ import time
 from typing import Final
 
 from peer.api import Progress, State
+from peer.strategy.events import WaitReason
 
-STALLED_SECONDS: Final = 2.0  # without a piece, and without a peer that could send one
-SILENT_SECONDS: Final = 30.0  # without a piece from such a peer; on a slow line a piece takes long
+STALLED_SECONDS: Final = 2.0  # without new bytes, and without a peer that could send some
+SILENT_SECONDS: Final = 30.0  # without new bytes from such a peer
 
 
 class Activity:
@@ -17,14 +18,21 @@ class Activity:
     def __init__(self) -> None:
         self.reason = "no peer has answered yet"
         self.done_bytes = 0
+        self._arriving_bytes = 0  # the most since the last piece: bytes that come again are not new
         self._moved_at = time.monotonic()
         self._limit_seconds = STALLED_SECONDS
 
     def note(self, progress: Progress) -> None:
-        if progress.done_bytes != self.done_bytes or progress.state is State.QUEUED:
-            self.done_bytes, self._moved_at = progress.done_bytes, time.monotonic()
+        if (
+            progress.done_bytes != self.done_bytes
+            or progress.arriving_bytes > self._arriving_bytes
+            or progress.state is State.QUEUED
+        ):
+            self.done_bytes, self._arriving_bytes = progress.done_bytes, progress.arriving_bytes
+            self._moved_at = time.monotonic()
         may_move = progress.state is State.VERIFYING or (
-            progress.peers and progress.state is not State.WAITING
+            progress.peers
+            and (progress.state is not State.WAITING or progress.message == WaitReason.BUSY.value)
         )
         self._limit_seconds = SILENT_SECONDS if may_move else STALLED_SECONDS
         self.reason = progress.message or "no peer sends it now"

@@ -127,6 +127,7 @@ class DownloadDriver:
         self._timer: asyncio.TimerHandle | None = None
         self._syncer: asyncio.Task[None] | None = None
         self.is_stopped = False
+        self.is_held = False  # by the runner: it keeps its links, but has no budget for requests
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -174,6 +175,11 @@ class DownloadDriver:
     def waiting(self) -> WaitReason | None:
         """Why no piece arrives; None while pieces arrive."""
         return self.scheduler.wait_reason
+
+    @property
+    def has_source(self) -> bool:
+        """Whether a linked peer has a missing piece."""
+        return self.waiting in (None, WaitReason.BUSY, WaitReason.REFUSED)
 
     @property
     def wait_message(self) -> str:

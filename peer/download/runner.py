@@ -62,12 +62,11 @@ class DownloadRunner:
     def update_budgets(self) -> None:
         """Divide the memory for pieces and the download rate among the running downloads."""
         rate = self._context.download_limiter.bytes_per_second
-        for driver in self._drivers:
+        running = [driver for driver in self._drivers if not driver.is_held]
+        for driver in running:
             piece_bytes = driver.swarm.manifest.layout.piece_bytes
-            pieces = max(2, self._context.settings.memory_bytes // piece_bytes // len(self._drivers))
-            limits = [
-                limit for limit in (rate / len(self._drivers), driver.own_limiter.bytes_per_second) if limit
-            ]
+            pieces = max(2, self._context.settings.memory_bytes // piece_bytes // len(running))
+            limits = [limit for limit in (rate / len(running), driver.own_limiter.bytes_per_second) if limit]
             driver.feed(ev.BudgetChanged(pieces, min(limits, default=0.0)))
 
     # --- a run ----------------------------------------------------------------------------------
@@ -85,14 +84,36 @@ class DownloadRunner:
 
     @asynccontextmanager
     async def _slot(self, download: Download) -> AsyncIterator[None]:
-        """Wait for a slot. If the download stalls, it gives the slot back and goes on without one."""
-        await self._slots.acquire()
-        holding = asyncio.create_task(_until_stalled(download))
-        holding.add_done_callback(lambda _: self._slots.release())
+        may_begin = asyncio.Event()
+        turns = asyncio.create_task(self._take_turns(download, may_begin))
         try:
+            await may_begin.wait()
             yield
         finally:
-            holding.cancel()
+            turns.cancel()
+
+    async def _take_turns(self, download: Download, may_begin: asyncio.Event) -> None:
+        """Give the slot back while the download is stalled, and queue it again when it could go on."""
+        while True:
+            async with self._slots:
+                may_begin.set()
+                self._hold(download, False)
+                activity = Activity()
+                while not activity.is_stalled:
+                    await _watch(download, activity)
+            while activity.is_stalled:
+                # With a source it goes on requesting: nothing else shows that a silent peer sends again.
+                if download.driver is not None and not download.driver.has_source:
+                    self._hold(download, True)
+                await _watch(download, activity)
+            self._hold(download, True)
+
+    def _hold(self, download: Download, is_held: bool) -> None:
+        if (driver := download.driver) is not None and driver.is_held != is_held:
+            driver.is_held = is_held
+            if is_held:
+                driver.feed(ev.BudgetChanged(0, driver.own_limiter.bytes_per_second))
+            self.update_budgets()
 
     async def _run_once(self, download: Download) -> None:
         """Raises PartAwayError; any other error ends the download."""
@@ -353,11 +374,9 @@ class DownloadRunner:
                     log.warning("the unfinished part of another version could not be deleted: %s", error)
 
 
-async def _until_stalled(download: Download) -> None:
-    activity = Activity()
-    while not activity.is_stalled:
-        await asyncio.sleep(STALLED_SECONDS / 2)
-        activity.note(progress_of(download))
+async def _watch(download: Download, activity: Activity) -> None:
+    await asyncio.sleep(STALLED_SECONDS / 2)
+    activity.note(progress_of(download))
 
 
 def is_same_path(one: Path, other: Path) -> bool:

@@ -43,8 +43,11 @@ def sources(contributions: Mapping[str, Contribution]) -> list[SourceReport]:
 def progress_of(download: Download) -> Progress:
     driver, record = download.driver, download.record
     state, reason = record.state, record.reason
-    if download.is_running and driver is not None and driver.waiting is not None:
-        state, reason = State.WAITING, driver.wait_message
+    if download.is_running and driver is not None:
+        if driver.is_held and driver.has_source:
+            state = State.QUEUED
+        elif driver.waiting is not None:
+            state, reason = State.WAITING, driver.wait_message
     done_bytes = download.done_bytes()
     rate = driver.bytes_per_second() if driver is not None and download.is_running else 0.0
     return Progress(
@@ -58,6 +61,7 @@ def progress_of(download: Download) -> Progress:
         peers=len(driver.scheduler.linked_peers) if driver is not None else 0,
         sources=sources(driver.sources) if driver is not None else [],
         message=reason,
+        arriving_bytes=sum(each.received_bytes for each in driver.scheduler.requests) if driver else 0,
     )
 
 

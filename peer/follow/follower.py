@@ -45,6 +45,7 @@ DOWNLOADS_MAX: Final = 4  # at once for each group, without those that are stall
 PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, with those that are stalled
 GATHER_SECONDS: Final = 1.0  # after a change; further changes in this time are handled together
 LOOK_SECONDS: Final = 60.0  # between looks at the disk, and before a failed download is tried again
+ASKED_SINGLY_MAX: Final = 8  # files that wait for a peer; for more, the whole group is listed
 SAVED_BYTES_PER_SECOND: Final = 50_000  # on average, of the setting
 FREE_BYTES: Final = 5 << 30  # of each disk, or a twentieth of a smaller one, stays free
 _WAITS: Final = "it waits for a peer: "  # then the reason
@@ -163,6 +164,7 @@ class GroupFollower:
                 group.followed.group_id = context.agent.credentials.group_id(name) or 0
                 self._setting.mark_changed()
         self._changed = asyncio.Event()
+        self._noting = asyncio.Lock()  # so that no old version gets two records
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
@@ -331,20 +333,37 @@ class GroupFollower:
             await asyncio.sleep(LOOK_SECONDS)
             for name, group in list(self._groups.items()):
                 if not group.reason:
+                    # Those that a `get` has kept, or the follower just before a kill.
+                    await self._note_old_versions(
+                        group.followed, group.followed.arrived - set(group.downloads)
+                    )
                     await self._delete_expired(group.followed)
                 with contextlib.suppress(TrackerError):
                     if group.files is None:
                         self.files_listed(name, (await self._context.client.list_files(name)).files)
-                    elif any(each.why.startswith(_WAITS) for each in group.plan.held_back):
-                        group.note_peers((await self._context.client.list_files(name)).files)
+                    else:
+                        await self._ask_for_peers(group)
                 group.offered &= {file.manifest_id for file in (group.files or {}).values()}
             self._changed.set()
 
+    async def _ask_for_peers(self, group: _Group) -> None:
+        """For the files that wait: no event tells that a listed peer can be reached again. Raises TrackerError."""
+        client, name = self._context.client, group.followed.group
+        waiting = [each.name for each in group.plan.held_back if each.why.startswith(_WAITS)]
+        if len(waiting) > ASKED_SINGLY_MAX:
+            group.note_peers((await client.list_files(name)).files)
+        else:
+            for file_name in waiting:
+                group.note_peers([(await client.show_file(name, file_name)).file])
+
     async def _delete_expired(self, followed: Followed) -> None:
         versions, keep = followed.old_versions, followed.options.keep_versions
-        ended = await asyncio.to_thread(old_versions.delete_expired, list(versions), keep)
+        if (trackers_seconds := self._context.agent.clock.trackers_seconds()) is None:
+            return
+        has_undated = any(version.replaced_at == math.inf for version in versions)
+        ended = await asyncio.to_thread(old_versions.delete_expired, list(versions), keep, trackers_seconds)
         is_connected = await asyncio.to_thread(os.path.isdir, Path(followed.folder, MARK))
-        if ended and is_connected:
+        if (ended or has_undated) and is_connected:
             versions[:] = [version for version in versions if version.path not in ended]
             self._setting.mark_changed()
 
@@ -481,7 +500,9 @@ class GroupFollower:
             group.obstacles.pop(name, None)
             group.offered.add(file.manifest_id)  # the group may have it under another name, too
             if report.kept_path is not None:
-                await finish_even_if_cancelled(self._note_old_version(followed, name, Path(report.kept_path)))
+                await finish_even_if_cancelled(
+                    self._note_old_versions(followed, [name], Path(report.kept_path))
+                )
             self._setting.mark_changed()
         except TrackerError as error:
             self._hold_back(group, file, error.message, LOOK_SECONDS)
@@ -497,14 +518,31 @@ class GroupFollower:
             group.downloads.pop(name, None)
             self._changed.set()
 
-    async def _note_old_version(self, followed: Followed, name: str, path: Path) -> None:
+    async def _note_old_versions(
+        self, followed: Followed, names: Iterable[str], just_moved: Path | None = None
+    ) -> None:
+        """Record the old versions of these files that have no record yet."""
+        async with self._noting:
+            # Of all groups, because two may have the same folder.
+            recorded = {each.path for group in self._groups.values() for each in group.followed.old_versions}
+            with contextlib.suppress(OSError):  # the next look tries again
+                for path in await asyncio.to_thread(
+                    old_versions.unrecorded, Path(followed.folder), names, recorded
+                ):
+                    with contextlib.suppress(OSError):
+                        await self._note_old_version(followed, path, is_just_moved=path == just_moved)
+
+    async def _note_old_version(self, followed: Followed, path: Path, *, is_just_moved: bool) -> None:
         """Raises OSError."""
+        name = path.parent.name
         earlier = next((each for each in reversed(followed.old_versions) if each.name == name), None)
         if earlier is not None:
             earlier.size_bytes -= await asyncio.to_thread(
                 old_versions.link_same_files, Path(earlier.path), path
             )
-        followed.old_versions.append(await asyncio.to_thread(old_versions.describe, name, path))
+        followed.old_versions.append(
+            await asyncio.to_thread(old_versions.describe, path, is_just_moved=is_just_moved)
+        )
         self._setting.mark_changed()
 
     async def _note_failure(self, group: _Group, file: t.FileView, error: TrimaranError) -> None:

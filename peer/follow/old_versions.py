@@ -1,24 +1,28 @@
 """The old versions of files in a followed folder, in `FOLDER/.trimaran/versions/NAME/DATE`.
 
-An old version stays for 30 days after it was replaced. Then the follower deletes it, if it still looks as it did when it
-was moved there. A file that is the same in several old versions is stored once. All functions in this module block.
+An old version stays for 30 days after it was replaced, by this machine's clock and by the trackers'. Then the follower
+deletes it, if it still looks as it did when it was moved there. A file that is the same in several old versions is stored
+once. All functions in this module block.
 """
 
 from __future__ import annotations
 
 import filecmp
 import hashlib
+import math
 import os
 import shutil
 import stat
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct
+
+from peer.paths import VERSION_DATE, versions_path
 
 KEPT_SECONDS: Final = 30 * 86_400.0
 
@@ -30,13 +34,28 @@ class OldVersion(Struct):
     path: str
     size_bytes: int  # without the files that the next old version has, too
     fingerprint: str
-    replaced_at: float = field(default_factory=time.time)  # Unix time; if an earlier build saved none, now
+    replaced_at: float = math.inf  # Unix time; `delete_expired` sets it, when it has both clocks
 
 
-def describe(name: str, path: Path) -> OldVersion:
-    """Return the record of a version that was just moved to `path`. Raises OSError."""
-    found = list(_files(path))
-    return OldVersion(name, str(path), sum(status.st_size for _, status in found), _fingerprint(found))
+def unrecorded(folder: Path, names: Iterable[str], recorded: Container[str]) -> list[Path]:
+    """Return the old versions of these files whose paths are not `recorded`, the oldest first."""
+    found = (path for name in names for path in versions_path(folder / name).glob("*"))
+    return sorted(path for path in found if str(path) not in recorded and _date(path) is not None)
+
+
+def describe(path: Path, *, is_just_moved: bool) -> OldVersion:
+    """Return the record of a version. One that was written to after its date is never deleted. Raises OSError."""
+    found, date = list(_files(path)), _date(path) or 0.0
+    is_edited = not is_just_moved and any(int(status.st_mtime) > date for _, status in found)
+    size_bytes = sum(status.st_size for _, status in found)
+    return OldVersion(path.parent.name, str(path), size_bytes, "" if is_edited else _fingerprint(found))
+
+
+def _date(path: Path) -> float | None:
+    """Return the Unix time in the name of a version; None for another name."""
+    with suppress(ValueError, OverflowError):
+        return time.mktime(time.strptime(path.name[: len("2000-01-01T00-00-00")], VERSION_DATE))
+    return None
 
 
 def link_same_files(earlier: Path, later: Path) -> int:
@@ -54,22 +73,24 @@ def link_same_files(earlier: Path, later: Path) -> int:
     return freed_bytes
 
 
-def delete_expired(versions: list[OldVersion], keep: int) -> set[str]:
-    """Delete the versions whose time is over, except the last `keep` of each file. One that the user has changed stays on
-    the disk. Return the paths that need no record any more, also of versions that the user has deleted."""
+def delete_expired(versions: list[OldVersion], keep: int, trackers_seconds: float) -> set[str]:
+    """Delete the versions whose time is over, except the last `keep` of each file. One that the user has changed stays,
+    with its record. Return the paths that are gone, also of versions that the user has deleted."""
+    earliest, latest = sorted((time.time(), trackers_seconds))  # either clock may be wrong
     ended: set[str] = set()
     counted: Counter[str] = Counter()
     for version in reversed(versions):
         path = Path(version.path)
         counted[version.name] += 1
-        if not os.path.lexists(path):
-            ended.add(version.path)
-        elif counted[version.name] > keep and time.time() - version.replaced_at > KEPT_SECONDS:
-            ended.add(version.path)
+        if version.replaced_at == math.inf:
+            version.replaced_at = latest
+        if counted[version.name] > keep and earliest - version.replaced_at > KEPT_SECONDS:
             with suppress(OSError):
                 if _fingerprint(list(_files(path))) == version.fingerprint:
                     shutil.rmtree(path) if path.is_dir() else path.unlink()
                     path.parent.rmdir()  # if it is empty now
+        if not os.path.lexists(path):
+            ended.add(version.path)
     return ended
 
 

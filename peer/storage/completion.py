@@ -23,7 +23,7 @@ from pathlib import Path
 from cluster.api.durable_files import sync_folder
 from peer.api import Exit, TrimaranError
 from peer.manifest import Layout, Manifest, StatSignature
-from peer.paths import MARK, kept_path, replaced_path, versions_path
+from peer.paths import MARK, VERSION_DATE, kept_path, replaced_path, versions_path
 from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import PartStore
@@ -136,7 +136,7 @@ def _supersede(store: PartStore, previous: Manifest | None, versions_folder: Pat
 def _dated_paths(versions_folder: Path) -> Callable[[int], Path]:
     """Create the folder. Return the `new_path` for a version that is replaced now."""
     versions_folder.mkdir(parents=True, exist_ok=True)
-    date = time.strftime("%Y-%m-%dT%H-%M-%S")
+    date = time.strftime(VERSION_DATE)
     return lambda number: versions_folder / (date if number == 1 else f"{date}-{number}")
 
 

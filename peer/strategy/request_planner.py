@@ -55,8 +55,8 @@ class RequestPlanner:
         self._ahead_pieces = 0  # as many requests as keep all connections busy
 
     def set_budget(self, pieces: int, bytes_per_second: float) -> None:
-        """Change the limits of memory and of the download rate."""
-        self._budget_pieces = max(1, pieces)
+        """Change the limits of memory and of the download rate. With 0 pieces, no further request is made."""
+        self._budget_pieces = pieces
         self._limit_bytes_per_second = bytes_per_second
         self._peers.add_all_candidates()
 
@@ -84,6 +84,8 @@ class RequestPlanner:
     def make_requests(self, now: float) -> None:
         """Request pieces from all peers that can take another request."""
         sources = self._sources_with_room(now)
+        if not self._budget_pieces:
+            return
         if sources and self._picker.free_count:
             sources.sort(key=lambda source: (source.finish_seconds(now, self._piece_bytes), source.peer_id))
             self._request_free_pieces(sources, now)

@@ -26,12 +26,19 @@ class ClusterClock:
     def __init__(self, *, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self._wall_ms = wall_ms
         self.ahead_ms = 0  # this machine's clock against the trackers'; 0 while the difference is small
+        self._offset_seconds: float | None = None  # of the trackers' clock against the monotonic one
 
     def now_ms(self) -> int:
         return self._wall_ms() - self.ahead_ms
 
+    def trackers_seconds(self) -> float | None:
+        """Return the trackers' Unix time, which setting this machine's clock does not change; None until one has told it.
+        After the machine has slept, it may be behind."""
+        return None if self._offset_seconds is None else time.monotonic() + self._offset_seconds
+
     def compare(self, tracker_ms: int) -> None:
         """Correct this clock by the time that a tracker has just sent."""
+        self._offset_seconds = tracker_ms / 1000 - time.monotonic()
         ahead_ms = self._wall_ms() - tracker_ms
         if abs(ahead_ms) < SKEW_MS // 2:
             ahead_ms = 0

@@ -137,7 +137,7 @@ async def _create_if_missing(common: CommonOptions, group: str, *, yes: bool) ->
         except TrackerError as error:
             if error.code != "not-found":
                 return  # sharing itself says what is wrong
-            if mine := [each.name for each in (await account.trackers.list_groups()).groups if each.role]:
+            if mine := [each.name for each in (await account.trackers.list_own_groups()).groups if each.role]:
                 closest = ", ".join(difflib.get_close_matches(group, mine, n=5, cutoff=0))
                 confirm(f"There is no group {group}. You are in: {closest}. Create {group}?", yes=yes)
             await account.write(("create", group), lambda key: account.trackers.create_group(group, key=key))

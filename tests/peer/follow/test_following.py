@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from peer.api import FollowOptions, FollowReport, TrimaranError
-from peer.download import runner
+from peer.api import FollowOptions, FollowReport, Progress, State, TrimaranError
+from peer.download import activity, runner
 from peer.follow import follower, old_versions
 from peer.session.local import LocalSession
 from testkit.peers.sessions import Peers, get, ignore, names, share
@@ -182,14 +184,52 @@ async def test_old_versions_stay_for_their_time_and_share_unchanged_files(
 
 
 async def test_a_get_into_a_followed_folder_keeps_the_old_version(
-    peers: Peers, plan: Path, tmp_path: Path
+    peers: Peers, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana, crew = await peers.open("ana"), tmp_path / "crew"
-    ben = await follows(peers, crew, exclude=("*",))
+    ben = await follows(peers, crew, exclude=("*",), keep_versions=0)
     for text in ("first", "second"):
         plan.write_text(text)
         await share(ana, plan, replace=True)
         await get(ben, "plan.odt", crew, replace=True)
+    assert [path.read_text() for path in crew.glob(".trimaran/versions/plan.odt/*")] == ["first"]
+    await reported(ben, lambda report: (report.old_versions, report.old_versions_bytes) == (1, 5))
+
+    versions = write(crew / ".trimaran/versions/plan.odt", "notes", "2020-01-01T00-00-00")  # edited since
+    await reported(ben, lambda report: report.old_versions == 2)
+    monkeypatch.setattr(old_versions, "KEPT_SECONDS", 0)
+    await reported(ben, lambda report: report.old_versions == 1)
+    await two_looks(monkeypatch)
+    assert names(versions) == {"notes", "2020-01-01T00-00-00"}
+
+
+async def two_looks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wait until the follower has looked for expired versions twice, from beginning to end."""
+    looks = Mock(wraps=old_versions.delete_expired)
+    monkeypatch.setattr(old_versions, "delete_expired", looks)
+    await until(lambda: looks.call_count > 2)
+
+
+@pytest.mark.parametrize(("days_when_kept", "days_later"), [(0, 31), (-31, 0)])
+async def test_a_wrong_clock_deletes_no_old_version(
+    peers: Peers,
+    plan: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    days_when_kept: int,
+    days_later: int,
+) -> None:
+    ana, crew, days = await peers.open("ana"), tmp_path / "crew", days_when_kept
+    monkeypatch.setattr(old_versions, "time", Mock(wraps=time, time=lambda: time.time() + days * 86_400))
+    ben = await follows(peers, crew, keep_versions=0)
+    for text in ("first", "second"):
+        plan.write_text(text)
+        await share(ana, plan, replace=True)
+        await arrives(crew / "plan.odt", text)
+    await reported(ben, lambda report: report.old_versions == 1)
+    await two_looks(monkeypatch)
+    days = days_later
+    await two_looks(monkeypatch)
     assert [path.read_text() for path in crew.glob(".trimaran/versions/plan.odt/*")] == ["first"]
 
 
@@ -260,6 +300,20 @@ async def test_files_that_nobody_sends_keep_no_other_from_arriving(
     await arrives(crew / "6", "6")
 
 
+async def test_a_file_that_waits_is_asked_for_without_listing_the_group(
+    peers: Peers, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana = await peers.open("ana")
+    await share(ana, plan)
+    await peers.close(ana)
+    client = (await (await follows(peers, tmp_path / "crew")).start_engine()).client
+    listed, shown = Mock(wraps=client.list_files), Mock(wraps=client.show_file)
+    monkeypatch.setattr(client, "list_files", listed)
+    monkeypatch.setattr(client, "show_file", shown)
+    await until(lambda: shown.call_count + listed.call_count >= 4)
+    assert listed.call_count <= 1  # by the group watch, when it begins
+
+
 async def test_a_download_whose_seeder_has_left_gives_up_its_slot(
     peers: Peers, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -275,6 +329,56 @@ async def test_a_download_whose_seeder_has_left_gives_up_its_slot(
         await get(ben, "plan.odt", tmp_path / "got")
     stuck.cancel()
     await asyncio.gather(stuck, return_exceptions=True)
+
+
+async def test_a_download_on_a_slow_line_is_not_stalled(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """For the `Activity`, a minute passes whenever a further part of the only piece has surely arrived."""
+    ana, ben, now = await peers.open("ana"), await peers.open("ben"), 0.0
+    (tmp_path / "film").write_bytes(os.urandom(250_000))
+    await share(ana, tmp_path / "film")
+    engine = await ben.start_engine()
+    monkeypatch.setattr(activity, "time", SimpleNamespace(monotonic=lambda: now))
+    watched, seen_bytes, stalled = activity.Activity(), 0, []
+
+    def note(progress: Progress) -> None:
+        nonlocal now, seen_bytes
+        requests = [each for driver in engine.downloads.drivers() for each in driver.scheduler.requests]
+        if (arrived_bytes := sum(each.received_bytes for each in requests)) > seen_bytes:
+            now, seen_bytes = now + 60, arrived_bytes
+            watched.note(progress)
+            stalled.append(watched.is_stalled)
+
+    await get(ben, "film", tmp_path / "got", down=100_000, on_progress=note)
+    assert set(stalled) == {False}
+
+
+async def test_stalled_downloads_take_turns_when_their_seeder_returns(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "RUNNING_MAX", 1)
+    monkeypatch.setattr(runner, "STALLED_SECONDS", 0.2)
+    monkeypatch.setattr(activity, "STALLED_SECONDS", 0.2)
+    cho, ben = await peers.open("cho"), await peers.open("ben")
+    for name in "abc":
+        (tmp_path / name).write_bytes(os.urandom(2 << 20))
+        await share(cho, tmp_path / name)
+    engine = await ben.start_engine()
+    engine.download_limiter.set_rate(50_000, asyncio.get_running_loop().time())
+    gets = asyncio.gather(*(get(ben, name, tmp_path / "got") for name in "abc"))
+
+    async def states_are(*states: State) -> bool:
+        return sorted(row.state for row in await ben.ps()) == sorted(states)
+
+    await until(lambda: states_are(State.DOWNLOADING, State.QUEUED, State.QUEUED))
+    await peers.close(cho)
+    await until(lambda: states_are(State.WAITING, State.WAITING, State.WAITING))
+    await (await peers.add("cho")).start_engine()
+    await until(lambda: states_are(State.DOWNLOADING, State.QUEUED, State.QUEUED))
+    await until(lambda: sum(bool(len(each.scheduler.requests)) for each in engine.downloads.drivers()) == 1)
+    engine.download_limiter.set_rate(0, asyncio.get_running_loop().time())
+    await asyncio.wait_for(gets, 30)
 
 
 async def test_a_new_group_of_the_same_name_is_not_followed(peers: Peers, plan: Path, tmp_path: Path) -> None:
