@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 import socket
 import time
@@ -23,7 +24,7 @@ from small_trackers import (
     problem,
 )
 
-from cluster.client.candidates import Candidates
+from cluster.client.candidates import PATIENCE_SECONDS_MIN, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.failover import ANSWER_SECONDS, ATTEMPT_SECONDS
 from cluster.client.idempotency import new_key
@@ -239,16 +240,21 @@ async def test_other_programs_are_recognised(tracker: StartTracker, client: Make
 
 
 async def test_a_busy_cluster_does_not_get_every_request_twice(
-    tracker: StartTracker, client: MakeClient
+    tracker: StartTracker, client: MakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    delay_seconds = 0.0
+
     async def slow(request: web.Request, body: bytes) -> web.StreamResponse:
-        await asyncio.sleep(1.0)
+        await asyncio.sleep(delay_seconds)
         return await done(request, body)
 
     nodes = [await tracker(slow) for _ in range(3)]
-    trackers = client(*nodes)
-    for _ in range(3):  # the client's own request for the status comes in between, and is answered at once
+    monkeypatch.setattr("cluster.client.candidates.PATIENCE_SECONDS_MAX", 600.0)
+    monkeypatch.setattr("cluster.client.failover.ATTEMPT_SECONDS", 600.0)
+    trackers = client(*nodes, clock=itertools.count(step=10).__next__).within(1e6)  # every attempt seems long
+    for _ in range(2):
         await trackers.health()
+    delay_seconds = 2 * (PATIENCE_SECONDS_MIN + ANSWER_SECONDS)  # too long for a cluster that was quick
     before = sum(len(node.seen) for node in nodes)
     await asyncio.gather(*(trackers.health() for _ in range(5)))
     assert sum(len(node.seen) for node in nodes) - before == 5

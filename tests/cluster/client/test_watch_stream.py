@@ -6,6 +6,7 @@ import asyncio
 import time
 from contextlib import aclosing
 from itertools import pairwise
+from unittest.mock import Mock
 
 import orjson
 import pytest
@@ -17,6 +18,7 @@ from small_trackers import Behaviour, MakeClient, SmallTracker, StartTracker, pr
 from cluster.api.types import WatchMessage
 from cluster.client.errors import ApiProblem, HistoryGone
 from cluster.client.watch_stream import EVENT_BYTES_MAX, EventStreamError, EventStreamParser, Heartbeat
+from testkit.waiting import until
 
 
 def event(revision: int) -> bytes:
@@ -27,8 +29,8 @@ def event(revision: int) -> bytes:
     return b"id: %d\ndata: %s\n\n" % (revision, orjson.dumps(body))
 
 
-def stream(history: range, *, then: str, starts: list[int] | None = None) -> Behaviour:
-    """Sends what came after `since`, then goes silent, ends, breaks off, or beats for ever."""
+def stream(history: range, *, then: str | asyncio.Event, starts: list[int] | None = None) -> Behaviour:
+    """Sends what came after `since`, then goes silent, ends, beats for ever, or breaks off at an event."""
 
     async def behave(request: web.Request, body: bytes) -> web.StreamResponse:
         since = int(request.query["since"])
@@ -40,8 +42,8 @@ def stream(history: range, *, then: str, starts: list[int] | None = None) -> Beh
         for revision in history:
             if revision > since:
                 await response.write(event(revision))
-        if then == "break":
-            await asyncio.sleep(0.02)
+        if isinstance(then, asyncio.Event):
+            await then.wait()
             assert request.transport is not None
             request.transport.abort()
         while then == "beat":
@@ -58,7 +60,8 @@ async def test_resumes_on_another_tracker_without_gap_or_repeat(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     starts: list[int] = []
-    first = await tracker(stream(range(1, 6), then="break"))
+    has_five = asyncio.Event()
+    first = await tracker(stream(range(1, 6), then=has_five))
     second = await tracker(stream(range(3, 9), then="end", starts=starts))
     third = await tracker(stream(range(1, 12), then="beat", starts=starts))
     seen: list[int] = []
@@ -66,6 +69,8 @@ async def test_resumes_on_another_tracker_without_gap_or_repeat(
         async for item in changes:
             if isinstance(item, WatchMessage):
                 seen.append(item.revision)
+                if item.revision == 5:
+                    has_five.set()
                 if item.revision == 11:
                     break
     assert seen == list(range(1, 12))
@@ -84,7 +89,11 @@ async def test_a_second_of_silence_makes_it_move_on(tracker: StartTracker, clien
     assert time.monotonic() - begin > 0.9
 
 
-async def test_goes_on_trying_while_all_are_away(tracker: StartTracker, client: MakeClient) -> None:
+async def test_goes_on_trying_while_all_are_away(
+    tracker: StartTracker, client: MakeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses = Mock(return_value=0.01)  # one after each round in which no tracker answered
+    monkeypatch.setattr("cluster.client.watch_stream.backoff_seconds", pauses)
     only = await tracker(stream(range(1, 3), then="beat"))
     port = only.port
     await only.stop()
@@ -97,7 +106,7 @@ async def test_goes_on_trying_while_all_are_away(tracker: StartTracker, client: 
         raise AssertionError
 
     waiting = asyncio.create_task(first_message())
-    await asyncio.sleep(0.4)
+    await until(lambda: pauses.call_count >= 5 or waiting.done())
     assert not waiting.done()
     await only.start(port)
     assert await asyncio.wait_for(waiting, 30) == 1

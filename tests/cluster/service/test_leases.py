@@ -6,12 +6,14 @@ import asyncio
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import create_autospec
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.service.peers.leases import SLICE_SECONDS, Expiry, LeaseTimer, Renewals
+from cluster.service.peers.leases import ROUNDS_PER_LEASE, SLICE_SECONDS, Expiry, LeaseTimer, Renewals
+from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import ExpirePeers, RenewPeers
 from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
@@ -206,11 +208,14 @@ async def test_leaving_is_at_once(tmp_path: Path) -> None:
         assert not _lives(trackers, peer)
 
 
-async def test_a_follower_does_not_expire_anyone(tmp_path: Path) -> None:
+async def test_a_follower_does_not_expire_anyone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    rounds = create_autospec(Service._expiry_round, side_effect=Service._expiry_round)
+    monkeypatch.setattr(Service, "_expiry_round", rounds)
     async with running(tmp_path, 2, changes=QUICK) as trackers:
         _, peer = await _seeding(trackers)
         trackers.cluster.elect(None)
-        await asyncio.sleep(0.8)
+        rounds.reset_mock()
+        await until(lambda: rounds.call_count >= 4 * ROUNDS_PER_LEASE)  # two leases on each node
         assert _lives(trackers, peer)
         elected = asyncio.get_running_loop().time()
         trackers.cluster.elect("n2")

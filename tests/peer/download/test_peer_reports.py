@@ -33,6 +33,7 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
         return done
 
     monkeypatch.setattr(TrackerClient, "report_peer", slowly)
+    monkeypatch.setattr("peer.download.peer_discovery.REPORT_SECONDS_MAX", 30.0)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(6 << 20))
     (tmp_path / "twin").mkdir()

@@ -9,6 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -163,22 +164,19 @@ async def test_a_share_is_offered_again_when_its_disk_is_back(
 async def test_a_slow_look_at_the_files_is_followed_by_a_longer_pause(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    looks = 0
+    sleep = Mock(wraps=asyncio.sleep)
 
     def slowly(path: Path, layout: Layout) -> list[StatSignature]:
-        nonlocal looks
-        looks += 1
         time.sleep(0.1)  # like a disk that was in standby
         return present_signatures(path, layout)
 
     monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.01)
     monkeypatch.setattr("peer.sharing.source_watch.present_signatures", slowly)
+    monkeypatch.setattr("peer.sharing.source_watch.asyncio", Mock(wraps=asyncio, sleep=sleep))
     ada = await peers.open("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await share(ada, tmp_path / "hull.bin")
-    await until(lambda: looks)
-    await asyncio.sleep(1.0)
-    assert looks == 1
+    await until(lambda: any(call.args[0] >= 1.0 for call in sleep.call_args_list))
 
 
 async def test_a_start_with_many_shares_uses_few_calls_to_threads(

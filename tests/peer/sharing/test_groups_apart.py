@@ -148,6 +148,33 @@ async def test_a_new_group_of_the_same_name_gets_nothing_by_a_download(
         assert not await is_sent(ana, mal, secret.id)
 
 
+async def test_a_running_selection_is_not_offered_to_a_new_group_of_the_same_name(
+    peers: Peers, tmp_path: Path
+) -> None:
+    ben, ana = await peers.open("ben"), await peers.open("ana")
+    source = folder_of_two_pieces(tmp_path / "bens/pay")
+    (source / "a").write_bytes(os.urandom(64 * PIECE))
+    report = await share(ben, source)
+    engine = await ana.start_engine()
+    async with getting(ana, tmp_path / "got", only=("a",), down=PIECE):
+        await until(lambda: any(swarm.have for swarm in engine.swarms))
+        (swarm,) = engine.swarms
+        piece = f"pieces/{swarm.have.bit_length() - 1}"
+        assert await is_sent(ana, ben, report.manifest_id, piece)
+        await peers.close(ben)
+        await peers.trackers.call("DELETE", "/v1/groups/boats", session=peers.owner)
+        anas = ana.identity.sign_in
+        assert anas is not None
+        await peers.trackers.group("boats", await peers.trackers.user("mal"), {"ana": anas.session})
+        mal = await peers.add("mal")
+        bait = await share(mal, folder_of_two_pieces(tmp_path / "mals/other"))
+        await get(ana, "other", tmp_path / "got")
+        await until(lambda: is_sent(ana, mal, bait.manifest_id))  # ana serves the new group
+        assert swarm in engine.swarms
+        assert not await is_sent(ana, mal, report.manifest_id, piece)
+        assert not await is_sent(ana, mal, report.manifest_id, "manifest")
+
+
 async def test_a_share_without_a_group_id_is_offered_if_the_group_is_still_the_same(
     peers: Peers, tmp_path: Path
 ) -> None:

@@ -173,10 +173,18 @@ async def test_without_tls_the_greeting_decides(tmp_path: Path) -> None:
         await two.transport.close()
 
 
+async def fails_to_dial(node: Node, node_id: str) -> None:
+    """Wait until three attempts have failed."""
+    remote = node.transport._remote_nodes[node_id]
+    for _ in range(3):
+        remote.last_failure = ""
+        remote.retry_now.set()
+        await until(lambda: remote.last_failure != "")
+
+
 async def refused(world: World, intruder: Node, target: Node, node_id: str = "n2") -> None:
     intruder.transport.dial(NodeInfo(node_id, target.info.raft, "http://x", target.info.key_fingerprint))
-    await until(lambda: intruder.transport._remote_nodes[node_id].last_failure != "")
-    await asyncio.sleep(0.2)
+    await fails_to_dial(intruder, node_id)
     assert not intruder.transport.connected(node_id)
     assert not target.events
     assert not target.messages
@@ -513,8 +521,7 @@ async def test_really_out_of_descriptors(world: World) -> None:
             with pytest.raises(BlockingIOError):
                 descriptor.connect(("127.0.0.1", two.transport.port))
         one.transport.dial(two.info)
-        await until(lambda: one.transport._remote_nodes["n2"].last_failure != "")
-        await asyncio.sleep(0.3)
+        await fails_to_dial(one, "n2")
     finally:
         for number in taken:
             os.close(number)
