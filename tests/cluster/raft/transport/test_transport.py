@@ -539,7 +539,9 @@ async def test_an_address_in_use_is_a_clear_refusal(world: World) -> None:
 
 async def test_closing_sends_what_was_queued(world: World) -> None:
     one, two = await world.pair()
-    for number in range(200):
+    assert one.transport.send("n2", probe(0))
+    await until(lambda: two.messages)  # the dialling has ended: closing would abort its connection
+    for number in range(1, 200):
         assert one.transport.send("n2", probe(number))
     await one.transport.close()
     await until(lambda: len(two.messages) == 200)
