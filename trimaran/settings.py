@@ -111,6 +111,8 @@ _TRUE = frozenset({"1", "true", "yes", "on", "y", "t"})
 
 def fill_options(_app: App, _commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
     """Give a value to each option that the command line does not name. Cyclopts calls this before it converts types."""
+    from peer.ownership import refuse_planted
+
     by_name = {argument.name: argument for argument in arguments}
 
     def value_of(option: str) -> str:
@@ -129,6 +131,9 @@ def fill_options(_app: App, _commands: tuple[str, ...], arguments: ArgumentColle
             argument.append(Token(keyword=variable, value=os.environ[variable], source="environment"))
         elif key in table:
             argument.append(Token(keyword=key, value=_as_text(table[key]), source="file"))
+    for key in _PATH_KEYS:
+        if (option := f"--{key.replace('_', '-')}") in by_name and (path := value_of(option)):
+            refuse_planted(Path(path))
 
 
 def default_options() -> CommonOptions:
@@ -161,6 +166,16 @@ def uses_cluster_of_home(common: CommonOptions) -> bool:
     return common.trackers == options_of_home(common.home_folder, common).trackers
 
 
+def is_cluster_of_home(common: CommonOptions) -> bool:
+    """Whether the options lead to the cluster in the home's settings, at any address. True if those name none yet."""
+    saved = read_file("", common.home)
+    own_cas = [Path(each) for each in (saved.get("ca"), kept_ca(common.home_folder)) if each]
+    if own := [each.read_bytes() for each in own_cas if each.exists()]:
+        return common.ca_file is not None and common.ca_file.read_bytes() in own
+    urls = replace(common, trackers=_as_text(saved.get("trackers", ""))).tracker_urls
+    return not urls or set(common.tracker_urls) <= set(urls)
+
+
 def from_environment(option: str) -> str:
     """The value of an option in the environment, or an empty text."""
     return os.environ.get(_variable(option), "")
@@ -174,7 +189,11 @@ def read_file(config: str, home: str) -> dict[str, Any]:
     """The settings file as a table whose keys have underscores. It may be missing unless `config` names it."""
     import tomllib
 
-    _refuse_foreign_files(home_folder(home))
+    from peer.ownership import refuse_foreign_home, refuse_planted
+
+    refuse_foreign_home(home_folder(home))
+    if config:
+        refuse_planted(Path(config))
     path = Path(config).expanduser() if config else home_folder(home) / "config.toml"
     try:
         table = tomllib.loads(path.read_text(encoding="utf-8"))
@@ -198,28 +217,9 @@ def read_file(config: str, home: str) -> dict[str, Any]:
     for key in _PATH_KEYS & settings.keys():
         if settings[key]:
             settings[key] = str(path.absolute().parent / Path(_as_text(settings[key])).expanduser())
+    if settings.get("home") and not home:
+        refuse_foreign_home(Path(settings["home"]))
     return settings
-
-
-def _refuse_foreign_files(home: Path) -> None:
-    """Raise a usage error if another user put something into the home, such as settings, a CA or a socket.
-
-    Root may use the home of another user. A home that only its owner may write to needs no look.
-    """
-    try:
-        folder, entries = home.stat(), list(home.iterdir())
-    except OSError:
-        return  # whoever needs the home says what is wrong with it
-    trusted = {0, os.geteuid() or folder.st_uid}
-    if not folder.st_mode & 0o022:
-        return
-    for entry in entries:
-        with suppress(FileNotFoundError):
-            if entry.lstat().st_uid not in trusted:
-                raise usage_error(
-                    f"{entry} belongs to another user, so this home is not safe. Nothing was done.",
-                    "Choose a folder that only you may write to, with --home.",
-                )
 
 
 def save_trackers(common: CommonOptions) -> Path | None:

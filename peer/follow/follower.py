@@ -35,6 +35,7 @@ from peer.follow.old_versions import OldVersion
 from peer.follow.rules import CHANGED_BY_USER, SHARED_BEFORE, GroupFile, Local, Plan, Rules
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
+from peer.ownership import make_own_folder
 from peer.paths import MARK, versions_path
 from peer.storage.obeyed_names import refuse_group_folder, refuse_homes
 from state_machine.hints import command_line
@@ -203,7 +204,8 @@ class GroupFollower:
             files = (await context.client.list_files(name)).files
         except TrackerError as error:
             raise translate_tracker_error(error) from error
-        (folder / MARK).mkdir(parents=True, exist_ok=True)
+        folder.mkdir(parents=True, exist_ok=True)
+        make_own_folder(folder / MARK)
         followed = Followed(group=name, folder=path_as_utf8(folder), options=options)
         followed.group_id = context.agent.credentials.require_group_id(name)
         if options.from_now:

@@ -33,6 +33,7 @@ from msgspec import Struct
 from cluster.api.durable_files import write_durably
 from peer.api import Exit, TrimaranError
 from peer.manifest import Manifest, ManifestError
+from peer.ownership import refuse_foreign_home
 from state_machine.names import name_fault
 
 SESSION_FILE = "session.json"
@@ -66,10 +67,11 @@ class Home:
         self.control_socket = self.folder / "control.sock"
         self._lock: int | None = None
         try:
-            for each in (self.folder, self.manifests, self.maps):
-                each.mkdir(mode=0o700, parents=True, exist_ok=True)
             # The folder itself may be any folder that the user named, so its mode stays.
+            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            refuse_foreign_home(self.folder)
             for each in (self.manifests, self.maps):
+                each.mkdir(mode=0o700, exist_ok=True)
                 with contextlib.suppress(PermissionError):
                     each.chmod(0o700)
         except OSError as error:

@@ -26,6 +26,7 @@ from msgspec import Struct
 from peer.api import Exit, OnProgress, Progress, TrimaranError
 from peer.errors import translate_system_error
 from peer.home.home import Home
+from peer.ownership import is_trusted
 from state_machine.hints import command_line
 
 log = logging.getLogger("trimaran.peer.control")
@@ -222,8 +223,10 @@ async def call(
     on_progress: OnProgress | None = None,
 ) -> R:
     """Call the process that runs the peer, and return the result. Raises TrimaranError if the call fails, and
-    ConnectionError if no process listens at `path`."""
+    ConnectionError if no process listens at `path`, or another user's."""
     try:
+        if not is_trusted(path.lstat(), path.parent):
+            raise PermissionError(f"{path} belongs to another user")
         with _short_path(path) as short_path:
             reader, writer = await asyncio.open_unix_connection(short_path)
     except OSError as error:

@@ -23,6 +23,7 @@ from pathlib import Path
 from cluster.api.durable_files import sync_folder
 from peer.api import Exit, TrimaranError
 from peer.manifest import Layout, Manifest, StatSignature
+from peer.ownership import make_own_folder
 from peer.paths import MARK, VERSION_DATE, kept_path, replaced_path, versions_path
 from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
@@ -110,7 +111,10 @@ def move_to_target(
         and same_content(kept, previous) is not None
     ):
         if (target.parent / MARK).is_dir():  # a followed folder loses no version by a `get`
-            kept = _move_aside(kept, _dated_paths(versions_path(target)))
+            with suppress(
+                TrimaranError
+            ):  # the mark is another user's, so the version stays beside the target
+                kept = _move_aside(kept, _dated_paths(versions_path(target)))
         else:
             kept.rename(replaced_path(store.path))  # `remove_part` deletes it, also after a kill
             kept = None
@@ -134,8 +138,9 @@ def _supersede(store: PartStore, previous: Manifest | None, versions_folder: Pat
 
 
 def _dated_paths(versions_folder: Path) -> Callable[[int], Path]:
-    """Create the folder. Return the `new_path` for a version that is replaced now."""
-    versions_folder.mkdir(parents=True, exist_ok=True)
+    """Create the folder of `versions_path`. Return the `new_path` for a version that is replaced now."""
+    for folder in (versions_folder.parent.parent, versions_folder.parent, versions_folder):
+        make_own_folder(folder)
     date = time.strftime(VERSION_DATE)
     return lambda number: versions_folder / (date if number == 1 else f"{date}-{number}")
 

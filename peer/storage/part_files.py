@@ -30,6 +30,7 @@ from typing import Final, TypeAlias
 from cluster.api.durable_files import sync_data, sync_open_folder
 from peer.bitfield import PieceSet, indices_of
 from peer.manifest import FileEntry, Layout
+from peer.ownership import is_own
 from peer.paths import replaced_path
 from peer.storage.content import RootFolder
 from peer.storage.piece_map import PieceMap
@@ -68,7 +69,7 @@ class PartFile:
     def __init__(self, path: Path, layout: Layout, umask: int) -> None:
         self._piece_bytes = layout.piece_bytes
         self._mode = _mode(layout.files[0], umask)
-        self._file = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
+        self._file = _open_own(path, os.O_RDWR)
         self._direct = -1
         if _DIRECT and layout.piece_bytes >= _DIRECT_PIECE_BYTES_MIN:
             with suppress(OSError):  # some file systems cannot
@@ -126,12 +127,7 @@ class PartFolder:
         self._umask = umask
         # The kernel reports a failed write once to each descriptor that was open then. A descriptor that is opened for
         # each sync could miss an error that another program was told.
-        self._folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-        present = os.fstat(self._folder)
-        # Some file systems change all inodes when they are mounted again, but another user cannot become the owner.
-        if present.st_ino != piece_map.inodes[0] and present.st_uid != os.geteuid():
-            self.close()
-            raise OSError(errno.ESTALE, "another user replaced the folder", str(path))
+        self._folder = _open_own(path, os.O_RDONLY | os.O_DIRECTORY)
 
     def write(self, index: int, piece: memoryview) -> None:
         """Write a piece into the files that it covers, making those that do not exist yet."""
@@ -217,6 +213,15 @@ class PartFolder:
 
 
 Part: TypeAlias = PartFile | PartFolder
+
+
+def _open_own(path: Path, flags: int) -> int:
+    """Open a part. Its inode would prove nothing: what another user puts in its place may get the same one."""
+    descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_CLOEXEC)
+    if not is_own(os.fstat(descriptor), path.parent):
+        os.close(descriptor)
+        raise OSError(errno.ESTALE, "it belongs to another user", str(path))
+    return descriptor
 
 
 def _is_at(descriptor: int, path: Path) -> bool:

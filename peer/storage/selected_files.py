@@ -10,6 +10,7 @@ module block.
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 from collections.abc import Iterable
@@ -21,6 +22,7 @@ from peer.api import Exit, TrimaranError
 from peer.bitfield import PieceSet, indices_of
 from peer.errors import is_disk_full
 from peer.manifest import Manifest, Span, piece_digest
+from peer.ownership import is_own, make_own_folder
 from peer.paths import unfinished_name
 from peer.storage.atomic import rename_new
 from peer.storage.content import Content, RootFolder, SourceChangedError
@@ -61,6 +63,8 @@ class SelectedFiles:
     def prepare(self) -> None:
         """Hash what an earlier run has fetched, and the files that exist in the target, until `stop` is called. Raises
         TrimaranError if a file there has another size, or if there is no room."""
+        if self.target.is_symlink() and not is_own(self.target.lstat(), self.target.parent):
+            raise PermissionError(errno.EPERM, "it is a link of another user", str(self.target))
         self._present = {number for number in self.selected if self._is_present(number)}
         self._find_pieces()
         self._make_room()
@@ -121,7 +125,7 @@ class SelectedFiles:
         free_bytes = disk.f_bavail * disk.f_frsize
         if disk.f_blocks and needed_bytes + _SPARE_BYTES > free_bytes:
             raise no_space(self.target, needed_bytes, free_bytes)
-        self.part.mkdir(mode=0o700, exist_ok=True)
+        make_own_folder(self.part)
 
     def copy_from(self, content: Content, available: PieceSet) -> None:
         """Copy pieces from a share of the same folder on this peer. Raises DiskError."""
@@ -174,18 +178,21 @@ class SelectedFiles:
         mask = os.umask(0o077)
         os.umask(mask)
         folders = set()
+        make_own_folder(self.part)  # again: another user may have replaced it meanwhile
         for number in self.selected:
             if number in self._present:
                 continue
             entry = layout.files[number]
             source, place = self.part / entry.path, self.target / entry.path
-            source.parent.mkdir(parents=True, exist_ok=True)
-            with source.open("ab") as file:  # makes empty files, which no piece contains
+            # No piece contains an empty file, so it is made here.
+            flags = os.O_WRONLY | os.O_NONBLOCK | (0 if entry.size_bytes else os.O_CREAT)
+            with (
+                RootFolder(self.part) as root,
+                os.fdopen(root.open(entry.path, flags, make_folders=True), "wb") as file,
+            ):
                 os.fchmod(file.fileno(), (0o777 if entry.executable else 0o666) & ~mask)
                 sync_all(file.fileno())
-            place.parent.mkdir(parents=True, exist_ok=True)
-            if not place.parent.resolve().is_relative_to(self.target.resolve()):
-                raise _conflict(place.parent)  # a link out of the folder
+            self._make_folder(place.parent)
             try:
                 rename_new(source, place)
             except FileExistsError:
@@ -193,10 +200,15 @@ class SelectedFiles:
             folders.add(place.parent)
         if len(self.selected) == len(layout.files):
             for empty in layout.empty_folders:
-                (self.target / empty).mkdir(parents=True, exist_ok=True)
+                self._make_folder(self.target / empty)
         for folder in (*folders, self.target.parent):
             sync_folder(folder)
         remove_part(self.part)
+
+    def _make_folder(self, folder: Path) -> None:
+        if not folder.resolve().is_relative_to(self.target.resolve()):
+            raise _conflict(folder)  # a link out of the target
+        folder.mkdir(parents=True, exist_ok=True)
 
     def _is_same(self, number: int, index: int) -> bool:
         return all(

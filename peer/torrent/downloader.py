@@ -12,6 +12,7 @@ interruption libtorrent hashes what is there.
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 import sys
@@ -29,6 +30,7 @@ import msgspec
 from cluster.api.durable_files import sync_data, sync_folder
 from peer.api import Exit, State, TrimaranError
 from peer.errors import translate_system_error
+from peer.ownership import is_own, make_own_folder
 from peer.paths import unfinished_name
 from peer.storage.atomic import rename_new
 from peer.storage.obeyed_names import refuse_homes
@@ -84,8 +86,8 @@ class Downloader:
     def run(self) -> Complete:
         """Download everything, and give it its name. Raises TrimaranError, OSError and Stopped."""
         self._folder.mkdir(parents=True, exist_ok=True)
-        self._part.mkdir(mode=0o700, exist_ok=True)
-        torrent = self._add(self._part)
+        make_own_folder(self._part)
+        torrent = self._add(_fixed_path(self._part))
         status = self._wait(torrent, lambda status: status.has_metadata)
         self._params.ti = torrent.torrent_file()
         files = self._params.ti.files()
@@ -168,6 +170,16 @@ class Downloader:
     def _close(self) -> None:
         """End the session. This returns when all received pieces are written."""
         del self._session
+
+
+def _fixed_path(folder: Path) -> Path:
+    """Return a path that leads to this folder until the process ends, if the system has one. libtorrent follows links, and
+    in a team's folder another user can put a folder with links in the place of ours."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    if not is_own(os.fstat(descriptor), folder.parent):
+        raise OSError(errno.EPERM, "another user replaced the folder", str(folder))
+    fixed = Path(f"/proc/self/fd/{descriptor}")
+    return fixed if fixed.exists() else folder
 
 
 def _read_source(source: str) -> Any:

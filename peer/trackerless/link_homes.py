@@ -78,6 +78,11 @@ def _path_bytes(path: Path) -> bytes:
 
 
 def _folder(home: Path, kind: str, what: bytes) -> Path:
+    """Return the path of a link's home. With its name, other users could test a guess of what was sent."""
+    with contextlib.suppress(OSError):  # whoever opens the home says what is wrong with it
+        for each in (home, home / "links"):
+            each.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (home / "links").chmod(0o700)
     return home / "links" / f"{kind}-{hashlib.sha256(what).hexdigest()[:16]}"
 
 

@@ -17,7 +17,7 @@ from trimaran.background.tracker import tracker_for_sign_in
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import peer_session, stored_sign_in
 from trimaran.output import Output
-from trimaran.settings import save_new_addresses, save_trackers
+from trimaran.settings import is_cluster_of_home, save_new_addresses, save_trackers
 
 from .arguments import PasswordFromStdin, UserName
 from .passwords import current_password, is_password_given, new_password
@@ -117,8 +117,11 @@ async def passwd(*, password_stdin: PasswordFromStdin = False, common: CommonOpt
 
 
 def _kept_password(common: CommonOptions, user: str) -> str | None:
+    """The password that the home keeps for this user. A user of that name in another cluster is somebody else."""
     account = kept_account(common.home_folder)
-    return account.password if account is not None and account.user == user else None
+    if account is None or account.user != user or not is_cluster_of_home(common):
+        return None
+    return account.password
 
 
 def _report_sign_in(common: CommonOptions, report: WhoReport, action: str) -> None:

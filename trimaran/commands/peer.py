@@ -23,6 +23,7 @@ from trimaran.common_options import DEFAULTS, CommonOptions, peer_settings
 from trimaran.connections import peer_session, serve_until_stopped, signed_in
 from trimaran.formatting import format_rate
 from trimaran.output import Output
+from trimaran.settings import is_cluster_of_home
 from trimaran.values import parse_rate
 
 from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
@@ -64,7 +65,8 @@ async def _serve(common: CommonOptions, settings: PeerSettings) -> None:
     async with peer_session(common, replace(settings, on_join_requests=requests_changed.set)) as session:
         if not isinstance(session, LocalSession):
             raise _home_in_use(settings.home)
-        await sign_in_if_needed(session, settings.home)
+        if is_cluster_of_home(common):  # no other cluster gets the kept password
+            await sign_in_if_needed(session, settings.home)
         peer_id = (await session.whoami()).peer_id
 
         def report_ready() -> None:

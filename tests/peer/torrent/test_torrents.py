@@ -14,6 +14,7 @@ import orjson
 import pytest
 
 from cluster.client.errors import TrackerError
+from peer.paths import unfinished_name
 from testkit.peers.sessions import Peers, get
 from testkit.people import Person
 from testkit.torrents import Aria2, missing, python_path
@@ -116,3 +117,16 @@ def test_without_libtorrent_the_command_says_how_to_install_it(
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
     assert dispatch(["get", "magnet:?xt=urn:btih:" + 40 * "0"]) == 2
     assert f"{Path(__file__).parents[3]}[torrent]'" in capsys.readouterr().err
+
+
+@needs_libtorrent
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
+def test_a_hidden_folder_of_another_user_is_refused(seeder: Aria2, tmp_path: Path) -> None:
+    magnet = seeder.seeded[FILM].magnet
+    info_hash = magnet.partition("btih:")[2][:40].lower()
+    (part := tmp_path / unfinished_name(info_hash, info_hash[-8:])).mkdir()
+    (tmp_path / ".bashrc").write_bytes(b"mine")
+    (part / FILM).symlink_to(tmp_path / ".bashrc")
+    os.chown(part, 65534, 65534)
+    assert "another user" in Person(tmp_path / "home", python_path()).refusal("get", magnet)[1]
+    assert (tmp_path / ".bashrc").read_bytes() == b"mine"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -10,13 +11,17 @@ from pathlib import Path
 
 import pytest
 
+from peer.session import control_socket
+from peer.trackerless.link_homes import home_for_sending
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
 from trimaran import settings
 from trimaran.background.at_login import start_at_login
+from trimaran.cli.main import dispatch
 
 INSTALLED = str(Path(sys.executable).with_name("trimaran"))
 MODULES = ("random", "inspect", "cluster", "peer", "aiohttp")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
 
 
 def plant(folder: Path, *modules: str) -> Path:
@@ -80,7 +85,7 @@ def test_a_path_in_the_settings_file_begins_at_that_file(tmp_path: Path) -> None
     }
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
+@needs_root
 @pytest.mark.parametrize("name", ["config.toml", "ca.pem", "control.sock"])
 def test_a_file_that_another_user_put_into_the_home_is_refused(tmp_path: Path, name: str) -> None:
     ben = Person(tmp_path / "home")
@@ -89,3 +94,56 @@ def test_a_file_that_another_user_put_into_the_home_is_refused(tmp_path: Path, n
     (ben.home / name).touch()
     os.chown(ben.home / name, 65534, 65534)
     assert f"{name} belongs to another user" in ben.refusal("status")[1]
+
+
+@needs_root
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        ("whoami --home other", True),
+        ("whoami --config home.toml", True),
+        ("whoami --home tmp/other/new", True),
+        ("whoami --config tmp/other/config.toml", True),
+        ("tracker run --data-dir tmp/other", True),
+        ("cluster log --operator tmp/other", True),
+        # As in a container, into which another user's files are mounted.
+        ("whoami --config other/config.toml", False),
+        ("tracker run --data-dir other", False),
+    ],
+)
+def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: str,
+    is_refused: bool,
+) -> None:
+    for folder in (tmp_path / "other", tmp_path / "tmp/other"):
+        folder.mkdir(mode=0o755, parents=True)
+        (folder / "config.toml").touch()
+        os.chown(folder, 65534, 65534)
+    (tmp_path / "tmp").chmod(0o1777)
+    (tmp_path / "home.toml").write_text('home = "other"')
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.delenv("TRIMARAN_HOME", raising=False)
+    for user in (0, 5001):
+        monkeypatch.setattr(os, "geteuid", lambda user=user: user)
+        dispatch([*command.split(), "--json"])
+        assert ("belongs to another user" in capsys.readouterr().err) == (is_refused and user != 0)
+
+
+@needs_root
+async def test_nothing_is_sent_to_the_socket_of_another_user(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    path = tmp_path_factory.mktemp("s") / "control.sock"
+    async with await asyncio.start_unix_server(lambda _, writer: writer.close(), path):
+        os.chown(path, 65534, 65534)
+        with pytest.raises(ConnectionError, match="another user"):
+            await control_socket.call(path, "login", {}, bool)
+
+
+def test_other_users_cannot_test_a_guess_of_what_was_sent(tmp_path: Path) -> None:
+    sent = home_for_sending(tmp_path, tmp_path / "diary", new_link=False)
+    assert sent.folder.parent.stat().st_mode & 0o777 == 0o700

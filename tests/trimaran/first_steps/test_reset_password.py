@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import json
+import tomllib
 from collections.abc import Callable
 
+import pytest
+
 from testkit.people import Person
+from testkit.ports import free_base_port
 
 
 def test_the_new_password_works_in_the_home_that_kept_the_old_one(
@@ -23,6 +28,24 @@ def test_the_new_password_works_in_the_home_that_kept_the_old_one(
     assert done.returncode == 0, done.stderr
     done = ben.run("passwd", "--password-stdin", stdin="from the operator\nchosen by himself\n")
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+def test_the_kept_password_is_only_for_the_cluster_of_the_home(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    other = person("other")
+    other.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+    other.answer("stop")
+    kept = (other.home / "account.json").read_bytes()
+    tracker = tomllib.loads((ana.home / "config.toml").read_text())["trackers"][0]
+    login = ("login", "ana", "--trackers", tracker, "--ca", str(ana.home / "ca.pem"))
+    said = other.run(*login).stderr
+    password = json.loads((ana.home / "account.json").read_bytes())["password"]
+    done = other.run(*login, "--password-stdin", stdin=f"{password}\n")
+    assert done.returncode == 0, done.stderr
+    assert (other.home / "account.json").read_bytes() == kept
+    assert "no longer works" not in said, "it was sent"
 
 
 def test_a_home_whose_session_has_ended_signs_in_at_its_own_stopped_tracker(ana: Person) -> None:

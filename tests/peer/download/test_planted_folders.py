@@ -1,0 +1,69 @@
+"""In a folder such as /tmp, another user can make the hidden folder of a download first."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from peer.api import FollowOptions, TrimaranError
+from peer.storage import selected_files
+from testkit.peers.sessions import Peers, get, ignore, names, share
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
+
+
+def plant(path: Path, link_to: Path | None = None) -> Path:
+    """Make a folder or a link of another user."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.symlink_to(link_to) if link_to else path.mkdir()
+    os.lchown(path, 65534, 65534)
+    return path
+
+
+@pytest.fixture
+def private(tmp_path: Path) -> Path:
+    (tmp_path / "private").mkdir()
+    (tmp_path / "private/diary").touch(mode=0o600)
+    return tmp_path / "private"
+
+
+@pytest.mark.parametrize("planted", ["part", "part as link", "target as link"])
+async def test_selected_files_change_nothing_elsewhere(
+    peers: Peers, tmp_path: Path, private: Path, monkeypatch: pytest.MonkeyPatch, planted: str
+) -> None:
+    monkeypatch.setattr(selected_files, "unfinished_name", lambda *_: ".part")
+    (pics := tmp_path / "pics").mkdir()
+    (pics / "a.jpg").touch()
+    (pics / "b.txt").write_text("b")
+    ana, ben = await peers.open("ana"), await peers.open("ben")
+    await share(ana, pics)
+    if planted == "part":
+        plant(plant(tmp_path / "tmp/.part") / "a.jpg", private / "diary")
+    else:
+        plant(tmp_path / "tmp" / (".part" if planted == "part as link" else "pics"), private)
+    with pytest.raises(TrimaranError, match="another user"):
+        await get(ben, "pics", tmp_path / "tmp", only=("*.jpg",))
+    assert [(each.name, each.stat().st_mode & 0o777) for each in private.iterdir()] == [("diary", 0o600)]
+
+
+async def test_no_old_version_goes_to_another_user(peers: Peers, tmp_path: Path) -> None:
+    mark, plan = plant(tmp_path / "tmp/.trimaran"), tmp_path / "plan"
+    ana, ben = await peers.open("ana"), await peers.open("ben")
+    for text in ("first", "second"):
+        plan.write_text(text)
+        await ana.share(plan, "boats", None, replace=True, algorithm=None, on_progress=ignore)
+        await get(ben, "plan", mark.parent, replace=True)
+    assert not names(mark)
+    with pytest.raises(TrimaranError, match="another user"):
+        await ben.follow("boats", mark.parent, FollowOptions())
+
+
+async def test_a_disk_that_shows_another_owner_for_everything_can_be_used(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await peers.open("ben")
+    monkeypatch.setattr(os, "geteuid", lambda: 5001)
+    for _ in range(2):
+        await ben.follow("boats", tmp_path / "stick", FollowOptions())
