@@ -56,10 +56,8 @@ def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:
         if _OBEYED.fullmatch(_plain(last)):
             return path
         seen[folder, _plain(last)] = path
-    for (
-        folder,
-        last,
-    ), path in seen.items():  # Git knows a bare repository by these (gitrepository-layout(5))
+    # Git knows a bare repository by these names (gitrepository-layout(5)).
+    for (folder, last), path in seen.items():
         if last == "head" and ((folder, "refs") in seen or (folder, "commondir") in seen):
             return path
     return None
@@ -100,9 +98,8 @@ def refuse_homes(home: Path, target: Path, paths: Iterable[str] = ()) -> None:
         home,
         *(Path(os.environ[each]) for each in ("TRIMARAN_HOME", "TRIMARAN_CONFIG") if os.environ.get(each)),
     ]
-    named += [
-        each.parent for each in home.parents[:3] if each.name in ("links", "clusters")
-    ]  # the user's first home
+    # The user's first home.
+    named += [each.parent for each in home.parents[:3] if each.name in ("links", "clusters")]
     with suppress(RuntimeError):  # no $HOME, as in containers
         named.append(user_data_path("trimaran", appauthor=False))
     homes = {_folded(form) for each in named for form in _forms(each)}
@@ -110,14 +107,13 @@ def refuse_homes(home: Path, target: Path, paths: Iterable[str] = ()) -> None:
         if any(each.is_relative_to(_folded(place)) for each in homes):
             raise _in_home(target)
         for inner, folder in zip((place, *place.parents), place.parents, strict=False):
-            is_home = _folded(folder) in homes or os.path.lexists(folder / "peer.key")
-            if (is_home and (inner == place or _plain(inner.name) in _FOLDERS_OF_A_HOME)) or _is_tracker(
-                folder
-            ):
+            is_home = _folded(folder) in homes or _is_home(folder)
+            is_reserved = inner == place or _plain(inner.name) in _FOLDERS_OF_A_HOME
+            if (is_home and is_reserved) or _is_tracker(folder):
                 raise _in_home(target)
     if os.path.isdir(target):  # noqa: PTH112 - raises no PermissionError
         for path in ("", *_with_folders(each.rpartition("/")[0] for each in paths)):
-            if os.path.lexists(target / path / "peer.key") or _is_tracker(target / path):
+            if _is_home(target / path) or _is_tracker(target / path):
                 raise _in_home(target)
 
 
@@ -129,6 +125,11 @@ def _forms(path: Path) -> set[Path]:
 
 def _folded(path: Path) -> Path:
     return Path(*map(_plain, path.parts))
+
+
+def _is_home(folder: Path) -> bool:
+    """A home has both files from its first use on. Other programs have files with one of these names."""
+    return all(os.path.lexists(folder / name) for name in ("peer.key", "state.db"))
 
 
 def _is_tracker(folder: Path) -> bool:

@@ -281,6 +281,10 @@ async def test_nothing_arrives_in_a_home(
                 await get(ben, name, tmp_path / folder, only=only)
     with pytest.raises(TrimaranError, match="keys and settings"):
         await ben.follow("boats", tmp_path / "ben", FollowOptions())
+    # One file with the name of a key makes no home.
+    await share(ana, source / "config.toml", "peer.key")
+    for name in ("peer.key", "x", "x"):
+        await get(ben, name, tmp_path / "downloads")
 
 
 @pytest.mark.parametrize("is_listed", [False, True])
