@@ -223,14 +223,14 @@ class LocalSession(AccountSession):
 
     async def forget_group(self, group: str) -> int:
         engine = await self.start_engine()
+        trackers = self._tracker_client().as_session(self._require_sign_in().session)
         try:
-            present_id = (await engine.client.issue_token(group, engine.peer_id)).group_id
+            own = (await trackers.list_own_groups()).groups
+            is_member = any(each.name == group and each.role for each in own)
+            token = await trackers.issue_token(group, engine.peer_id) if is_member else None
         except TrackerError as error:
-            if error.code not in ("denied", "not-found"):
-                raise translate_tracker_error(error) from error
-            count = await engine.forget(group, lambda _: True)
-        else:
-            count = await engine.forget(group, lambda group_id: group_id != present_id)
+            raise translate_tracker_error(error) from error
+        count = await engine.forget(group, lambda group_id: token is None or group_id != token.group_id)
         if not count:
             raise TrimaranError(
                 f"{group} is no lost group with rows on this peer. Nothing was changed.",

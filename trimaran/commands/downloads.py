@@ -77,6 +77,7 @@ async def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> 
 
 async def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Cancel a download, and delete its unfinished file."""
+    parse_shared_name(shared)  # a wrong name needs no question
     confirm(f"Cancel {shared}, and delete what has arrived of it?", yes=yes)
     await _change(common, shared, "cancelled", lambda session, group, name: session.cancel(group, name))
 

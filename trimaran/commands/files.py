@@ -144,13 +144,14 @@ async def _create_if_missing(common: CommonOptions, group: str, *, yes: bool) ->
             Output.of(common).note(f"There was no group {group}, so it is created. You own it.")
 
 
-async def unshare(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+async def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Stop sharing a file from this peer. No copy is deleted.
 
     With only the name of a group that was deleted, or that you are no member of any more, remove all of its shares and
     unfinished downloads from this peer, and stop following it.
     """
     if shared and "/" not in shared:
+        confirm(f"Remove all of {shared} from this peer, and delete its unfinished downloads?", yes=yes)
         async with peer_session(common) as session:
             count = await session.forget_group(shared)
         Output.of(common).answer(
@@ -168,8 +169,8 @@ async def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptio
 
     The user who shared the file may do this, and so may the group's admins.
     """
-    confirm(f"Remove {shared} from the group, for all members?", yes=yes)
     group, name = parse_shared_name(shared)
+    confirm(f"Remove {shared} from the group, for all members?", yes=yes)
     async with signed_in(common) as account:
         done = await account.write(
             ("remove", group, name), lambda key: account.trackers.remove_file(group, name, key=key)

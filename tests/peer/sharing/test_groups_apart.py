@@ -16,6 +16,7 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
+from cluster.client.client import TrackerClient
 from peer.api import Progress, State, TrimaranError
 from peer.home.state_db import ShareRecord, StateDatabase
 from peer.manifest import FileEntry, Layout, Manifest
@@ -213,9 +214,16 @@ async def test_the_rows_of_a_lost_group_can_be_removed_and_the_files_stay(
     assert (source / "a").exists()
 
 
-async def test_the_rows_of_a_present_group_are_not_forgotten(peers: Peers, tmp_path: Path) -> None:
+async def test_the_rows_of_a_present_group_are_not_forgotten(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ana = await peers.open("ana")
     await share(ana, folder_of_two_pieces(tmp_path / "own"))
+    with pytest.raises(TrimaranError):
+        await ana.forget_group("boats")
+    # The trackers also refuse a member a token, if the peer is not hers.
+    issue = TrackerClient.issue_token
+    monkeypatch.setattr(TrackerClient, "issue_token", lambda self, group, _: issue(self, group, "a" * len(_)))
     with pytest.raises(TrimaranError):
         await ana.forget_group("boats")
     assert len(await ana.ps()) == 1

@@ -23,13 +23,14 @@ def groups_of(person: Person) -> set[str]:
         "group links crew off",
         "remove crew/film",
         "cancel crew/film",
+        "unshare crew",
         "peer remove abc",
         "cluster remove n2",
         "cluster users delete ben",
         "cluster operators revoke ben",
         "cluster reset-password ben",
         "cluster ca rotate",
-        "tracker recover --data-dir nowhere",
+        "tracker recover --data-dir .",
     ],
 )
 def test_only_the_command_line_spares_the_question(
@@ -38,6 +39,8 @@ def test_only_the_command_line_spares_the_question(
     monkeypatch.setenv("TRIMARAN_YES", "1")
     monkeypatch.setenv("TRIMARAN_NEW_PASSWORD", "correct horse battery")
     (tmp_path / "config.toml").write_text("yes = true\n")
+    (tmp_path / "cluster.json").touch()  # for `tracker recover`
+    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
     words = [*command.split(), "--home", str(tmp_path), "--json"]
@@ -47,6 +50,18 @@ def test_only_the_command_line_spares_the_question(
     said = capsys.readouterr().err
     assert "[y/N]" not in said
     assert "--yes" not in said
+
+
+@pytest.mark.parametrize(
+    "command", ["remove crew", "cancel crew", "tracker recover", "tracker recover --data-dir nowhere"]
+)
+def test_a_command_that_cannot_work_asks_nothing(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
+    assert dispatch([*command.split(), "--home", str(tmp_path)]) == 2
+    assert "[y/N]" not in capsys.readouterr().err
 
 
 def test_a_group_is_deleted_and_a_mistyped_one_created_only_after_a_yes(ana: Person, tmp_path: Path) -> None:

@@ -82,13 +82,15 @@ async def recover(
 
     The command refuses while a majority of the old nodes can still work. It can be repeated after an interruption.
     """
+    from cluster.node.data_folder import DataFolder
     from cluster.node.recovery.new_cluster import recover as recover_node
 
-    confirm("The other nodes can never return. Begin a new cluster with this one?", yes=yes)
     home = common.home_folder
     if not data_dir and not has_tracker(home):
         raise usage_error("This home has no tracker.", "Name the node's data folder with --data-dir.")
     folder = Path(data_dir or tracker_folder(home)).expanduser().absolute()
+    if not DataFolder(folder).cluster.exists():
+        raise usage_error(f"{folder} is not a node's data folder.", "Check --data-dir.")
     if _is_of_home(common, folder) and await running_peer(home) is not None:
         raise TrimaranError(
             "The tracker of this home runs. Nothing was done.",
@@ -96,6 +98,7 @@ async def recover(
             code="conflict",
             hint=f"Stop it, and then repeat this command. To stop it: {command_line('stop')}",
         )
+    confirm("The other nodes can never return. Begin a new cluster with this one?", yes=yes)
     _report(common, await recover_node(folder, _given(http=http, raft=raft), os.environ))
 
 
