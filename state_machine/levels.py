@@ -91,6 +91,10 @@ LASTING_LINKS_LEVEL: Final = 3
 ENABLED_OWNERS_LEVEL: Final = 3
 
 
+# From this level on, a member who uses a link to their own group is told if it does not count.
+VOID_LINKS_LEVEL: Final = 3
+
+
 class NewerLogError(ValueError):
     """The log, or a snapshot, was written by a newer version. This node must stop until it is upgraded."""
 

@@ -408,9 +408,13 @@ class RegisterByLinkBody(Body, frozen=True, kw_only=True):
 
 
 class EntryAnswer(Answer, frozen=True, kw_only=True):
-    """`asked`: the user has asked to join, and an admin must accept. Otherwise the user is a member now."""
+    """`asked`: the user has asked to join, and an admin must accept. Otherwise the user is a member now.
+
+    `is_link_void`: the link does not count, but the user was a member already.
+    """
 
     asked: bool
+    is_link_void: bool = False
 
 
 class LogView(Struct, frozen=True, kw_only=True):

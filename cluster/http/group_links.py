@@ -106,7 +106,8 @@ async def _use_link(
             service.attempts.cancel(account, request.network)
         raise
     service.attempts.succeed(account, request.network)
-    return t.EntryAnswer(asked=outcome.value["asked"], revision=outcome.revision)
+    is_link_void = outcome.value.get("is_link_void", False)
+    return t.EntryAnswer(asked=outcome.value["asked"], is_link_void=is_link_void, revision=outcome.revision)
 
 
 HANDLERS = (list_links, create_link, revoke_link, enter_group, register_by_link)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -17,6 +18,7 @@ from cluster.client.errors import TrackerError, UnknownOutcome
 from testkit.people import Person
 from trimaran.commands.first_steps.link_use import use_link
 from trimaran.common_options import CommonOptions
+from trimaran.settings import options_of_home
 
 
 @pytest.fixture(scope="module")
@@ -65,6 +67,16 @@ def test_the_address_of_a_forged_link_is_not_kept(ben: Person, link: str, group:
     forged = parse_link(link)._replace(tracker="https://127.0.0.66:9", group=group, secret=new_secret())
     ben.run("join", str(forged))
     assert "127.0.0.66" not in (ben.home / "config.toml").read_text()
+
+
+async def test_a_member_takes_a_working_address_only_from_a_real_link(ben: Person, link: str) -> None:
+    settings = ben.home / "config.toml"
+    before, common = settings.read_text(), options_of_home(ben.home, CommonOptions())
+    moved = parse_link(link)._replace(tracker=re.sub(r"//[^:]+", "//localhost", parse_link(link).tracker))
+    assert (await use_link(common, moved._replace(secret=new_secret()), None, 0))[0] == common
+    assert settings.read_text() == before
+    await use_link(common, moved, None, 0)
+    assert moved.tracker in settings.read_text()
 
 
 def test_a_refused_link_leaves_a_signed_out_home_its_account(ben: Person, link: str) -> None:

@@ -112,6 +112,10 @@ def test_a_home_belongs_to_two_clusters(
     assert [file["name"] for file in dan.answer("files", "crew")] == ["notes"]
     assert [file["name"] for file in dan.answer("files", "crew", "--home", other_home)] == ["holiday.mkv"]
     dan.answer("group", "leave", "crew", "--home", other_home)
+    # Nor does a link to the first cluster take a name, unless the user agrees.
+    own = parse_link(dan.answer("invite", "crew")["link"])._replace(group="choir")
+    assert "another cluster" in dan.refusal("join", str(own))[1]
+    assert "Nothing was done" in dan.on_terminal("join", str(own), typed="n\n")
     # A group of the first cluster gets a name that leads to the other one.
     dan.answer("group", "create", "choir", "--config", str(dan.home / "config.toml"))
     assert "in two clusters" in dan.refusal("share", str(tmp_path / "notes"), "--group", "choir")[1]

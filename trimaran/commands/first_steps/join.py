@@ -5,6 +5,7 @@ The command first checks that the cluster of the link answers. Only then it send
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,7 +14,7 @@ from cyclopts import Parameter
 from state_machine.hints import command_line, shell_line
 from trimaran.background.peer import is_kept_running, running_peer, stop_peer
 from trimaran.commands.arguments import check_name
-from trimaran.commands.questions import ask_text, note_unused_name
+from trimaran.commands.questions import ask_text, confirm, note_unused_name
 from trimaran.common_options import DEFAULTS, CommonOptions
 from trimaran.connections import has_group, signed_in, stored_sign_in, tracker_client
 from trimaran.errors import usage_error
@@ -70,6 +71,8 @@ async def join(
     first, common = common, await _home_for(common, parsed)
     if isinstance(parsed, TrackerLink):
         check_has_no_tracker(common.home_folder)
+    elif common.home_folder == first.home_folder:
+        await _ask_if_name_is_taken(first, parsed.group)
     note_unused_name(common, name)
     known = set(common.tracker_urls)
     common, asked = await use_link(common, parsed, name, base_port)
@@ -103,10 +106,21 @@ async def _home_for(common: CommonOptions, link: Link) -> CommonOptions:
     return next((each for each in homes if has_ca_of(each, link)), new)
 
 
+async def _ask_if_name_is_taken(first: CommonOptions, group: str) -> None:
+    """A group of the first cluster takes its name from a group of another one. Only a person may agree to that."""
+    present = home_of_group(first.home_folder, group)
+    if present == first.home_folder or await has_group(options_of_home(present, first), group) is False:
+        return
+    taken = f"You have a group {group} in another cluster, and this link would take its name."
+    if not sys.stdin.isatty():
+        raise usage_error(f"{taken} Nothing was done.", "To agree, repeat the command on a terminal.")
+    confirm(f"{taken} What you share in {group} then goes to other people. Join?", yes=False)
+
+
 async def _note_group(first: CommonOptions, joined: CommonOptions, group: str) -> Path | None:
     """Let the group's name lead to the home that has joined it. If it cannot, return the home that commands must name.
 
-    A link to another cluster never takes a name away from a group, because shared files would go to the wrong people.
+    No link takes a name away from a group unasked, because shared files would go to the wrong people.
     """
     out, home = Output.of(first), joined.home_folder
     present = home_of_group(first.home_folder, group)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from cluster.api.durable_files import write_durably
 from cluster.api.group_links import GroupLink, Link, TrackerLink, pin_of
-from cluster.api.types import NewAccount
+from cluster.api.types import EntryAnswer, NewAccount
 from cluster.client.errors import TrackerError
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca
 from cluster.node.errors import ConfigError
@@ -34,7 +34,8 @@ from trimaran.background.tracker import join_as_tracker
 from trimaran.commands.questions import ask_name
 from trimaran.common_options import CommonOptions, kept_ca, login_name
 from trimaran.connections import peer_session, signed_in, tracker_client
-from trimaran.settings import replace_trackers, save_trackers
+from trimaran.output import Output
+from trimaran.settings import is_cluster_of_home, replace_trackers, save_trackers
 
 TRACKER_SECONDS_MAX = 3.0
 
@@ -57,12 +58,13 @@ async def use_link(
         trying = await _with_cluster_of(common, link, waiting)
         account, asked = None, False
         if load_sign_in(home) is None:
-            trying, account, asked = await _use_signed_out(trying, link, name, base_port, waiting)
+            trying, account, asked = await _use_signed_out(common, trying, link, name, base_port, waiting)
             keep_account(home, account)
         elif isinstance(link, TrackerLink):
             trying = await join_as_tracker(trying, link, None, base_port)
         else:
-            asked = await _enter(trying, link)
+            answer = await _enter(trying, link)
+            trying, asked = _without_void_address(common, trying, answer), answer.asked
         if save_trackers(trying) is None:
             replace_trackers(trying)
         forget_account(waiting)
@@ -92,10 +94,13 @@ def _waiting_folder(folder: Path) -> Iterator[Path]:
 async def _with_cluster_of(common: CommonOptions, link: Link, waiting: Path) -> CommonOptions:
     """The options with the cluster of the link. Raises `TrimaranError` if another one answers, or the options name another."""
     if common.tracker_urls:
-        if has_ca_of(common, link):
+        # The account of the link's cluster would replace the only copy of the home's password.
+        would_lose_account = kept_account(common.home_folder) is not None and not is_cluster_of_home(common)
+        if has_ca_of(common, link) and not would_lose_account:
             return await _with_address_of(common, link)
+        other = "this home" if has_ca_of(common, link) else "the trackers that you named"
         raise TrimaranError(
-            "The link belongs to another cluster than the trackers that you named. Nothing was sent.",
+            f"The link belongs to another cluster than {other}. Nothing was sent.",
             exit_code=Exit.CONFLICT,
             code="other-cluster",
             hint="Leave out --trackers, --ca and --config, also in the environment (TRIMARAN_TRACKERS).",
@@ -126,20 +131,29 @@ async def _with_address_of(common: CommonOptions, link: Link) -> CommonOptions:
     return replace(common, trackers=",".join(dict.fromkeys([link.tracker, *common.tracker_urls])))
 
 
-async def _enter(common: CommonOptions, link: GroupLink) -> bool:
-    """Enter the group as the signed-in user. Returns whether the user has only asked to join."""
+async def _enter(common: CommonOptions, link: GroupLink) -> EntryAnswer:
+    """Enter the group as the signed-in user."""
     async with signed_in(common) as account:
-        answer = await account.write(
+        return await account.write(
             ("enter", link.group),
             lambda key: account.trackers.enter_group(link.group, link.secret, key=key),
         )
-    return answer.asked
+
+
+def _without_void_address(before: CommonOptions, trying: CommonOptions, answer: EntryAnswer) -> CommonOptions:
+    """The options to keep. A member enters with any secret, and a made-up address may only pass connections on."""
+    if not answer.is_link_void or not before.tracker_urls:
+        return trying
+    if set(trying.tracker_urls) != set(before.tracker_urls):
+        Output.of(before).note("That link does not count any more, so its address is not kept.")
+    return before
 
 
 async def _use_signed_out(
-    common: CommonOptions, link: Link, name: str | None, base_port: int, waiting: Path
+    before: CommonOptions, common: CommonOptions, link: Link, name: str | None, base_port: int, waiting: Path
 ) -> tuple[CommonOptions, KeptAccount, bool]:
-    """Use the link with the account that the home has in this cluster, or else with a new one."""
+    """Use the link with the account that the home has in this cluster, or else with a new one. `before` are the
+    options without the link's address."""
     home = common.home_folder
     is_own_cluster = common.ca_file == kept_ca(home)
     account = kept_account(waiting) or (kept_account(home) if is_own_cluster else None)
@@ -153,7 +167,8 @@ async def _use_signed_out(
                 for group in (await trackers.list_own_groups()).groups
             ) and kept_account(waiting):
                 return common, account, True  # the interrupted command has used the link
-            return common, account, (await trackers.enter_group(link.group, link.secret)).asked
+            answer = await trackers.enter_group(link.group, link.secret)
+            return _without_void_address(before, common, answer), account, answer.asked
     group = f" in {link.group}" if isinstance(link, GroupLink) else ""
     user = name or ask_name(f"Your name{group}", login_name())
     while True:
