@@ -108,9 +108,8 @@ class GetReport(Struct, frozen=True, kw_only=True):
     sources: list[SourceReport]
     sha256: str | None = None  # of a single file, with --checksum
     kept_path: str | None = None  # what was at `path` before, if it was replaced and is kept
-    is_own_copy: bool = (
-        False  # it was at `path` already and did not come from the group, so it is not offered
-    )
+    # It was at `path` already and did not come from the group, so it is not offered.
+    is_own_copy: bool = False
 
 
 class FolderFile(Struct, frozen=True, kw_only=True):

@@ -40,9 +40,8 @@ from peer.storage.verification import same_content
 from peer.tracker.trackers import Trackers
 
 UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they count as unreachable
-FOLLOWED_SECONDS_MAX: Final = (
-    3.0  # how long the follower asks for a manifest, before other files get their turn
-)
+# How long the follower asks for a manifest, before other files get their turn.
+FOLLOWED_SECONDS_MAX: Final = 3.0
 
 
 class GetRequest(Struct, frozen=True, kw_only=True):

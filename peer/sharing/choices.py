@@ -45,7 +45,7 @@ class SavedChoices:
         by_name = self._load(name)
         if by_name is not None and (by_name.path, by_name.group_id) == (path, group_id):
             return by_name
-        # Exclusions always stay. Leave to share secrets was given for one folder and one group.
+        # Exclusions always stay. The permission to share secrets was given for one folder and one group.
         return Choices(
             name=name,
             path=path,

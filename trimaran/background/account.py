@@ -73,7 +73,6 @@ async def sign_in_if_needed(session: PeerSession, home: Path) -> None:
     except TrimaranError as error:
         if error.code != "bad-credentials" or sign_in is not None:
             raise
-        await session.register(
-            account.user, account.password, invitation=account.password
-        )  # see `tracker.py`
+        # The home's new tracker is closed to strangers. It was given the hash of this password as its first invitation.
+        await session.register(account.user, account.password, invitation=account.password)
         await session.login(account.user, account.password)
