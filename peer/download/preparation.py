@@ -245,6 +245,7 @@ class DownloadPreparation:
             state=state,
             group_id=self._context.agent.credentials.require_group_id(file.group),
             file_id=file.file_id,
+            shared_by=file.shared_by,
         )
 
 

@@ -80,6 +80,7 @@ class ShareRecord(Struct, frozen=True, kw_only=True):
     # Distinguishes groups that had the same name. 0, which no group has, in file links and from trackers of earlier builds.
     group_id: int = 0
     file_id: int | None = None  # see `FileView`; earlier builds saved none
+    shared_by: str | None = None  # of a download: who shared that version
     is_removed: bool = False  # from its group; only a `share` or a download offers it again
 
     @property

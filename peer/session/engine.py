@@ -363,9 +363,8 @@ class Engine:
         self.follower.file_published(file.group, file.name)
 
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
-        file_ids = {file.name: file.file_id for file in listed.files}
-        self.catalog.files_listed(group, file_ids, listed.revision)
-        self.downloads.files_seen(group, file_ids)
+        self.catalog.files_listed(group, listed)
+        self.downloads.files_seen(group, {file.name: file.file_id for file in listed.files})
         self.follower.files_listed(group, listed.files)
 
     def file_removed(self, group: str, name: str) -> None:

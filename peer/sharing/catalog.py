@@ -11,7 +11,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from cluster.api.types import FileView
+from cluster.api.types import FilesAnswer, FileView
 from peer.api import State, TrimaranError
 from peer.bitfield import PieceSet, full_mask, without
 from peer.home.home import Home
@@ -404,7 +404,7 @@ class ShareCatalog:
         """Stop offering all shares of a group that this user is no longer a member of."""
         reason += f"; to remove its rows: {command_line('unshare', group)}"
         for record in list(self.records.values()):
-            if record.group == group:
+            if record.group == group and not record.is_removed:
                 self.set_state(record, State.WAITING, reason)
 
     def group_identified(self, group: str, group_id: int) -> None:
@@ -414,7 +414,7 @@ class ShareCatalog:
                 self._identified(msgspec.structs.replace(record, group_id=group_id))
 
     def _identified(self, record: ShareRecord) -> None:
-        """Save the record of an earlier build, which has an id now. A running inspection of the old record is void."""
+        """Save a record that has got a new id, and inspect it again. A running inspection of the old record is void."""
         self.records[record.key] = record
         self._context.run_in_background(self._save(record))
         self._context.run_in_background(self._check_unless_waiting(record.key))
@@ -433,29 +433,37 @@ class ShareCatalog:
     def _is_of_earlier_group(self, record: ShareRecord) -> bool:
         return self._context.agent.credentials.is_earlier_group(record.group, record.group_id)
 
-    def files_listed(self, group: str, file_ids: Mapping[str, int], revision: int) -> None:
-        """Stop offering the files that were removed while this peer did not watch. `file_ids` is by name, and has all
-        files of the group at that revision."""
+    def files_listed(self, group: str, listed: FilesAnswer) -> None:
+        """Stop offering the files that were removed while this peer did not watch."""
+        files = {file.name: file for file in listed.files}
         for record in list(self.records.values()):
             if record.group != group:
                 continue
+            file = files.get(record.name)
             if record.file_id is None:
-                record = msgspec.structs.replace(record, file_id=file_ids.get(record.name, 0))
+                record = msgspec.structs.replace(record, file_id=file.file_id if file else 0)
                 self._identified(record)
-            if record.name in file_ids:
-                self._end_if_before(record, file_ids[record.name])
-            elif record.is_before(revision) and record.state is not State.WAITING:
+            if file is not None:
+                self._compare(record, file)
+            elif record.is_before(listed.revision) and record.state is not State.WAITING:
                 self.share_rejected(record.key, TAKEN_OFF)
 
     def file_published(self, file: FileView) -> None:
         for record in self.find(file.group, file.name):
-            self._end_if_before(record, file.file_id)
+            self._compare(record, file)
         self._context.run_in_background(self.offer_again(file.group, file.name, file.manifest_id))
 
-    def _end_if_before(self, record: ShareRecord, file_id: int) -> None:
-        """Any member can publish the name and the hash of a removed file. That must not bring its bytes back."""
-        if record.is_before(file_id) and not record.is_removed:
-            reason = f"not offered: {TAKEN_OFF}, and another file has its name now"
+    def _compare(self, record: ShareRecord, file: FileView) -> None:
+        """Any member can publish the name and the hash of a removed file. That brings its bytes back only if they had
+        come from this member."""
+        if record.is_removed or not record.is_before(file.file_id):
+            return
+        if (record.manifest_id, record.shared_by) == (file.manifest_id, file.shared_by):
+            self._identified(
+                msgspec.structs.replace(record, file_id=file.file_id, state=State.COMPLETE, reason="")
+            )
+        else:
+            reason = f"not offered: {TAKEN_OFF}, and {file.shared_by} has shared another file under its name"
             self.set_state(msgspec.structs.replace(record, is_removed=True), State.WAITING, reason)
 
     def file_removed(self, group: str, name: str) -> None:

@@ -101,6 +101,7 @@ async def share(
     out = Output.of(common)
     settings = peer_settings(common, listen=listen, advertise=advertise, up=up, algorithm=algorithm)
     async with peer_session(common, settings) as session:
+        Path(path).expanduser().stat()  # a mistyped path must create no group
         await _create_if_missing(common, group, yes=yes)
         with ProgressDisplay(out) as display:
             report = await session.share(

@@ -273,6 +273,25 @@ async def test_a_hash_does_not_bring_a_removed_file_back(peers: Peers, tmp_path:
     assert await is_sent(ana, mal, manifest.id)
 
 
+@pytest.mark.parametrize("is_off", [False, True])
+async def test_copies_come_back_when_their_sharer_shares_a_removed_file_again(
+    peers: Peers, tmp_path: Path, is_off: bool
+) -> None:
+    ana, ben = await peers.open("ana"), await peers.open("ben")
+    await share(ana, folder := folder_of_two_pieces(tmp_path / "own/pay"))
+    await get(ben, "pay", tmp_path / "got")
+    await remove(peers, "pay")
+    records = (await ben.start_engine()).catalog.records
+    await until(lambda: all(record.state is State.WAITING for record in records.values()), 30)
+    if is_off:
+        await peers.close(ben)
+    report = await share(ana, folder)
+    if is_off:
+        ben = await peers.add("ben")
+        await ben.start_engine()
+    await until(lambda: is_sent(ben, ana, report.manifest_id), 30)
+
+
 async def test_an_unfinished_download_of_a_removed_file_is_not_offered_again(
     peers: Peers, tmp_path: Path
 ) -> None:

@@ -327,9 +327,8 @@ async def test_downloads_continue_while_signing_keys_change(
     """In this test, signing keys live for a second and a half, and tokens for ten seconds. So each new token has
     another key."""
     monkeypatch.setattr("cluster.service.service._KEY_SECONDS", 0.1)
-    monkeypatch.setattr(
-        "peer.tracker.group_watch.KEYS_SECONDS_MIN", 0.0
-    )  # or a key is used before the pause ends
+    # With this pause between two requests for keys, a key would sign before the peer knows it.
+    monkeypatch.setattr("peer.tracker.group_watch.KEYS_SECONDS_MIN", 0.0)
     changes = {"token_seconds": 10.0, "signing_key_seconds": 1.5, "session_seconds": 600.0}
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(16 << 20))

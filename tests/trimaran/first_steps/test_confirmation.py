@@ -69,6 +69,7 @@ def test_a_group_is_deleted_and_a_mistyped_one_created_only_after_a_yes(ana: Per
     assert "[y/N]" not in ana.on_terminal("share", str(note), "-g", "crew")  # the first group is no typo
     assert "You are in: crew" in ana.on_terminal("share", str(note), "-g", "crwe", typed="n\n")
     assert "Nothing was done" in ana.on_terminal("group", "delete", "crew", typed="\n")
+    assert ana.refusal("share", "typo", "-g", "family")[0] == 3
     assert groups_of(ana) == {"crew"}
     ana.on_terminal("share", str(note), "-g", "family", typed="y\n")
     ana.on_terminal("group", "delete", "crew", typed="yes\n")
