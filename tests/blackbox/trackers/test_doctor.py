@@ -37,7 +37,7 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
         code, found = doctor()
         assert code == 1, found
         assert found["nodes"]["state"] == "soon", "one node alone may not fail"
-        assert found["last snapshot"]["hint"].endswith("trimaran cluster snapshot save")
+        assert found["last snapshot"]["hint"].endswith("trimaran cluster snapshot save FILE")
         good = ["clocks", "keys", "addresses", "equal data", "certificate: CA", "certificate: this node"]
         assert {name: found[name]["state"] for name in good} == dict.fromkeys(good, "fine")
 
