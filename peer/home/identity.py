@@ -7,6 +7,7 @@ sessions from the trackers; `cluster/api/certificates.py` defines what a certifi
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 import threading
 import time
@@ -143,12 +144,14 @@ class Identity:
             certificate_renewal = NOT_YET_VALID_SECONDS
         return min(certificate_renewal, self._session_renewal_in_seconds())
 
-    def set_certificate(self, certificate_pem: str) -> None:
-        """Save a new certificate, and use it for new connections. Blocks for a disk sync. Raises OSError and
-        CertificateError."""
+    async def set_certificate(self, certificate_pem: str) -> None:
+        """Save a new certificate, and use it for new connections. Raises OSError and CertificateError."""
         if self.insecure or not certificate_pem:
             return
-        write_durably(self._home.certificate_file, certificate_pem.encode(), mode=0o644)
+        await asyncio.to_thread(
+            write_durably, self._home.certificate_file, certificate_pem.encode(), mode=0o644
+        )
+        # Not in the thread: a handshake on the loop would see half of the new chain.
         for context in (self._server_context, self._client_context):
             if context is not None and self._ca is not None:
                 # After a rotation, only the new chain names the CA that certified the other peers.

@@ -101,7 +101,7 @@ class AccountSession:
         answer = await self._tracker_client().login(user, password)
         trackers = self._tracker_client().as_session(answer.session)
         peer = await trackers.put_peer(self.identity.peer_id, self.identity.certificate_request())
-        await asyncio.to_thread(self.identity.set_certificate, peer.certificate_pem)
+        await self.identity.set_certificate(peer.certificate_pem)
         return answer
 
     async def _save_cluster(self, user: str) -> None:

@@ -193,7 +193,7 @@ class Credentials:
         TrackerError, and OSError or CertificateError if the certificate cannot be saved or used."""
         sign_in = self._identity.sign_in
         answer = await self._client.put_peer(self._identity.peer_id, self._identity.certificate_request())
-        await asyncio.to_thread(self._identity.set_certificate, answer.certificate_pem)
+        await self._identity.set_certificate(answer.certificate_pem)
         self._is_session_due = False
         if not answer.session:
             return  # trackers of earlier versions return no session

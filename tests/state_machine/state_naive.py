@@ -10,6 +10,8 @@ rises when the model is not equal to what it was before.
 from __future__ import annotations
 
 import copy
+import math
+from collections import Counter
 from types import SimpleNamespace as Record
 from typing import Any
 
@@ -749,15 +751,29 @@ class NaiveModel:
         self.keys[x.key_id].until = x.valid_until_ms
 
     def Prune(self, x: c.Prune) -> None:
-        if self.level >= 3 and x.is_clock_new:
-            return
-        self.revocations = [r for r in self.revocations if r.expires >= x.before_ms]
-        self.ended_sessions = {k: v for k, v in self.ended_sessions.items() if v >= x.before_ms}
-        self.invitations = {k: v for k, v in self.invitations.items() if v >= x.before_ms}
-        self.keys = {k: v for k, v in self.keys.items() if v.until is None or v.until >= x.before_ms}
+        def before(rows: int, rows_max: int) -> float:
+            """While the clock is new, nothing has expired in a table that is less than half full."""
+            waits = self.level >= 3 and x.is_clock_new and rows < rows_max / 2
+            return -math.inf if waits else x.before_ms
+
+        in_all = before(len(self.revocations), limits.REVOCATIONS_MAX)
+        counts = Counter(r.group for r in self.revocations)
+        self.revocations = [
+            r
+            for r in self.revocations
+            if r.expires >= max(in_all, before(counts[r.group], limits.REVOCATIONS_PER_GROUP_MAX))
+        ]
+        at = before(len(self.ended_sessions), limits.REVOKED_SESSIONS_MAX)
+        self.ended_sessions = {k: v for k, v in self.ended_sessions.items() if v >= at}
+        at = before(len(self.invitations), limits.INVITATIONS_MAX)
+        self.invitations = {k: v for k, v in self.invitations.items() if v >= at}
+        at = before(len(self.keys), limits.SIGNING_KEYS_MAX)
+        self.keys = {k: v for k, v in self.keys.items() if v.until is None or v.until >= at}
         for group in self.groups.values():
-            group.links = [link for link in group.links if link.until >= x.before_ms]
-            group.rejected = {user: until for user, until in group.rejected.items() if until >= x.before_ms}
+            at = before(len(group.links), limits.GROUP_LINKS_PER_GROUP_MAX)
+            group.links = [link for link in group.links if link.until >= at]
+            at = before(len(group.rejected), limits.REJECTIONS_PER_GROUP_MAX)
+            group.rejected = {user: until for user, until in group.rejected.items() if until >= at}
 
     # --- everything that can be seen --------------------------------------------------------------
 

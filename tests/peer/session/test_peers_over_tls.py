@@ -116,7 +116,7 @@ async def test_a_certificate_is_renewed_while_the_peer_serves(cluster: Cluster, 
     folder = cluster.trackers.nodes["n1"].config.folder
     authority = PeerAuthority.load(folder.peer_authority, folder.peer_authority_key)
     long_ago = utc_now() - timedelta(days=PEER_DAYS * 0.9)
-    identity.set_certificate(
+    await identity.set_certificate(
         authority.certify(identity.certificate_request(), identity.peer_id, now=long_ago).pem
     )
     assert identity.renewal_in_seconds() == 0

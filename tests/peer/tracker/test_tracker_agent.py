@@ -69,7 +69,7 @@ async def agent_of(
     identity: Any = SimpleNamespace(
         peer_id=peer_id("me"),
         certificate_request=lambda: "",
-        set_certificate=certify,
+        set_certificate=lambda pem: asyncio.to_thread(certify, pem),
         sign_in=None,
         renew_session=lambda *arguments: False,
         renewal_in_seconds=lambda: float("inf"),
