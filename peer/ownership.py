@@ -56,7 +56,7 @@ def refuse_planted(path: Path) -> None:
     """
     path = path.expanduser().absolute()
     for each in (path, *path.parents) if os.geteuid() else ():
-        with suppress(OSError):  # whoever needs the path says what is wrong with it
+        with suppress(OSError):  # a missing or unreadable path is reported when it is used
             status, around = each.lstat(), each.parent.stat()
             is_public = around.st_mode & stat.S_ISVTX and around.st_mode & 0o022
             if is_public and status.st_uid != around.st_uid and not is_trusted(status, each.parent):
@@ -66,7 +66,7 @@ def refuse_planted(path: Path) -> None:
 def refuse_foreign_home(home: Path) -> None:
     """Raise TrimaranError if another user owns the home, or put something into it, such as settings or a socket."""
     refuse_planted(home)
-    with suppress(OSError):  # whoever needs the home says what is wrong with it
+    with suppress(OSError):  # a missing or unreadable home is reported when it is used
         is_open = home.stat().st_mode & 0o022
         _refuse_untrusted(home.resolve(), home)
         for entry in home.iterdir() if is_open else ():

@@ -138,7 +138,10 @@ class GroupWatch:
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
     async def _list_rights(self, groups: Iterable[str]) -> int:
-        """List keys, revocations, quarantines, and files that may have changed unseen. Return the revision from which on events are needed."""
+        """List keys, revocations, quarantines, and files that may have changed unseen.
+
+        Return the revision from which on events are needed.
+        """
         keys = await self._client.list_keys()
         self._on_answer()
         self._rights.set_keys(keys.keys)

@@ -79,7 +79,7 @@ def _path_bytes(path: Path) -> bytes:
 
 def _folder(home: Path, kind: str, what: bytes) -> Path:
     """Return the path of a link's home. With its name, other users could test a guess of what was sent."""
-    with contextlib.suppress(OSError):  # whoever opens the home says what is wrong with it
+    with contextlib.suppress(OSError):  # an unusable home is reported when it is opened
         for each in (home, home / "links"):
             each.mkdir(mode=0o700, parents=True, exist_ok=True)
         (home / "links").chmod(0o700)

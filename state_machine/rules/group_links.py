@@ -88,7 +88,7 @@ def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) ->
 
 
 def end_links_and_invitations(state: State, command: EndLinksAndInvitations, draft: Draft) -> Any:
-    """Whoever has the old CA's key could pose as a tracker, and collect their secrets."""
+    """A thief of the old CA's key could pose as a tracker, and collect the secrets of links and invitations."""
     if state.drop_invitations():
         draft.touch()
     for group in sorted(group for group, _ in state.group_links.items()):

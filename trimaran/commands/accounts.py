@@ -117,7 +117,7 @@ async def passwd(*, password_stdin: PasswordFromStdin = False, common: CommonOpt
 
 
 def _kept_password(common: CommonOptions, user: str) -> str | None:
-    """The password that the home keeps for this user. A user of that name in another cluster is somebody else."""
+    """The password that the home keeps for this user. A user of that name in another cluster is another person."""
     account = kept_account(common.home_folder)
     if account is None or account.user != user or not is_cluster_of_home(common):
         return None
