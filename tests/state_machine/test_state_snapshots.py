@@ -215,7 +215,7 @@ import hashlib
 total = hashlib.sha256()
 events = hashlib.sha256()
 for name in {names!r}:
-    machine = StateMachine(lambda change: events.update(repr(change).encode()))
+    machine = StateMachine(lambda change: events.update(repr([(e.type, e.path, e.value, sorted(e.former_members)) for e in change.events]).encode()))
     for command in HISTORY:
         run(machine, command)
     for data in open(name, "rb").read().split(b"<>"):

@@ -15,7 +15,7 @@ import logging
 import re
 import socket
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -37,6 +37,7 @@ log = logging.getLogger("trimaran.background")
 
 FIRST_PORT = 7000
 RESTART_SECONDS = 1.0
+ORPHAN_SECONDS_MAX = 10.0
 _NODE_ID = "n1"
 _IPV4 = re.compile(r"[\d.]+")
 # An address for documentation (RFC 5737), to which the route to unknown networks leads.
@@ -180,6 +181,7 @@ async def _start(home: Path) -> LocalCluster:
     from cluster.node.config import load_config
     from cluster.node.data_folder import ClusterIdentity
     from cluster.node.local_cluster import LocalCluster
+    from peer.home.home import lock_holder
 
     config = load_config(tracker_folder(home), environment={})
     first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
@@ -188,6 +190,10 @@ async def _start(home: Path) -> LocalCluster:
         not noted.exists() or len(noted.read_text().split()) < 2
     )
     _write_claim(home, config, is_founder=first_members == {config.node_id})
+    with suppress(TimeoutError):  # the tracker of a killed peer is still stopping
+        async with asyncio.timeout(ORPHAN_SECONDS_MAX):
+            while lock_holder(config.data_dir) is not None:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
     cluster = LocalCluster([config])
     try:
         await cluster.start(with_quorum=is_alone)

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import signal
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -97,6 +98,8 @@ def test_a_chosen_password_takes_the_place_of_the_random_one(
 
 async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(ana: Person) -> None:
     port = ana.answer("start")
+    tracker = int((ana.home / "tracker/lock").read_text())
+    os.kill(tracker, signal.SIGSTOP)  # it is slow to notice that its peer is gone
     os.kill(port["pid"], signal.SIGKILL)
 
     async def has_ended() -> bool:
@@ -106,7 +109,8 @@ async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(
         return True
 
     await until(has_ended, 10.0, "the peer has ended")
-    assert ana.answer("whoami")["user"] == "ana"  # the tracker was in the same process group
+    threading.Timer(3.0, os.kill, (tracker, signal.SIGCONT)).start()
+    assert ana.answer("whoami")["user"] == "ana"
     assert ana.answer("start")["pid"] != port["pid"]
 
     assert ana.answer("stop") == {"stopped": True}
