@@ -64,13 +64,14 @@ lint: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p state_machine -p cluster -p peer -p trimaran
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p state_machine -p cluster -p peer -p trimaran -p trimaran_cli
 	$(BIN)/lint-imports
 
 # docs/benchmarks.md names the programs that these need.
 bench: test-tools
 	$(BIN)/python -m benchmarks.swarm
 	$(BIN)/python -m benchmarks.consensus --rounds 2 --trials 5
+	$(BIN)/python -m benchmarks.commands
 
 bench-full: test-tools
 	$(BIN)/python -m benchmarks.swarm --full

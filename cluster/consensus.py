@@ -149,9 +149,6 @@ class Replica(Protocol):
 
     def loader(self) -> StateLoader: ...
 
-    def digest(self) -> bytes:
-        """Return a hash of the whole state, which is the same on every node. Slow; for tests."""
-
 
 class Consensus(Protocol):
     """The replicated log, as one node uses it. Call the methods only in the thread of the event loop."""

@@ -1,6 +1,6 @@
 """Sets of pieces (`PieceSet`), and the number of copies of each piece (`PieceCounts`).
 
-Downloads, links and the piece server use them.
+Downloads, connections and the piece server use them.
 
 A `PieceSet` is an `int` in which bit i stands for piece i. So Python's `&`, `|` and `~` combine sets, and no loop over
 the pieces is needed: one operation takes 0.1 µs for 4,096 pieces, and 2 to 6 µs for 262,144. Parameters of this type

@@ -1,6 +1,6 @@
 """Translation of errors into `TrimaranError`s: what happened, in words for a person, and what to do next.
 
-The modules of the peer and `trimaran/errors.py` call it for errors of the trackers' client and of the operating system.
+The modules of the peer and `verbs/errors.py` call it for errors of the trackers' client and of the operating system.
 It also owns the few errors that several folders of the peer raise. Errors that only downloads raise are in
 `download/errors.py`.
 """
@@ -14,8 +14,8 @@ from typing import Final
 
 from cluster.api import problems
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
-from peer.api import Exit, TrimaranError
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError, not_utf8
+from trimaran.hints import command_line
 
 _EXIT_BY_CODE: Final = {
     "over-limit": Exit.CONFLICT,
@@ -105,7 +105,7 @@ def is_unanswered(error: TrackerError) -> bool:
     )
 
 
-def not_signed_in(hint: str = "") -> TrimaranError:
+def not_signed_in(hint: str | None = None) -> TrimaranError:
     return TrimaranError(
         "Nobody is signed in on this peer.",
         exit_code=Exit.DENIED,
@@ -134,15 +134,6 @@ def path_as_utf8(path: Path) -> str:
     except UnicodeEncodeError as error:
         raise not_utf8(error) from error
     return text
-
-
-def not_utf8(error: UnicodeEncodeError) -> TrimaranError:
-    return TrimaranError(
-        f"{error.object[:300]!r} is not valid UTF-8.",
-        exit_code=Exit.USAGE,
-        code="not-utf8",
-        hint="Rename it, or choose another.",
-    )
 
 
 def is_disk_full(error: OSError) -> bool:

@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from typing import Literal
 from urllib.parse import unquote, urlsplit
 
-from state_machine.hints import shell_line
+from trimaran.hints import shell_line
 
 
 def install_command(extra: Literal["torrent", "lan", "upnp"]) -> str:

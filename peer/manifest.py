@@ -20,7 +20,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from itertools import accumulate
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 import blake3
 import msgspec
@@ -32,7 +32,6 @@ from state_machine import limits
 
 Kind: TypeAlias = Literal["file", "folder"]
 Algorithm: TypeAlias = Literal["sha256", "blake3"]
-Span: TypeAlias = tuple[int, int, int]  # index of a file, offset in it, bytes
 
 FORMAT_VERSION: Final = 1
 DIGEST_BYTES: Final = 32  # SHA-256, and BLAKE3's default
@@ -105,6 +104,14 @@ def piece_digest(algorithm: Algorithm) -> Callable[[bytes | bytearray | memoryvi
     if algorithm == "sha256":
         return lambda piece: hashlib.sha256(piece).digest()
     return lambda piece: blake3.blake3(piece).digest()
+
+
+class Span(NamedTuple):
+    """Consecutive bytes of one file."""
+
+    file_index: int
+    offset: int
+    size_bytes: int
 
 
 class Layout:
@@ -222,7 +229,7 @@ class Layout:
             size_bytes = self.files[at].size_bytes
             taken = min(length, end - start)
             if taken:
-                spans.append((at, size_bytes - (end - start), taken))
+                spans.append(Span(at, size_bytes - (end - start), taken))
             start += taken
             length -= taken
             at += 1
@@ -230,7 +237,7 @@ class Layout:
 
     def pieces_of_file(self, file_index: int) -> range:
         """Return the pieces that contain any byte of a file."""
-        return self.pieces_of_span((file_index, 0, self.files[file_index].size_bytes))
+        return self.pieces_of_span(Span(file_index, 0, self.files[file_index].size_bytes))
 
     def pieces_of_span(self, span: Span) -> range:
         file_index, offset, size_bytes = span

@@ -14,6 +14,7 @@ import os
 import re
 import unicodedata
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 from typing import Final
@@ -116,15 +117,13 @@ class _Use(Enum):
     PARENT = "a folder that is not empty"
 
 
+@dataclass(slots=True)
 class _Entry:
     """A file or folder in the tree that the paths of a manifest make up."""
 
-    __slots__ = ("entries", "name", "use")
-
-    def __init__(self, name: str, use: _Use) -> None:
-        self.name = name
-        self.use = use
-        self.entries: dict[str, _Entry] | None = None  # of a folder that is not empty, by folded name
+    name: str
+    use: _Use
+    entries: dict[str, _Entry] | None = None  # of a folder that is not empty, by folded name
 
 
 def check_paths(files: Iterable[str], empty_folders: Iterable[str]) -> None:

@@ -6,13 +6,12 @@ library `pathspec` matches them. The lists below say what programs leave behind 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final
 
 from pathspec import GitIgnoreSpec
 
-from peer.api import Exit, TrimaranError
+from trimaran.errors import Exit, TrimaranError
 
 PATTERNS_MAX: Final = 1_000
 PATTERN_CHARS_MAX: Final = 1_024
@@ -102,8 +101,3 @@ def _bad_pattern(message: str) -> TrimaranError:
         code="usage",
         hint="Write patterns as in a .gitignore file, like '*.tmp'.",
     )
-
-
-def pattern_of(path: str) -> str:
-    """Return the pattern that matches only this path of a folder, and what is below it."""
-    return "/" + re.sub(r"[\\*?\[\] ]", r"\\\g<0>", path)

@@ -7,7 +7,7 @@ entry that only a newer version understands, because this node must stop then.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -37,8 +37,7 @@ def decode(data: bytes) -> Entry | Refused:
     try:
         entry = _decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError, MemoryError) as error:
-        level = _level_in(data)
-        if level > LEVEL:
+        if (level := _level_in(data)) is not None and level > LEVEL:
             raise NewerLogError(level) from None
         return Refused(Code.MALFORMED, f"the bytes are no command: {str(error)[:200]}")
     if entry.level > LEVEL:
@@ -46,12 +45,10 @@ def decode(data: bytes) -> Entry | Refused:
     return entry
 
 
-def _level_in(data: bytes) -> int:
-    """Return the level in an entry that could not be decoded, or 0 when there is none."""
+def _level_in(data: bytes) -> int | None:
+    """Return the level in an entry that could not be decoded, if there is one."""
     try:
-        fields: Any = msgspec.msgpack.decode(data)
+        _command, _caller, _request_id, _request_hash, level, *_ = msgspec.msgpack.decode(data, type=list)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError, MemoryError):
-        return 0
-    if isinstance(fields, list) and len(fields) > 4 and type(fields[4]) is int:
-        return fields[4]
-    return 0
+        return None
+    return level if type(level) is int else None

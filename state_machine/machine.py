@@ -137,8 +137,11 @@ class StateMachine:
 
     def apply(self, commands: Sequence[bytes]) -> list[Outcome]:
         """Apply the commands of one log entry in order. Return one outcome for each."""
-        if self._replaced and next(self._replaced[-1], False) is False:
-            self._replaced.pop()
+        if self._replaced:
+            try:
+                next(self._replaced[-1])  # frees some of its rows
+            except StopIteration:
+                self._replaced.pop()
         return [self._apply(data) for data in commands]
 
     def freeze(self) -> StateSnapshot:
@@ -177,7 +180,7 @@ class StateMachine:
         key = request_key(entry.caller, entry.request_id)
         answered = requests.find(key)
         if answered is not None:
-            return requests.replay(answered, entry.request_hash, revision)
+            return answered.replay(entry.request_hash, revision)
         refused = self._check_request_time(entry, minted_ms)
         if refused is not None:
             return refused

@@ -21,9 +21,10 @@ from .rules.operators import is_listed
 from .state.rows import (
     File,
     Group,
+    GroupLink,
     Holding,
+    JoinRequest,
     LogEntry,
-    Member,
     Operator,
     OperatorAct,
     Revocation,
@@ -258,19 +259,19 @@ def _group_info(state: State, name: str, row: Group, caller: str) -> GroupInfo:
 
 def list_members(state: State, group: str) -> list[MemberInfo]:
     """Return the owner, the admins, then the other members. Within a role, the longest in that role come first."""
+    rows, roles = state.members.rows(group), ("owner", "admin", "member")
+    users = sorted(rows, key=lambda user: (roles.index(rows[user].role), rows[user].role_epoch))
+    return [MemberInfo(user, rows[user].role, rows[user].since_ms, rows[user].epoch) for user in users]
 
-    def order(item: tuple[str, Member]) -> tuple[int, int]:
-        return ("owner", "admin", "member").index(item[1].role), item[1].role_epoch
 
-    return [
-        MemberInfo(user, row.role, row.since_ms, row.epoch)
-        for user, row in sorted(state.members.rows(group).items(), key=order)
-    ]
+def _revision_of(item: tuple[str, JoinRequest | GroupLink]) -> int:
+    _, row = item
+    return row.revision
 
 
 def list_join_requests(state: State, group: str) -> list[RequestInfo]:
     """Return the open requests to join, the oldest first."""
-    rows = sorted(state.join_requests.rows(group).items(), key=lambda item: item[1].revision)
+    rows = sorted(state.join_requests.rows(group).items(), key=_revision_of)
     return [RequestInfo(user, row.requested_ms) for user, row in rows]
 
 
@@ -281,7 +282,7 @@ def join_request(state: State, group: str, user: str) -> RequestInfo | None:
 
 def list_group_links(state: State, group: str) -> list[GroupLinkInfo]:
     """Return the links with which people can still enter the group, the oldest first."""
-    rows = sorted(state.group_links.rows(group).items(), key=lambda item: item[1].revision)
+    rows = sorted(state.group_links.rows(group).items(), key=_revision_of)
     return [
         GroupLinkInfo(
             group_link_id(secret_hash),
@@ -307,8 +308,7 @@ def group_log(state: State, group: str) -> tuple[LogEntry, ...]:
 
 def list_files(state: State, group: str) -> list[FileInfo]:
     """Return all files of the group by name."""
-    rows = sorted(state.files.rows(group).items(), key=lambda item: item[0])
-    return [_file_info(state, group, name, row) for name, row in rows]
+    return [_file_info(state, group, name, row) for name, row in sorted(state.files.rows(group).items())]
 
 
 def show_file(state: State, group: str, name: str) -> FileInfo | None:
@@ -335,7 +335,9 @@ def _file_info(state: State, group: str, name: str, row: File) -> FileInfo:
     )
 
 
-def swarm_peers(state: State, group: str, name: str, manifest_id: str = "") -> list[SwarmPeerInfo] | None:
+def swarm_peers(
+    state: State, group: str, name: str, manifest_id: str | None = None
+) -> list[SwarmPeerInfo] | None:
     """Return the peers of one version of a file by id; None when there is no such version.
 
     Without `manifest_id`, the current version. Peers that were reported unreachable are left out.
@@ -350,9 +352,7 @@ def swarm_peers(state: State, group: str, name: str, manifest_id: str = "") -> l
     quarantined = state.quarantines.rows(group)
     return [
         _swarm_peer(state, peer_id, row, quarantined=peer_id in quarantined)
-        for peer_id, row in sorted(
-            state.holdings.rows(swarm_key(group, name, manifest_id)).items(), key=lambda item: item[0]
-        )
+        for peer_id, row in sorted(state.holdings.rows(swarm_key(group, name, manifest_id)).items())
         if not row.hidden
     ]
 
@@ -366,7 +366,7 @@ def _swarm_peer(state: State, peer_id: str, row: Holding, *, quarantined: bool) 
 def list_quarantine(state: State, group: str) -> list[SwarmPeerInfo]:
     """Return the quarantined peers of the group by id. `pieces` and `complete` are not set."""
     infos = []
-    for peer_id, quarantine in sorted(state.quarantines.rows(group).items(), key=lambda item: item[0]):
+    for peer_id, quarantine in sorted(state.quarantines.rows(group).items()):
         peer = state.peers.get(peer_id)
         user, addresses = ("", ()) if peer is None else (peer.user, peer.addresses)
         infos.append(SwarmPeerInfo(peer_id, user, addresses, 0, False, True, quarantine.witnesses))
@@ -415,8 +415,7 @@ def preview_announcement(state: State, announcement: Announcement) -> tuple[Anno
 
 
 def signing_keys(state: State) -> list[SigningKeyInfo]:
-    rows = sorted(state.signing_keys.items(), key=lambda item: item[0])
-    return [_signing_key(key_id, row) for key_id, row in rows]
+    return [_signing_key(key_id, row) for key_id, row in sorted(state.signing_keys.items())]
 
 
 def _signing_key(key_id: str, row: SigningKey) -> SigningKeyInfo:
@@ -445,7 +444,8 @@ def is_operator(state: State, key: str) -> bool:
 
 def operators(state: State) -> list[tuple[str, Operator]]:
     """Return all operators with their keys, also revoked ones, in the order in which they were added."""
-    return sorted(state.operators.items(), key=lambda item: (item[1].added_ms, item[0]))
+    by_time = sorted((row.added_ms, key, row) for key, row in state.operators.items())
+    return [(key, row) for _, key, row in by_time]
 
 
 def operator_acts(state: State) -> list[OperatorAct]:
@@ -459,9 +459,9 @@ def act_outcome(state: State, act: OperatorAct) -> Literal["done", "refused"] | 
     return None if is_done is None else "done" if is_done else "refused"
 
 
-def last_act_ms(state: State, action: str) -> int:
-    """Return when an operator last did this, among the kept acts; 0 if never."""
-    return max((act.at_ms for _, act in state.operator_acts.items() if act.action == action), default=0)
+def last_act_ms(state: State, action: str) -> int | None:
+    """Return when an operator last did this, among the kept acts; None if never."""
+    return max((act.at_ms for _, act in state.operator_acts.items() if act.action == action), default=None)
 
 
 # --- metrics ------------------------------------------------------------------------------------

@@ -65,7 +65,7 @@ class Direction:
             await self._changed.wait()
 
 
-class Link:
+class NetworkLink:
     """One listening port that leads to one target."""
 
     def __init__(self, name: str, target: tuple[str, int], seed: int) -> None:

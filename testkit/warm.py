@@ -50,6 +50,6 @@ def _enter(argv: list[str], environment: dict[str, str], folder: str, working_fo
     os.environ.update(environment)
     os.chdir(working_folder)
     sys.argv = ["trimaran", *argv]
-    from trimaran.cli.main import main
+    from trimaran_cli.cli.main import main
 
     main()

@@ -40,6 +40,10 @@ def test_a_scenario_gives_a_row_for_each_contender(scenario: Scenario, tmp_path:
     assert output.count("'last_seconds'") == (1 if only else len(scenario.contenders))
 
 
+def test_commands_are_timed(tmp_path: Path) -> None:
+    assert output_of(tmp_path, "benchmarks.commands --rounds 1").count("times") == 5
+
+
 def test_the_same_peers_download_again(tmp_path: Path) -> None:
     assert "median" in output_of(tmp_path, "benchmarks.rounds --mib 1 --leechers 1 --rounds 2")
 

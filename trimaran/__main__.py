@@ -1,4 +1,4 @@
-"""The beginning of the `trimaran` command and of `python -m trimaran`. It makes the module path safe, and calls `cli/`.
+"""The beginning of the `trimaran` command and of `python -m trimaran`. It makes the module path safe, and calls the program.
 
 Until then it imports only what Python has loaded already: any other name could be that of a downloaded file.
 """
@@ -10,8 +10,10 @@ import sys
 
 def main() -> None:
     _prefer_installed_modules()
-    from trimaran.cli.main import main as run_command
-
+    try:
+        from trimaran_cli.cli.main import main as run_command  # noqa: PLC0415
+    except KeyboardInterrupt:
+        sys.exit(130)
     run_command()
 
 

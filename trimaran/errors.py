@@ -1,146 +1,158 @@
-"""The error that a user gets for an exception: its message, its hint and its exit code.
+"""The errors of all verbs, and the one document in which they travel: to a client, to the page, and to `--json`.
 
-`cli/main.py` calls `user_error` for each exception that ends a command; the commands raise `usage_error`.
+    TrimaranError            anything unexpected, too (exit code 1)
+    ├── UsageError           an argument or a setting is wrong (2)
+    ├── NotFoundError        no such group, file or user (3)
+    ├── DeniedError          not signed in, or no right to do that (4)
+    ├── ConflictError        something else is in the way (5)
+    ├── UnavailableError     the trackers cannot answer now (6)
+    ├── UnfinishedError      the work stopped, and the same call continues it (7)
+    ├── IntegrityError       the bytes are not the right ones (8)
+    └── NoSpaceError         a disk is full (9)
 
-Owned here: usage errors, errors of a tracker node, and the crash log for exceptions that nobody foresaw. Left to
-others: refusals by trackers and errors of the operating system (`peer/errors.py`), mistakes in a command line
-(`cli/usage_errors.py`), printing (`output.py`). `docs/reference/exit-codes.md` lists the exit codes.
-
-The functions import what they need, so that `trimaran --help` starts quickly.
+Programs decide by the class or by `code`. The words of `message` and `hint` are for people, and may change.
 """
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import TYPE_CHECKING
+from enum import IntEnum
+from typing import Any, Final, Literal, Self
 
-from state_machine.hints import command_line
+from msgspec import Struct
 
-if TYPE_CHECKING:
-    from peer.api import TrimaranError
-
-
-def usage_error(message: str, hint: str = "") -> TrimaranError:
-    """An argument or setting is wrong, and nothing was done."""
-    from peer.api import Exit, TrimaranError
-
-    return TrimaranError(message, exit_code=Exit.USAGE, code="usage", hint=hint)
+Outcome = Literal["definite", "indefinite"]
 
 
-def user_error(error: BaseException, home: Path) -> TrimaranError:
-    """The error to print for any exception. One that nobody foresaw is written to a crash log in `home`."""
-    import asyncio
+class Exit(IntEnum):
+    """Exit codes, as `docs/reference/exit-codes.md` documents them."""
 
-    from cluster.client.errors import TrackerError
-    from peer.api import Exit, TrimaranError
-    from peer.errors import not_utf8, translate_system_error, translate_tracker_error
+    DONE = 0
+    UNEXPECTED = 1
+    USAGE = 2
+    NOT_FOUND = 3
+    DENIED = 4
+    CONFLICT = 5
+    CLUSTER_UNAVAILABLE = 6
+    UNFINISHED = 7
+    INTEGRITY = 8
+    NO_SPACE = 9
+    INTERRUPTED = 130
 
-    if isinstance(error, BaseExceptionGroup):
-        return user_error(_most_helpful(error), home)
-    if isinstance(error, TrimaranError):
+
+class TrimaranError(Exception):
+    """An error that the user can act on. As with `OSError`, the constructor returns the subclass for the exit code.
+
+    `message` says what happened, `outcome` whether the call may have taken effect ("indefinite"), and `hint` what to do
+    next. `details` are further lines, for example the names of all files that the error is about.
+    """
+
+    def __new__(cls, *_: Any, **named: Any) -> TrimaranError:
+        return super().__new__(_SUBCLASSES.get(named["exit_code"], cls) if cls is TrimaranError else cls)
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        exit_code: Exit,
+        code: str,
+        outcome: Outcome = "definite",
+        hint: str = "",
+        details: tuple[str, ...] = (),
+    ) -> None:
+        super().__init__(message)
+        self.message = message
+        self.exit_code = exit_code
+        self.code = code
+        self.outcome = outcome
+        self.hint = hint
+        self.details = details
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Let a worker of `multiprocessing` pass the error to its parent."""
+        return ErrorDocument.to_error, (ErrorDocument.of(self), self.exit_code)
+
+
+class UsageError(TrimaranError): ...
+
+
+class NotFoundError(TrimaranError): ...
+
+
+class DeniedError(TrimaranError): ...
+
+
+class ConflictError(TrimaranError): ...
+
+
+class UnavailableError(TrimaranError): ...
+
+
+class UnfinishedError(TrimaranError): ...
+
+
+class IntegrityError(TrimaranError): ...
+
+
+class NoSpaceError(TrimaranError): ...
+
+
+_SUBCLASSES: Final[dict[Exit, type[TrimaranError]]] = {
+    Exit.USAGE: UsageError,
+    Exit.NOT_FOUND: NotFoundError,
+    Exit.DENIED: DeniedError,
+    Exit.CONFLICT: ConflictError,
+    Exit.CLUSTER_UNAVAILABLE: UnavailableError,
+    Exit.UNFINISHED: UnfinishedError,
+    Exit.INTEGRITY: IntegrityError,
+    Exit.NO_SPACE: NoSpaceError,
+}
+
+
+class ErrorDocument(Struct, frozen=True, omit_defaults=True):
+    """A `TrimaranError` as data, without its exit code. Clients of all versions read it, so its fields stay."""
+
+    code: str
+    message: str
+    outcome: Outcome
+    hint: str
+    details: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, error: TrimaranError) -> Self:
+        texts = (error.message, error.hint, *error.details)  # paths in them may not be UTF-8
+        message, hint, *details = (text.encode("utf-8", "backslashreplace").decode() for text in texts)
+        return cls(error.code, message, error.outcome, hint, tuple(details))
+
+    def to_error(self, exit_code: Exit) -> TrimaranError:
+        error = TrimaranError(
+            self.message,
+            exit_code=exit_code,
+            code=self.code,
+            outcome=self.outcome,
+            hint=self.hint,
+            details=self.details,
+        )
+        for line in filter(None, (*self.details, self.hint)):
+            error.add_note(line)  # a traceback shows them
         return error
-    if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
-        return TrimaranError(
-            "Interrupted; progress is kept.",
-            exit_code=Exit.INTERRUPTED,
-            code="interrupted",
-            outcome="indefinite",
-            hint="Run the same command again to continue.",
-        )
-    if isinstance(error, TrackerError):
-        return translate_tracker_error(error)
-    if isinstance(error, UnicodeEncodeError):  # an argument that has to be sent to a tracker or a peer
-        return not_utf8(error)
-    if (of_node := _of_tracker_node(error)) is not None:
-        return of_node
-    if isinstance(error, OSError) and (known := translate_system_error(error)) is not None:
-        return known
-    return _crashed(error, home)
 
 
-def _most_helpful(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Of several exceptions: the first with a message for users, else the first."""
-    from peer.api import TrimaranError
-
-    leaves: list[BaseException] = []
-    waiting: list[BaseException] = [group]
-    while waiting:
-        each = waiting.pop(0)
-        if isinstance(each, BaseExceptionGroup):
-            waiting.extend(each.exceptions)
-        else:
-            leaves.append(each)
-    return next((each for each in leaves if isinstance(each, TrimaranError)), leaves[0])
+def usage_error(message: str, hint: str = "", *, code: str = "usage") -> TrimaranError:
+    """An argument or setting is wrong, and nothing was done."""
+    return TrimaranError(message, exit_code=Exit.USAGE, code=code, hint=hint)
 
 
-def _of_tracker_node(error: BaseException) -> TrimaranError | None:
-    """The error for an exception from creating, joining or running a node; None for any other exception."""
-    if not type(error).__module__.startswith("cluster."):
-        return None
-    from cluster.api.certificates import CertificateError
-    from cluster.node.errors import ConfigError, NodeConflictError, NodeError, SnapshotError
-    from cluster.service.authority import AuthorityError
-    from peer.api import Exit, TrimaranError
-    from peer.errors import sentence
-
-    message = sentence(str(error))
-    if isinstance(error, CertificateError):
-        return TrimaranError(
-            message,
-            exit_code=Exit.USAGE,
-            code="bad-certificate",
-            hint="Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
-        )
-    if isinstance(error, ConfigError):
-        has_no_node = error.field == "node_id"
-        return usage_error(
-            message,
-            f"Name an existing node's data folder with --data-dir. To make a new node: {command_line('tracker init', data_dir='DIR', node_id='ID')}"
-            if has_no_node
-            else "",
-        )
-    if isinstance(error, AuthorityError):
-        if error.denied:
-            return TrimaranError(message, exit_code=Exit.DENIED, code="denied", hint=error.hint)
-        return usage_error(message, error.hint)
-    if isinstance(error, NodeConflictError):
-        return TrimaranError(message, exit_code=Exit.CONFLICT, code="conflict", hint=error.hint)
-    if isinstance(error, SnapshotError):
-        return usage_error(message, "Nothing was changed. Name the file of another snapshot.")
-    if isinstance(error, NodeError):
-        return TrimaranError(
-            message,
-            exit_code=Exit.UNEXPECTED,
-            code="node-stopped",
-            hint="Every change that the node acknowledged is kept in its data folder.",
-        )
-    return None
+def not_utf8(error: UnicodeEncodeError) -> TrimaranError:
+    return usage_error(
+        f"{error.object[:300]!r} is not valid UTF-8.", "Rename it, or choose another.", code="not-utf8"
+    )
 
 
-def _crashed(error: BaseException, home: Path) -> TrimaranError:
-    """Writes the traceback to a file in `home`, or in /tmp when `home` cannot be written."""
-    import traceback
-    from datetime import UTC, datetime
-
-    from cluster.api.safe_logs import without_secrets
-    from peer.api import Exit, TrimaranError
-
-    details = without_secrets("".join(traceback.format_exception(error)))
-    name = f"crash-{datetime.now(UTC):%Y%m%dT%H%M%S%fZ}.log"
-    hint = "No crash log could be written."
-    for folder in (home, Path("/tmp")):  # noqa: S108 - see above
-        try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (folder / name).touch(mode=0o600, exist_ok=False)
-            (folder / name).write_text(details, encoding="utf-8", errors="backslashreplace")
-        except OSError:
-            continue
-        hint = f"The details are in {folder / name}; please report them."
-        break
+def interrupted() -> TrimaranError:
     return TrimaranError(
-        f"Something unexpected happened ({type(error).__name__}).",
-        exit_code=Exit.UNEXPECTED,
-        code="unexpected",
+        "Interrupted; progress is kept.",
+        exit_code=Exit.INTERRUPTED,
+        code="interrupted",
         outcome="indefinite",
-        hint=hint,
+        hint="Run the same command again to continue.",
     )

@@ -5,6 +5,8 @@ The commands, the menu and the demo print with it.
 
 from __future__ import annotations
 
+from datetime import datetime
+
 
 def format_size(size_bytes: float) -> str:
     """`1.4 GiB`"""
@@ -42,3 +44,9 @@ def printable(text: str) -> str:
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text
     )
+
+
+def format_time(time: str | datetime) -> str:
+    """`25 Dec 2026, 14:03` in the local time zone. A text is in the form of RFC 3339."""
+    local = (datetime.fromisoformat(time) if isinstance(time, str) else time).astimezone()
+    return f"{local.day} {local:%b %Y, %H:%M}"

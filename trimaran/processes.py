@@ -1,7 +1,5 @@
-"""Commands that run in the background of the menu and of the demo: trackers and peers.
-
-`menu/background.py` and `demo/network.py` start and stop them. The methods block. Callers on an event loop call
-`wait_until_ready` and `stop` in a thread.
+"""Processes of Trimaran that a client starts: the background peer, a helper for one call, and the processes of the menu
+and the demo. All functions block.
 """
 
 from __future__ import annotations
@@ -12,18 +10,20 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-import orjson
+import msgspec
 
-from cluster.api.child_processes import child_options, module_command
-from peer.api import Exit, TrimaranError
-from state_machine.hints import shell_line
+from trimaran.child_processes import child_options, module_command
+from trimaran.errors import ErrorDocument, Exit, TrimaranError, usage_error
+from trimaran.hints import option_words, shell_line
+from trimaran.home import BACKGROUND_LOG, is_kept_running, lock_holder
+from trimaran.settings import HomeOptions
 
-READY_SECONDS_MAX = 30.0
+READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 5.0
 
 
@@ -37,15 +37,20 @@ class BackgroundCommand:
         self._arguments = arguments
         self._log = log
         self.ready: dict[str, Any] = {}  # the document
-        with log.open("ab") as stderr:
-            os.fchmod(stderr.fileno(), 0o600)
-            self._process = subprocess.Popen(  # noqa: S603 - our own command
-                module_command("trimaran", *arguments, "--json"),
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=stderr,
-                **child_options(environment),
-            )
+        try:
+            log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with log.open("ab") as stderr:
+                os.fchmod(stderr.fileno(), 0o600)
+                self._log_start = stderr.tell()
+                self._process = _start(
+                    [*arguments, "--json"], environment, subprocess.DEVNULL, subprocess.PIPE, stderr
+                )
+        except OSError as error:
+            raise usage_error(
+                f"{log} cannot be written: {error.strerror}.",
+                "Choose a home that you may write to.",
+                code="home-unusable",
+            ) from error
 
     @property
     def pid(self) -> int:
@@ -55,21 +60,21 @@ class BackgroundCommand:
     def is_alive(self) -> bool:
         return self._process.poll() is None
 
-    def wait_until_ready(self) -> dict[str, Any]:
-        """The document that the command prints when it is ready.
+    def wait_until_ready(self, *, leaves: bool = False) -> dict[str, Any]:
+        """The document that the command prints when it is ready. One that `leaves` goes on in another process.
 
-        Raises `TrimaranError` if the command ends or takes too long. It is stopped then.
+        Raises the command's own `TrimaranError` if it ends, and another if it takes too long. It is stopped then.
         """
+        assert self._process.stdout is not None
         try:
-            self.ready = orjson.loads(self._first_line())
-        except orjson.JSONDecodeError:
+            self.ready = msgspec.json.decode(self._first_line(self._process.stdout.fileno()))
+        except msgspec.DecodeError:
             self.stop()
-            raise TrimaranError(
-                f"`{shell_line('trimaran', *self._arguments[:2])}` did not start: {self._last_error()}",
-                exit_code=Exit.UNEXPECTED,
-                code="not-started",
-                hint=f"Its log is {self._log}.",
-            ) from None
+            raise self._last_error() from None
+        finally:
+            if leaves:
+                self._process.stdout.close()
+                self._process.wait()
         return self.ready
 
     def kill(self) -> None:
@@ -89,50 +94,91 @@ class BackgroundCommand:
                 os.killpg(self.pid, signal.SIGKILL)
             self._process.wait()
 
-    def _first_line(self) -> bytes:
-        assert self._process.stdout is not None
+    def _first_line(self, stdout: int) -> bytes:
         deadline = time.monotonic() + READY_SECONDS_MAX
+        readable = select.poll()  # `select.select` fails in a program that has many files open
+        readable.register(stdout, select.POLLIN)
         line = b""
-        while not line.endswith(b"\n"):
-            seconds_left = max(0.0, deadline - time.monotonic())
-            readable, _, _ = select.select([self._process.stdout], [], [], seconds_left)
-            part = os.read(self._process.stdout.fileno(), 65536) if readable else b""
-            if not part:
+        while b"\n" not in line and readable.poll(max(0.0, deadline - time.monotonic()) * 1000):
+            if not (part := os.read(stdout, 65536)):
                 break
             line += part
         return line.partition(b"\n")[0]
 
-    def _last_error(self) -> str:
-        """The message of the last error in the log, else the log's last line."""
-        lines = self._log.read_text(errors="replace").strip().splitlines()
-        for line in reversed(lines):
-            with suppress(orjson.JSONDecodeError, KeyError, TypeError):
-                return str(orjson.loads(line)["error"]["message"])
-        return lines[-1] if lines else "it printed no error."
+    def _last_error(self) -> TrimaranError:
+        with suppress(OSError), self._log.open("rb") as log:
+            log.seek(self._log_start)
+            for line in reversed(log.readlines()):
+                with suppress(ValueError, KeyError):
+                    return msgspec.json.decode(line, type=dict[str, ErrorDocument])["error"].to_error(
+                        Exit(self._process.returncode)
+                    )
+        return TrimaranError(
+            f"`{shell_line('trimaran', *self._arguments[:2])}` did not start.",
+            exit_code=Exit.UNEXPECTED,
+            code="not-started",
+            hint=f"Its log is {self._log}.",
+        )
 
 
-def free_base_port(first: int) -> int:
-    """A port for `tracker local --nodes 3`: this port, the next two, and those 100 above are free on all interfaces."""
-    for base in range(first, first + 10_000, 10):
-        if all(_is_free(base + node + offset) for node in range(3) for offset in (0, 100)):
-            return base
-    raise TrimaranError("No free ports were found.", exit_code=Exit.UNEXPECTED, code="no-ports")
+def start_peer(options: HomeOptions, listen: str | None = None) -> None:
+    """Start the background peer of a home, and wait until it serves. Raises TrimaranError.
+
+    It is no child of this process. It ends when it has nothing to do, unless `start` has marked the home.
+    """
+    home = options.home_folder
+    BackgroundCommand(
+        *("peer", "run", "--on-demand", *option_words(listen=listen)),
+        log=home / BACKGROUND_LOG,
+        environment=options.cluster_environment() | {"TRIMARAN_HOME": str(home)},
+    ).wait_until_ready(leaves=True)
 
 
-def free_port(first: int, *, also_above: int = 0) -> int:
-    """The first port from this one on that is free on all interfaces, and so is the port `also_above` higher."""
-    for port in range(first, first + 100):
-        if _is_free(port) and _is_free(port + also_above):
-            return port
-    raise TrimaranError("No free port was found.", exit_code=Exit.UNEXPECTED, code="no-ports")
+def restart_peer(options: HomeOptions) -> None:
+    """Start the background peer again if the user wants one, and it has ended."""
+    if is_kept_running(options.home_folder) and lock_holder(options.home_folder) is None:
+        start_peer(options)
 
 
-def _is_free(port: int) -> bool:
-    for host in ("127.0.0.1", ""):  # on macOS, a program on one of the two does not hinder binding the other
-        with socket.socket() as attempt:
-            attempt.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                attempt.bind((host, port))
-            except OSError:
-                return False
-    return True
+@contextmanager
+def helper_process(options: HomeOptions) -> Iterator[socket.socket]:
+    """Run a process that performs one call. Yields the socket to it. Raises TrimaranError."""
+    ca, config = (
+        str(Path(path).expanduser().absolute()) if path else None for path in (options.ca, options.config)
+    )
+    words = option_words(
+        home=options.home_folder,
+        trackers=options.trackers or None,
+        ca=ca,
+        insecure=options.insecure,
+        config=config,
+    )
+    ours, theirs = socket.socketpair()
+    ours.settimeout(None)
+    with ours:
+        with theirs:
+            process = _start(["peer", "answer", *words], None, theirs, subprocess.DEVNULL, subprocess.DEVNULL)
+        try:
+            yield ours
+        finally:
+            ours.close()
+            process.wait()  # it may have locked the home
+
+
+def _start(
+    arguments: Sequence[str], environment: Mapping[str, str] | None, stdin: Any, stdout: Any, stderr: Any
+) -> subprocess.Popen[bytes]:
+    try:
+        return subprocess.Popen(  # noqa: S603 - our own command
+            module_command("trimaran", *arguments),
+            stdin=stdin,
+            stdout=stdout,
+            stderr=stderr,
+            **child_options(environment),
+        )
+    except OSError as error:
+        raise TrimaranError(
+            f"No process could be started: {error}. Nothing was done.",
+            exit_code=Exit.UNEXPECTED,
+            code="not-started",
+        ) from error

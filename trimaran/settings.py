@@ -1,184 +1,115 @@
-"""Options that the command line does not name: read from the environment, then from the settings file.
-
-The parser calls `fill_options` for each command line, and the menu calls `default_options`. Commands that sign in
-write the trackers to the file with `save_trackers`.
+"""The home and the cluster that a client uses: from its arguments, then from the environment, then from the settings file.
 
 The option `--base-port` is `TRIMARAN_BASE_PORT` in the environment, and `base_port` or `base-port` in the file.
 The file is TOML, and is named by `--config` or `TRIMARAN_CONFIG`; otherwise it is `config.toml` in the home.
+`peer/home/settings_file.py` writes it.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
-from dataclasses import replace
+import tomllib
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from cyclopts import Token
-
-from .common_options import CommonOptions, home_folder, kept_ca
-from .errors import usage_error
-
-if TYPE_CHECKING:
-    from cyclopts import App, ArgumentCollection
+from trimaran.errors import usage_error
+from trimaran.home import home_folder, kept_ca
+from trimaran.ownership import refuse_foreign_home, refuse_planted
+from trimaran.values import parse_urls
 
 # All keys that the file may hold: the options of all commands. A test compares them with the commands.
 FILE_KEYS = frozenset(
-    [
-        "address",
-        "advertise",
-        "algorithm",
-        "all",
-        "ask",
-        "at_login",
-        "base_port",
-        "ca",
-        "ca_key",
-        "checksum",
-        "count",
-        "data_dir",
-        "dht",
-        "dht_nodes",
-        "down",
-        "exclude",
-        "file",
-        "for",
-        "from_now",
-        "group",
-        "guest_cert",
-        "guest_key",
-        "guest_url",
-        "guests",
-        "home",
-        "http",
-        "http_listen",
-        "if_needed",
-        "insecure",
-        "interval_seconds",
-        "invitation",
-        "join",
-        "json",
-        "keep",
-        "key_fingerprint",
-        "kill",
-        "lan",
-        "lift",
-        "limit",
-        "list",
-        "listen",
-        "log_level",
-        "map_port",
-        "max_size",
-        "metalink",
-        "name",
-        "node_id",
-        "new_ca",
-        "new_link",
-        "nodes",
-        "only",
-        "operator",
-        "output",
-        "password_stdin",
-        "peers",
-        "picture",
-        "port",
-        "print",
-        "quiet",
-        "raft",
-        "raft_listen",
-        "replace",
-        "revoke",
-        "room",
-        "seed",
-        "torrent",
-        "tracker",
-        "trackers",
-        "up",
-        "uses",
-        "valid_seconds",
-        "watch",
-        "with_keys",
-        "without_trackers",
-    ]
+    """
+    address advertise algorithm all ask at_login base_port ca ca_key checksum count data_dir dht dht_nodes
+    down exclude file for from_now group guest_cert guest_key guest_url guests home http http_listen
+    if_needed insecure interval_seconds invitation join json keep key_fingerprint kill lan lift limit list
+    listen log_level map_port max_size metalink name node_id new_ca new_link nodes only operator output
+    password_stdin peers picture port print quiet raft raft_listen replace revoke room seed torrent
+    tracker trackers up uses valid_seconds watch with_keys without_trackers
+    """.split()  # noqa: SIM905 - easier to read than a word on each line
 )
 # Options that count only on the command line. A forgotten setting must not answer a question for the user.
-COMMAND_LINE_ONLY = frozenset({"yes"})
+COMMAND_LINE_ONLY = frozenset({"on_demand", "shell", "yes"})
 # Paths of keys, certificates and further settings. A relative one begins at the settings file, not at the current folder.
-_PATH_KEYS = frozenset({"ca", "ca_key", "data_dir", "guest_cert", "guest_key", "home", "operator"})
+PATH_KEYS = frozenset({"ca", "ca_key", "data_dir", "guest_cert", "guest_key", "home", "operator"})
 _TRUE = frozenset({"1", "true", "yes", "on", "y", "t"})
 
 
-def fill_options(_app: App, _commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
-    """Give a value to each option that the command line does not name. Cyclopts calls this before it converts types."""
-    from peer.ownership import refuse_planted
+@dataclass(frozen=True, kw_only=True)
+class HomeOptions:
+    """A home and its cluster, as the user wrote them. An empty text is an option that was not given."""
 
-    by_name = {argument.name: argument for argument in arguments}
+    home: str = ""
+    trackers: str = ""  # URLs, with commas between them
+    ca: str = ""
+    insecure: bool = False
+    config: str = ""
 
-    def value_of(option: str) -> str:
-        tokens = by_name[option].tokens if option in by_name else []
-        return tokens[-1].value if tokens else from_environment(option)
+    @property
+    def home_folder(self) -> Path:
+        return home_folder(self.home)
 
-    table = read_file(value_of("--config"), value_of("--home"))
-    for argument in arguments:
-        if argument.tokens or not argument.name.startswith("--") or not argument.parse:
-            continue
-        variable = _variable(argument.name)
-        key = argument.name.removeprefix("--").replace("-", "_")
-        if key in COMMAND_LINE_ONLY:
-            continue
-        if variable in os.environ:
-            argument.append(Token(keyword=variable, value=os.environ[variable], source="environment"))
-        elif key in table:
-            argument.append(Token(keyword=key, value=_as_text(table[key]), source="file"))
-    for key in _PATH_KEYS:
-        if (option := f"--{key.replace('_', '-')}") in by_name and (path := value_of(option)):
-            refuse_planted(Path(path))
+    @property
+    def tracker_urls(self) -> tuple[str, ...]:
+        return parse_urls(self.trackers, insecure=self.insecure)
+
+    @property
+    def ca_file(self) -> Path | None:
+        """The named CA, else the one that the home keeps. None without certificates, or for an authority of the system."""
+        if self.ca:
+            return Path(self.ca).expanduser().absolute()
+        kept = kept_ca(self.home_folder)
+        return kept if kept.exists() and not self.insecure else None
+
+    def cluster_environment(self) -> dict[str, str]:
+        """Environment variables that make another `trimaran` process use the same cluster."""
+        variables = {"TRIMARAN_TRACKERS": ",".join(self.tracker_urls), "TRIMARAN_CA": str(self.ca_file or "")}
+        return {name: value for name, value in variables.items() if value} | (
+            {"TRIMARAN_INSECURE": "1"} if self.insecure else {}
+        )
 
 
-def default_options() -> CommonOptions:
-    """The common options for the menu, which has no command line: from the environment and the settings file."""
+def default_options(*, home: str = "", trackers: str = "", ca: str = "") -> HomeOptions:
+    """These options, and the others from the environment and the settings file. Raises TrimaranError."""
     config = from_environment("--config")
-    table = read_file(config, from_environment("--home"))
+    table = read_file(config, home or from_environment("--home"))
 
     def value_of(key: str) -> str:
-        return os.environ.get(_variable(key), _as_text(table.get(key, "")))
+        return os.environ.get(variable_of(key), as_text(table.get(key, "")))
 
-    return CommonOptions(
-        home=value_of("home"),
-        trackers=value_of("trackers"),
-        ca=value_of("ca"),
+    if ca := ca or value_of("ca"):
+        refuse_planted(Path(ca))
+    return HomeOptions(
+        home=str(home_folder(home or value_of("home"))),  # absolute: the program may change its folder later
+        trackers=trackers or value_of("trackers"),
+        ca=ca and str(Path(ca).expanduser().absolute()),
         insecure=is_true(value_of("insecure")),
-        config=config,
+        config=config and str(Path(config).expanduser().absolute()),
     )
 
 
-def options_of_home(home: Path, like: CommonOptions) -> CommonOptions:
-    """The options for another home, with the trackers of its settings file. Output is as with `like`."""
-    trackers = _as_text(read_file("", str(home)).get("trackers", ""))
-    return CommonOptions(home=str(home), trackers=trackers, json=like.json, quiet=like.quiet)
+def options_of_home(home: Path) -> HomeOptions:
+    """The options that a home's own settings file gives."""
+    saved = read_file("", str(home))
+    return HomeOptions(
+        home=str(home),
+        trackers=as_text(saved.get("trackers", "")),
+        ca=saved.get("ca", ""),
+        insecure=is_true(as_text(saved.get("insecure", ""))),
+    )
 
 
-def uses_cluster_of_home(common: CommonOptions) -> bool:
-    """Whether the home's own settings chose the cluster, and not an option or the environment."""
-    if common.config or from_environment("--trackers") or from_environment("--ca") or not common.trackers:
-        return False
-    return common.trackers == options_of_home(common.home_folder, common).trackers
-
-
-def is_cluster_of_home(common: CommonOptions) -> bool:
-    """Whether the options lead to the cluster in the home's settings, at any address. True if those name none yet."""
-    saved = read_file("", common.home)
-    own_cas = [Path(each) for each in (saved.get("ca"), kept_ca(common.home_folder)) if each]
-    if own := [each.read_bytes() for each in own_cas if each.exists()]:
-        return common.ca_file is not None and common.ca_file.read_bytes() in own
-    urls = replace(common, trackers=_as_text(saved.get("trackers", ""))).tracker_urls
-    return not urls or set(common.tracker_urls) <= set(urls)
+def uses_cluster_of_home(options: HomeOptions) -> bool:
+    """Whether the options name the cluster as the home's own settings do, and not by another file or other addresses."""
+    own = options_of_home(options.home_folder)
+    is_named_alike = (options.tracker_urls, options.ca_file) == (own.tracker_urls, own.ca_file)
+    return bool(options.trackers) and not options.config and is_named_alike
 
 
 def from_environment(option: str) -> str:
     """The value of an option in the environment, or an empty text."""
-    return os.environ.get(_variable(option), "")
+    return os.environ.get(variable_of(option), "")
 
 
 def is_true(text: str) -> bool:
@@ -187,10 +118,6 @@ def is_true(text: str) -> bool:
 
 def read_file(config: str, home: str) -> dict[str, Any]:
     """The settings file as a table whose keys have underscores. It may be missing unless `config` names it."""
-    import tomllib
-
-    from peer.ownership import refuse_foreign_home, refuse_planted
-
     refuse_foreign_home(home_folder(home))
     if config:
         refuse_planted(Path(config))
@@ -214,108 +141,23 @@ def read_file(config: str, home: str) -> dict[str, Any]:
             f"The settings file {path} has an unknown setting “{unknown[0]}”.",
             "Settings have the names of the options: trackers, ca, home, listen, ...",
         )
-    for key in _PATH_KEYS & settings.keys():
+    for key in PATH_KEYS & settings.keys():
         if settings[key]:
-            settings[key] = str(path.absolute().parent / Path(_as_text(settings[key])).expanduser())
+            settings[key] = str(path.absolute().parent / Path(as_text(settings[key])).expanduser())
     if settings.get("home") and not home:
         refuse_foreign_home(Path(settings["home"]))
     return settings
 
 
-def save_trackers(common: CommonOptions) -> Path | None:
-    """Write the trackers to the home's settings file, so that later commands need no `--trackers`.
-
-    Also copies the CA's certificate into the home. Returns the file, or None when it names trackers already.
-    """
-    from cluster.api.durable_files import write_durably
-
-    if not common.tracker_urls or "trackers" in read_file("", common.home):
-        return None
-    ca, kept = common.ca_file, kept_ca(common.home_folder)
-    if ca is not None and ca != kept:
-        write_durably(kept, ca.read_bytes())
-    lines = [f"trackers = [{', '.join(_quoted(url) for url in common.tracker_urls)}]"]
-    return _add_lines(common, [*lines, "insecure = true"] if common.insecure else lines)
-
-
-def save_new_addresses(common: CommonOptions) -> bool:
-    """Add the addresses in the options to the settings file, if they are new ones of its cluster. Return whether they are."""
-    saved = options_of_home(common.home_folder, common).tracker_urls
-    ca, kept = common.ca_file, kept_ca(common.home_folder)
-    is_same_cluster = ca is not None and kept.exists() and ca.read_bytes() == kept.read_bytes()
-    if not is_same_cluster or set(common.tracker_urls) <= set(saved):
-        return False
-    replace_trackers(replace(common, trackers=",".join(dict.fromkeys([*common.tracker_urls, *saved]))))
-    return True
-
-
-def replace_trackers(common: CommonOptions) -> None:
-    """Write other addresses of the same trackers to the settings file, if it names trackers."""
-    _replace_setting(common, "trackers", f"[{', '.join(_quoted(url) for url in common.tracker_urls)}]")
-
-
-def _replace_setting(common: CommonOptions, name: str, value: str) -> bool:
-    """Replace a setting, which may span lines, and keep the rest of the file. Return whether the file had it."""
-    import tomllib
-
-    path = common.home_folder / "config.toml"
-    lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
-    for start, line in enumerate(lines):
-        if line.partition("=")[0].strip(" \t\"'") == name:
-            for end in range(start + 1, len(lines) + 1):
-                with suppress(tomllib.TOMLDecodeError):  # the value goes on in the next line
-                    tomllib.loads("\n".join(lines[start:end]))
-                    _write(path, "\n".join([*lines[:start], f"{name} = {value}", *lines[end:], ""]))
-                    return True
-    return False
-
-
-def save_listen(common: CommonOptions, listen: str) -> None:
-    """Write the peer's address to the home's settings file, so that it has the same port at every start."""
-    if not _replace_setting(common, "listen", _quoted(listen)):
-        _add_lines(common, [f"listen = {_quoted(listen)}"])
-
-
-def save_map_port(common: CommonOptions) -> None:
-    """Write to the home's settings file that the peer asks the router for a port, unless the file says something on it."""
-    if "map_port" not in read_file("", common.home):
-        _add_lines(common, ["map_port = true"])
-
-
-def _add_lines(common: CommonOptions, lines: list[str]) -> Path:
-    """Add settings to the home's settings file. Returns the file."""
-    path = common.home_folder / "config.toml"
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if path.exists():
-        before = path.read_text(encoding="utf-8")
-    else:
-        before = "# Written by Trimaran. Options and environment variables override this file."
-    _write(path, "\n".join([before.removesuffix("\n"), *lines, ""]))
-    return path
-
-
-def _write(path: Path, text: str) -> None:
-    """Replace the settings file at once, so that neither a crash nor another command finds it empty."""
-    from cluster.api.durable_files import write_durably
-
-    write_durably(path.resolve(), text.encode(), mode=0o600)
-
-
-def _variable(option: str) -> str:
+def variable_of(option: str) -> str:
     """`--base-port` as `TRIMARAN_BASE_PORT`."""
     return "TRIMARAN_" + option.lstrip("-").replace("-", "_").upper()
 
 
-def _as_text(value: object) -> str:
+def as_text(value: object) -> str:
     """A TOML value as it would stand on the command line."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, list):
-        return ",".join(_as_text(each) for each in value)
+        return ",".join(as_text(each) for each in value)
     return str(value)
-
-
-def _quoted(text: str) -> str:
-    """The text as a TOML string."""
-    escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return f'"{escaped}"'

@@ -1,16 +1,18 @@
 """Values that people type: rates, URLs, addresses, and names of shared files.
 
-The commands parse their arguments with it. Each function raises a usage error that shows how to write the value.
+Each function raises a usage error that shows how to write the value.
 """
 
 from __future__ import annotations
 
 import re
 import unicodedata
+from enum import Enum, auto
+from urllib.parse import urlsplit
 
-from state_machine.hints import command_line
-
-from .errors import usage_error
+from trimaran.errors import usage_error
+from trimaran.hints import command_line
+from trimaran.reports import RATE_MAX
 
 _RATE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmg]?)(?:i?b)?(?:/s)?", re.IGNORECASE)
 _RATE_UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
@@ -22,8 +24,6 @@ _SIZE_UNITS = _RATE_UNITS | {"t": 1 << 40}
 
 def parse_rate(text: str) -> int:
     """`20M` in bytes per second. K, M and G are powers of 1024, as in aria2c; 0 is unlimited."""
-    from peer.api import RATE_MAX
-
     match = _RATE.fullmatch(text.strip())
     if match is None:
         raise usage_error(
@@ -54,8 +54,6 @@ def parse_time(text: str) -> int:
 
 def parse_urls(text: str, *, insecure: bool = False) -> tuple[str, ...]:
     """The distinct URLs in `host:7000,https://other:7000/`, without trailing slashes."""
-    from urllib.parse import urlsplit
-
     urls: list[str] = []
     for part in (each.strip().rstrip("/") for each in text.split(",")):
         if not part:
@@ -111,3 +109,31 @@ def parse_path_in_group(text: str) -> tuple[str, str, str]:
     group, slash, rest = text.partition("/")
     name, _, path = rest.partition("/")
     return *parse_shared_name(f"{group}{slash}{name}"), path.strip("/")
+
+
+def pattern_of(path: str) -> str:
+    """Return the pattern that matches only this path of a folder, and what is below it."""
+    return "/" + re.sub(r"[\\*?\[\] ]", r"\\\g<0>", path)
+
+
+class Source(Enum):
+    """What `get` can download."""
+
+    IN_GROUP = auto()  # GROUP/NAME
+    FILE_LINK = auto()  # a link that `send` made
+    TORRENT = auto()  # a magnet link or a torrent file
+
+
+def source_of(text: str) -> Source:
+    """The kind of an argument of `get`. `DIR/x.torrent` is a file in a group, `./DIR/x.torrent` is not."""
+    if "/join#" in text:
+        raise usage_error(
+            "That is a link to a group, not to a file.",
+            f"To get its files, first enter the group: {command_line('join')}",
+        )
+    if text.lstrip(" <\"'").startswith("trimaran:"):
+        return Source.FILE_LINK
+    is_path = "/" not in text or text.startswith(("/", "./", "../", "~"))
+    if text.startswith("magnet:") or (is_path and text.endswith(".torrent")):
+        return Source.TORRENT
+    return Source.IN_GROUP

@@ -10,8 +10,7 @@ import time
 from pathlib import Path
 
 from benchmarks.contenders.ssh import Rsync
-from benchmarks.contenders.trimaran import GROUP, Trimaran, ignore
-from peer.session.local import open_session
+from benchmarks.contenders.trimaran import Trimaran
 
 
 class TrimaranOneByOne(Trimaran):
@@ -20,19 +19,16 @@ class TrimaranOneByOne(Trimaran):
 
     async def get_all(self) -> list[float]:
         work = self.work
-        giver, taker = [await open_session(self.settings(home)) for home in self.homes]
+        giver, taker = self.homes
         begun = time.monotonic()
         for path in files_of(work.source):
             name = "-".join(path.relative_to(work.source).parts)
-            await giver.share(path, GROUP, name, replace=False, algorithm="sha256", on_progress=ignore)
+            await self.share(giver, path, name)
             folder = work.folder / "leecher-0" / work.source.name / path.relative_to(work.source).parent
             folder.mkdir(parents=True, exist_ok=True)
-            await taker.get(GROUP, name, folder, down_bytes_per_second=0, checksum=False, on_progress=ignore)
+            await self.get(taker, name, folder)
             (folder / name).rename(folder / path.name)
-        seconds = time.monotonic() - begun
-        for session in (giver, taker):
-            await session.close()
-        return [seconds]
+        return [time.monotonic() - begun]
 
     def targets(self) -> list[Path]:
         return [self.work.folder / "leecher-0" / self.work.source.name]

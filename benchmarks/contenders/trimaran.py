@@ -5,16 +5,18 @@ from __future__ import annotations
 
 import asyncio
 import time
+from itertools import starmap
 from pathlib import Path
+from typing import Literal
 
 from benchmarks.contenders.contender import Contender, Run
-from peer.api import PeerSession, PeerSettings, Progress
-from peer.session.local import open_session
+from peer.verbs.host import call_peer
 from testkit.network_namespaces import Host
 from testkit.peers.processes import Peer
 from testkit.ports import free_ports
 from testkit.processes import wait_until
 from testkit.trackers.processes import Trackers
+from trimaran.settings import HomeOptions
 
 GROUP, NAME = "bench", "it"
 
@@ -22,7 +24,7 @@ GROUP, NAME = "bench", "it"
 class Trimaran(Contender):
     name = "trimaran"
     insecure = False
-    algorithm = "sha256"
+    algorithm: Literal["sha256", "blake3"] = "sha256"
     shared_as = NAME
 
     @staticmethod
@@ -79,24 +81,16 @@ class Trimaran(Contender):
         else:
             await peer.start("--listen", f"{host.address}:0")
 
-    def settings(self, home: Path) -> PeerSettings:
-        return PeerSettings(home=home, trackers=tuple(self._urls), ca=self._ca, insecure=self.insecure)
+    async def share(self, home: Path, path: Path, name: str) -> None:
+        options = HomeOptions(home=str(home))
+        await call_peer(options, lambda peer: peer.share(path, GROUP, name=name, algorithm=self.algorithm))
+
+    async def get(self, home: Path, name: str, folder: Path) -> None:
+        await call_peer(HomeOptions(home=str(home)), lambda peer: peer.get(f"{GROUP}/{name}", folder))
 
     async def share_all(self) -> None:
-        work = self.work
-        sessions = [await open_session(self.settings(home)) for home in self.homes[: len(work.seeders)]]
-        for session in sessions:
-            assert session.is_remote, "the benchmark's peer does not run"
-            await session.share(
-                work.source,
-                GROUP,
-                self.shared_as,
-                replace=False,
-                algorithm=self.algorithm,
-                on_progress=ignore,
-            )
-        for session in sessions:
-            await session.close()
+        for home in self.homes[: len(self.work.seeders)]:
+            await self.share(home, self.work.source, self.shared_as)
 
     def go(self) -> Run:
         before = self.cpu_seconds()
@@ -107,25 +101,14 @@ class Trimaran(Contender):
 
     async def get_all(self) -> list[float]:
         work = self.work
-        sessions = [await open_session(self.settings(home)) for home in self.homes[len(work.seeders) :]]
         begun = time.monotonic()
 
-        async def get(session: PeerSession, number: int) -> float:
-            folder = work.folder / f"leecher-{number}"
-            folder.mkdir(exist_ok=True)
-            await session.get(
-                GROUP, self.shared_as, folder, down_bytes_per_second=0, checksum=False, on_progress=ignore
-            )
+        async def get(number: int, home: Path) -> float:
+            await self.get(home, self.shared_as, work.folder / f"leecher-{number}")
             return time.monotonic() - begun
 
-        try:
-            async with asyncio.timeout(work.seconds_max):
-                return await asyncio.gather(
-                    *(get(session, number) for number, session in enumerate(sessions))
-                )
-        finally:
-            for session in sessions:
-                await session.close()
+        async with asyncio.timeout(work.seconds_max):
+            return await asyncio.gather(*starmap(get, enumerate(self.homes[len(work.seeders) :])))
 
     def share_next(self, source: Path) -> None:
         """Another file for another `go`, of the same peers."""
@@ -144,7 +127,3 @@ class TrimaranBlake3(Trimaran):
 class TrimaranInsecure(Trimaran):
     name = "trimaran --insecure"
     insecure = True
-
-
-def ignore(_: Progress) -> None:
-    return

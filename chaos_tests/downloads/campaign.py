@@ -20,12 +20,12 @@ from pathlib import Path
 from typing import Final
 
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
-from peer.api import TrimaranError
 from peer.bitfield import PieceSet, indices_of
 from peer.manifest import FileEntry, Layout, Manifest, piece_digest
 from peer.storage.completion import move_to_target
 from peer.storage.part_store import DiskError, PartAwayError, PartStore, new_part_paths
 from peer.storage.verification import same_content
+from trimaran.errors import TrimaranError
 
 FAULTS_MAX: Final = 12
 PIECES_PER_STEP_MAX: Final = 3

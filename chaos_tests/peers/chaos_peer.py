@@ -8,10 +8,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from chaos_tests.history import Life
-from peer.api import GetReport, Progress, TrimaranError
-from peer.session import control_socket
+from peer.verbs.host import call_peer
 from testkit.peers.processes import CommandFailed, Peer
-from testkit.tcp_proxy import Link
+from testkit.tcp_proxy import NetworkLink
+from trimaran.errors import TrimaranError
+from trimaran.reports import Progress
+from trimaran.settings import HomeOptions
 
 PROGRAM = ("-m", "chaos_tests.peers.peer_entry")
 LIE_CHANCE = 0.05  # of each block that a lying peer sends
@@ -28,7 +30,7 @@ class ChaosPeer(Peer):
         log = folder / f"{name}.log"  # beside the folder, whose disk may be full
         super().__init__(name, self.folder / "home", trackers, ca, log=log, program=PROGRAM)
         self.port = port
-        self.link = Link(name, ("127.0.0.1", port), seed)
+        self.link = NetworkLink(name, ("127.0.0.1", port), seed)
         self.lies = False
         self.has_small_disk = False
         self.running = asyncio.Event()
@@ -52,24 +54,25 @@ class ChaosPeer(Peer):
         if self.process is None:
             await self.run("get", f"{group}/{name}", "-o", str(self.target), seconds=seconds)
             return
-        arguments = {
-            "group": group, "name": name, "target_folder": str(self.target), "down_bytes_per_second": 0, "checksum": False,
-        }  # fmt: skip
+        loop = asyncio.get_running_loop()
         has_progress = False
 
         def follow(progress: Progress) -> None:
             nonlocal has_progress
             has_progress = True
-            on_progress(progress)
+            loop.call_soon_threadsafe(on_progress, progress)
 
         def print_tasks_if_silent() -> None:
             if not has_progress and self.process is not None:
                 self.process.send(signal.SIGUSR2)
 
-        timer = asyncio.get_running_loop().call_later(SILENT_SECONDS, print_tasks_if_silent)
+        timer = loop.call_later(SILENT_SECONDS, print_tasks_if_silent)
         try:
             async with asyncio.timeout(seconds):
-                await control_socket.call(self.home / "control.sock", "get", arguments, GetReport, follow)
+                await call_peer(
+                    HomeOptions(home=str(self.home)),
+                    lambda peer: peer.get(f"{group}/{name}", self.target, on_progress=follow),
+                )
         except TrimaranError as error:
             raise CommandFailed(str(error), int(error.exit_code)) from None
         except (OSError, TimeoutError) as error:

@@ -16,13 +16,14 @@ import signal
 import sys
 from collections.abc import Sequence
 
+from peer.manifest import Span
 from peer.storage.content import Content
 
 
 def lie(chance: float) -> None:
     plain = Content.read
 
-    def read(self: Content, spans: Sequence[tuple[int, int, int]]) -> bytearray:
+    def read(self: Content, spans: Sequence[Span]) -> bytearray:
         data = plain(self, spans)
         if random.random() < chance:
             data[random.randrange(len(data))] ^= 1
@@ -44,9 +45,9 @@ def main() -> None:
     signal.signal(signal.SIGUSR2, tell_tasks)
     if chance := os.environ.pop("TRIMARAN_RIG_LIE", ""):
         lie(float(chance))
-    import trimaran.cli.main
+    import trimaran_cli.cli.main
 
-    trimaran.cli.main.main()
+    trimaran_cli.cli.main.main()
 
 
 if __name__ == "__main__":

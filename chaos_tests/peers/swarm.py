@@ -19,9 +19,9 @@ from chaos_tests.history import FOREVER_NS, Fault, Life, Presence, Recorder, Tra
 from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers.api_client import Api
-from peer.api import Progress
 from testkit.peers.processes import CommandFailed
 from testkit.ports import free_ports
+from trimaran.reports import Progress
 
 SHARE_SECONDS_MAX = 120.0
 SETTLE_SECONDS = 5.0  # after which the trackers know the seeders of a new file

@@ -175,7 +175,7 @@ WITHOUT: dict[str, Corrections] = {
             (
                 Follower,
                 "_new_entries",
-                "self._state.has_entry(*previous)",
+                "state.has_entry(previous_index, previous_term)",
                 "False",
             ),
         )

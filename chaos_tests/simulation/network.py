@@ -206,8 +206,8 @@ class Network:
         self.look()
 
 
-class SimulatedLinks:
-    """`Links` of one process."""
+class SimulatedConnections:
+    """`Connections` of one process."""
 
     def __init__(self, network: Network, node_id: str) -> None:
         self._network = network

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from testkit.tcp_proxy import Direction, Link
+from testkit.tcp_proxy import Direction, NetworkLink
 
 
 class Way:
@@ -27,25 +27,25 @@ class Way:
         return sum(direction.bitten for direction in self._directions)
 
 
-class Links:
+class NetworkLinks:
     """The proxies of a cluster. `raft` has one for each ordered pair of trackers, `users` one for each tracker."""
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        self.raft: dict[tuple[str, str], Link] = {}
-        self.users: dict[str, Link] = {}
+        self.raft: dict[tuple[str, str], NetworkLink] = {}
+        self.users: dict[str, NetworkLink] = {}
 
     async def start(self, http: dict[str, tuple[str, int]], raft: dict[str, tuple[str, int]]) -> None:
         """Start the proxies before these addresses, by node id."""
         for node_id, address in http.items():
-            self.users[node_id] = Link(f"users>{node_id}", address, self._seed)
+            self.users[node_id] = NetworkLink(f"users>{node_id}", address, self._seed)
             for other, other_address in raft.items():
                 if other != node_id:
-                    self.raft[node_id, other] = Link(f"{node_id}>{other}", other_address, self._seed)
+                    self.raft[node_id, other] = NetworkLink(f"{node_id}>{other}", other_address, self._seed)
         for link in self.all():
             await link.start()
 
-    def all(self) -> list[Link]:
+    def all(self) -> list[NetworkLink]:
         return [*self.raft.values(), *self.users.values()]
 
     def way(self, source: str, target: str) -> Way:

@@ -20,7 +20,7 @@ from chaos_tests.history import Fault, Recorder
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers import status_recorder, wall_clock
 from chaos_tests.trackers.api_client import Api
-from chaos_tests.trackers.links import Links, Way
+from chaos_tests.trackers.links import NetworkLinks, Way
 from testkit.ports import free_ports
 from testkit.trackers.processes import Tracker, create_trackers
 from testkit.waiting import until
@@ -50,7 +50,7 @@ class TrackerCluster:
         self.ca = folder / "ca.pem"
         self.node_ids = [f"n{i + 1}" for i in range(nodes)]
         self.nodes: dict[str, Tracker] = {}
-        self.links = Links(seed)
+        self.links = NetworkLinks(seed)
         self.clocks: dict[str, wall_clock.WallClock] = {}
         self.small_disks = SmallDisks(SMALL_DISK_BYTES)
         self.makes_snapshots = "log_bytes_before_snapshot" in (raft_settings or {})

@@ -30,6 +30,7 @@ from cluster.api.durable_files import write_durably
 NODE_URI = "trimaran:node:"
 OPERATOR_URI = "trimaran:operator:"
 PEER_URI = "trimaran:peer:"
+DATE_ERRORS = (9, 10)  # `verify_code` of OpenSSL: a certificate is not valid yet, or has expired
 
 
 class CertificateError(Exception):
@@ -267,9 +268,9 @@ def trust(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
     """
     try:
         context.load_verify_locations(cafile=str(ca))
-        for last in certificates_in(own_certificate.read_bytes())[-1:]:
-            if last.subject == last.issuer:
-                context.load_verify_locations(cadata=last.public_bytes(serialization.Encoding.DER))
+        chain = certificates_in(own_certificate.read_bytes())
+        if chain and (last := chain[-1]).subject == last.issuer:
+            context.load_verify_locations(cadata=last.public_bytes(serialization.Encoding.DER))
     except (OSError, ssl.SSLError) as error:
         raise CertificateError(f"cannot use {ca} as the cluster's CA: {_reason(error)}") from error
 

@@ -1,7 +1,8 @@
 """The text of a link, which one person sends to another:
 
-    https://HOST:PORT/join#1.GROUP.SECRET.PIN     lets a person enter a group
-    https://HOST:PORT/tracker#1.SECRET.PIN        lets a machine join the cluster as a node
+    https://HOST:PORT/join#1.GROUP.SECRET.PIN           lets a person enter a group
+    https://HOST:PORT/tracker#1.SECRET.PIN              lets a machine join the cluster as a node
+    https://HOST:PORT/tracker#1.NODE@RAFT.SECRET.PIN    the same, but only with this id and Raft address
 
 Commands and the page make links and read them. All that matters stands behind the `#`, which no browser and no preview
 in a chat sends to a server. `SECRET` has 128 random bits, and the trackers know only its hash. `PIN` is the beginning of
@@ -19,10 +20,11 @@ from typing import NamedTuple, TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
 from cluster.api import certificates
-from state_machine.hints import command_line
+from trimaran.hints import command_line
 
 VERSION = "1"
 _BITS_128 = re.compile(r"[A-Za-z0-9_-]{22}")
+_NODE = re.compile(r"(?P<id>[a-z0-9-]+)@(?P<raft>.+:[0-9]+)")
 AROUND = "<>\"'“”‘’„«»()[]*`.,;:!"  # what chats and people put around a link
 _EXAMPLE = "It looks like this: https://HOST:7000/join#1.GROUP.…"
 
@@ -40,9 +42,12 @@ class TrackerLink(NamedTuple):
     tracker: str  # the URL of the node that made the link
     secret: str
     pin: str
+    node_id: str | None = None  # with `raft`, if the trackers admit no other node by this link
+    raft: str | None = None
 
     def __str__(self) -> str:
-        return f"{self.tracker}/tracker#{VERSION}.{self.secret}.{self.pin}"
+        node = "" if self.node_id is None else f"{self.node_id}@{self.raft}."
+        return f"{self.tracker}/tracker#{VERSION}.{node}{self.secret}.{self.pin}"
 
 
 class GroupLink(NamedTuple):
@@ -114,4 +119,6 @@ def parse_link(text: str) -> Link:
                 return GroupLink(tracker, unquote(group), secret, pin)
             case "/tracker", [secret, pin]:
                 return TrackerLink(tracker, secret, pin)
+            case "/tracker", [*node, secret, pin] if named := _NODE.fullmatch(".".join(node)):
+                return TrackerLink(tracker, secret, pin, named["id"], named["raft"])
     raise LinkError("That is not a whole link.", "Copy all of it, up to its end.")

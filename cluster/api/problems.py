@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from state_machine.hints import command_line
+from trimaran.hints import command_line
 
 Outcome = Literal["definite", "indefinite"]
 

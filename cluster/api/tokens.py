@@ -156,7 +156,7 @@ def verify_token(
     and the revocations by `Revocations.covers`.
     """
     key_id, decoded = _verify(token, keys, now_ms)
-    payload = _convert(decoded, _TokenPayload)
+    payload = _convert(decoded, _TokenPayload, "pieces")
     _check_times(payload.iat, payload.exp, now_ms, skew_ms)
     if peer_id is not None and payload.peer != peer_id:
         raise TokenError(TokenFault.OTHER_PEER, "the token was issued to another peer")
@@ -189,7 +189,7 @@ def verify_session(
 ) -> SessionClaims:
     """Return the content of a valid session. Raises `TokenError`. The caller checks whether the session was revoked."""
     key_id, decoded = _verify(token, keys, now_ms)
-    payload = _convert(decoded, _SessionPayload)
+    payload = _convert(decoded, _SessionPayload, "session")
     if check_times:
         _check_times(payload.iat, payload.exp, now_ms, skew_ms)
     return SessionClaims(
@@ -256,11 +256,11 @@ def _header(segment: str) -> dict[str, Any]:
     return jwt.get_unverified_header(f"{segment}.e30.")
 
 
-def _convert(decoded: dict[str, Any], payload: type[_P]) -> _P:
+def _convert(decoded: dict[str, Any], payload: type[_P], audience: str) -> _P:
     try:
         return msgspec.convert(decoded, payload, strict=True)
     except msgspec.ValidationError as error:
-        fault = TokenFault.PURPOSE if error.args[0].endswith("`$.aud`") else TokenFault.MALFORMED
+        fault = TokenFault.MALFORMED if decoded.get("aud") in (audience, None) else TokenFault.PURPOSE
         raise TokenError(fault, "the token is for another purpose") from error
 
 
@@ -280,34 +280,30 @@ class Revocations:
     """
 
     def __init__(self) -> None:
-        # By group, user and manifest id, of which the last two may be "".
-        self._epochs: dict[tuple[str, str, str], int] = {}
+        # By group, and then by (user, manifest id). None means all users, or all versions.
+        self._epochs: dict[str, dict[tuple[str | None, str | None], int]] = {}
 
     def __len__(self) -> int:
-        return len(self._epochs)
+        return sum(map(len, self._epochs.values()))
 
-    def add(self, group: str, epoch: int, *, user: str = "", manifest_id: str = "") -> None:
+    def add(self, group: str, epoch: int, *, user: str | None = None, manifest_id: str | None = None) -> None:
         """Add a revocation. Of several for the same tokens, the one with the highest epoch counts."""
-        key = (group, user, manifest_id)
-        if epoch > self._epochs.get(key, -1):
-            self._epochs[key] = epoch
+        epochs = self._epochs.setdefault(group, {})
+        scope = (user or None, manifest_id or None)  # trackers send "" for all
+        epochs[scope] = max(epoch, epochs.get(scope, epoch))
 
     def replace(self, group: str, revocations: Iterable[tuple[str, str, int]]) -> None:
         """Replace all revocations of a group by those that a tracker listed: (user, manifest id, epoch)."""
-        for key in [key for key in self._epochs if key[0] == group]:
-            del self._epochs[key]
+        self._epochs.pop(group, None)
         for user, manifest_id, epoch in revocations:
             self.add(group, epoch, user=user, manifest_id=manifest_id)
 
     def lift(self, group: str, *, manifest_id: str) -> None:
         """Remove the revocation of one version of a file, because the version was published again."""
-        self._epochs.pop((group, "", manifest_id), None)
+        self._epochs.get(group, {}).pop((None, manifest_id), None)
 
-    def covers(self, claims: Claims, manifest_id: str = "") -> bool:
+    def covers(self, claims: Claims, manifest_id: str | None = None) -> bool:
         """Whether a token with these claims is void, for the group or for this version of a file."""
-        epochs, group = self._epochs, claims.group
-        return (
-            claims.epoch < epochs.get((group, "", ""), -1)
-            or claims.epoch < epochs.get((group, claims.user, ""), -1)
-            or (bool(manifest_id) and claims.epoch < epochs.get((group, "", manifest_id), -1))
-        )
+        epochs = self._epochs.get(claims.group, {})
+        scopes = ((None, None), (claims.user, None), (None, manifest_id))
+        return any(claims.epoch < epochs[scope] for scope in scopes if scope in epochs)

@@ -112,7 +112,7 @@ class InviteBody(Body, frozen=True, kw_only=True):
 
 
 class InviteAnswer(Answer, frozen=True, kw_only=True):
-    invite: str  # the content of the invite file, with a secret that can be used once
+    invite: str  # a tracker link that names the node; its secret can be used once
 
 
 class TrackerLinkBody(Body, frozen=True, kw_only=True):

@@ -25,11 +25,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Problem
 from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.http_exchange import Answered, End, Exchange, Failed, Refused, Request, rests_on_one_node
-from state_machine.hints import command_line
+from trimaran.hints import command_line
 
 _log = logging.getLogger("trimaran.trackers")
 
@@ -125,9 +126,7 @@ class Failover:
             call.is_indefinite |= bool(running) and not call.request.is_read
             return None
         finally:
-            for task in running:
-                task.cancel()
-            await asyncio.gather(*running, return_exceptions=True)
+            await cancel_and_wait(*running)
 
     async def _attempt(self, call: _Call, url: str) -> End:
         started_at = self._clock()
@@ -182,7 +181,9 @@ def _error(call: _Call) -> TrackerError:
     if call.refusal is not None:
         refused = ApiProblem(call.refusal)
         return _unknown_outcome(call, refused.message) if call.is_indefinite else refused
-    reasons = "; ".join(f"{url}: {failure.message}" for url, failure in call.failures.items())
+    reasons = "; ".join(
+        f"{url}: {failure.message.removesuffix('.')}" for url, failure in call.failures.items()
+    )
     reasons = reasons or "no answer came in time"
     if call.is_indefinite:
         return _unknown_outcome(call, reasons)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-import ssl
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 from urllib.parse import quote
@@ -20,6 +19,7 @@ import msgspec
 import orjson
 from yarl import URL
 
+from cluster.api.certificates import DATE_ERRORS
 from cluster.api.routes import Access, Route
 from cluster.api.types import Problem
 from cluster.client.idempotency import compare_clock
@@ -167,8 +167,9 @@ async def _read(response: aiohttp.ClientResponse) -> bytes:
 def failure_of(error: Exception) -> Failed:
     """Translate an error of aiohttp or the operating system."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
-        reason = _ssl_reason(error)
-        has_wrong_dates = "not yet valid" in reason or "has expired" in reason
+        cause = getattr(error, "certificate_error", None) or error.os_error
+        reason = getattr(cause, "verify_message", None) or getattr(cause, "reason", None) or str(cause)
+        has_wrong_dates = getattr(cause, "verify_code", None) in DATE_ERRORS
         return Failed(
             f"its certificate is not trusted ({reason})",
             is_indefinite=False,
@@ -186,13 +187,6 @@ def failure_of(error: Exception) -> Failed:
     if isinstance(error, TimeoutError | asyncio.TimeoutError):
         return Failed("no answer in time", is_indefinite=True)
     return Failed("the connection broke before the answer", is_indefinite=True)
-
-
-def _ssl_reason(error: aiohttp.ClientConnectorError) -> str:
-    cause = getattr(error, "certificate_error", None) or error.os_error
-    if isinstance(cause, ssl.SSLCertVerificationError):
-        return cause.verify_message
-    return getattr(cause, "reason", None) or str(cause)
 
 
 def _end_of(request: Request, status: int, content_type: str, body: bytes) -> End:

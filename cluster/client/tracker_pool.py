@@ -19,6 +19,7 @@ import aiohttp
 from yarl import URL
 
 from cluster.api.routes import BY_NAME
+from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import StatusAnswer, WatchMessage
 from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable
@@ -116,9 +117,7 @@ class TrackerPool:
 
     async def close(self) -> None:
         self._learn_at = float("inf")
-        if self._learning is not None:
-            self._learning.cancel()
-            await asyncio.gather(self._learning, return_exceptions=True)
+        await cancel_and_wait(self._learning)
         await self._http.close()
 
     async def call(self, request: Request, deadline_seconds: float) -> object:

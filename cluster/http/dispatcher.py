@@ -33,6 +33,7 @@ from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
 from cluster.service.sessions import MaybeStaleError
 from state_machine import limits
+from trimaran.formatting import format_count
 
 Handler = Callable[[Service, Request], Awaitable[Answer | web.StreamResponse]]
 
@@ -216,9 +217,8 @@ class Dispatcher:
             if isinstance(match.http_exception, web.HTTPMethodNotAllowed):
                 allowed |= match.http_exception.allowed_methods
         if allowed:
-            raise ProblemError(
-                kinds.METHOD_NOT_ALLOWED, f"This resource allows {', '.join(sorted(allowed))}."
-            )
+            methods = ", ".join(sorted(allowed))
+            raise ProblemError(kinds.METHOD_NOT_ALLOWED, f"This resource allows {methods}.", allow=methods)
         raise ProblemError(kinds.NO_SUCH_ROUTE, "There is nothing at this path.")
 
     async def _check(self, request: Request) -> None:
@@ -310,8 +310,8 @@ class Dispatcher:
             headers["WWW-Authenticate"] = "Bearer"
         if problem.retry_after_seconds is not None:
             headers["Retry-After"] = str(max(1, round(problem.retry_after_seconds)))
-        if problem.kind is kinds.METHOD_NOT_ALLOWED:
-            headers["Allow"] = problem.detail.removeprefix("This resource allows ").rstrip(".")
+        if problem.allow is not None:
+            headers["Allow"] = problem.allow
         return web.Response(
             status=problem.kind.status,
             body=orjson.dumps(problem.document(self._service.envelope())),
@@ -338,8 +338,9 @@ def convert_body(raw: Any, body: type) -> Any:
         field = ".".join(part for part in (path and path[1], name and name[1]) if part)
         fault = message.partition(" - at `$")[0].replace("`", "'")
         if length := _LENGTH.fullmatch(fault):
-            bound, count = "at most" if length[1] == "<=" else "at least", length[2]
-            fault = f"{bound} {count} character{'s' * (count != '1')}"
+            comparison, count = length.groups()
+            bound = "at most" if comparison == "<=" else "at least"
+            fault = f"{bound} {format_count(int(count), 'character')}"
         detail = f"{field}: {fault}." if field else f"The body is not what this route takes: {fault}."
         raise ProblemError(kinds.INVALID, detail, field=field or "body") from None
 

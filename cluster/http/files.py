@@ -10,9 +10,9 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import PublishFile, RemoveFile
-from state_machine.hints import command_line
 from state_machine.queries import FileInfo
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 
 def file_not_found(request: Request) -> ProblemError:

@@ -27,11 +27,11 @@ from state_machine.commands import (
     TransferGroup,
     WithdrawRequest,
 )
-from state_machine.hints import command_line
 from state_machine.queries import Membership
 from state_machine.rules.tracker_owners import is_stranger, may_see_group
 from state_machine.state.rows import LogEntry
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 
 async def require_member(service: Service, request: Request) -> Membership:

@@ -20,18 +20,15 @@ from state_machine import queries
 
 
 async def health(service: Service, request: Request) -> web.Response:
-    del service, request
     return web.Response(text="ok\n")
 
 
 async def ready(service: Service, request: Request) -> web.Response:
-    del request
     reason = service.unready_reason()
     return web.Response(text=f"{reason or 'ready'}\n", status=503 if reason else 200)
 
 
 async def metrics(service: Service, request: Request) -> web.Response:
-    del request
     return web.Response(
         body=await asyncio.to_thread(service.metrics.text) + generate_latest(_ServiceMetrics(service)),
         headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"},
@@ -39,7 +36,6 @@ async def metrics(service: Service, request: Request) -> web.Response:
 
 
 async def openapi(service: Service, request: Request) -> web.Response:
-    del request
     return web.Response(body=_document(service.settings.version), content_type="application/json")
 
 
@@ -141,7 +137,7 @@ def _operating_metrics(service: Service) -> Iterable[Metric]:
     yield _gauge(
         "trimaran_snapshot_saved_timestamp_seconds",
         "When an operator last saved a snapshot from any node; 0 if never",
-        saved_ms / 1000,
+        (saved_ms or 0) / 1000,
     )
 
 

@@ -17,16 +17,15 @@ from cluster.http.operating.operators import revoke_operators_of
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.hints import command_line
+from trimaran.hints import command_line
 
 _A = TypeVar("_A")
 
 
 async def status(service: Service, request: Request) -> t.StatusAnswer:
     """Show the cluster as this node sees it. Works without a quorum, because the node asks no other node."""
-    del request
     consensus = service.consensus.status()
-    reason = service.unready_reason()
+    reason = service.unready_reason() or ""
     digest = service.machine.comparison.latest
     return t.StatusAnswer(
         cluster_id=service.settings.cluster_id,
@@ -57,7 +56,6 @@ async def status(service: Service, request: Request) -> t.StatusAnswer:
 
 async def show_ca(service: Service, request: Request) -> web.Response:
     """Show the CA's certificate to a machine that knows the hash of the CA's key, and trusts nothing else yet."""
-    del request
     if service.authority is None:
         raise ProblemError(kinds.NOT_FOUND, "This cluster runs without certificates (--insecure).")
     return web.Response(text=service.authority.ca_pem(), content_type="application/x-pem-file")
@@ -160,7 +158,6 @@ async def download_snapshot(service: Service, request: Request) -> web.StreamRes
 
 async def confirm_snapshot(service: Service, request: Request) -> t.Done:
     """The dispatcher has recorded this act. `tracker doctor` and `/metrics` take the time of the last backup from it."""
-    del request
     return t.Done(revision=service.machine.revision)
 
 

@@ -24,7 +24,7 @@ from aiohttp import web
 
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakePace, network_of, shake_hands
-from cluster.api.safe_logs import server_log
+from cluster.api.network.server_log import server_log
 from cluster.http.dispatcher import HANDLERS, Dispatcher
 from cluster.service.budget import SLICE_BYTES
 from cluster.service.service import Service

@@ -26,11 +26,11 @@ from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine import names, queries
 from state_machine.commands import Announcement, Fact, LiftQuarantine, PutPeer, RemovePeer, ReportPeer
-from state_machine.hints import command_line
 from state_machine.outcomes import AnnounceValue
 from state_machine.queries import SwarmPeerInfo
 from state_machine.rules.tracker_owners import is_stranger
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 # A peer of an insecure cluster has no certificate to renew. It binds itself again after this time.
 _INSECURE_SECONDS = 7 * 86_400

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
+import tomlkit
 
 from cluster.consensus import NodeInfo
 from cluster.node.data_folder import DataFolder
@@ -119,24 +120,23 @@ def parse_config(
 
 def render(config: NodeConfig) -> str:
     """Return the text of `node.toml` for these settings."""
-    lines = [
-        "# Written by `trimaran tracker init`. Flags and TRIMARAN_* variables override this file.",
-        f"node_id = {_quoted(config.node_id)}",
-        f"http = {_quoted(config.http)}",
-        f"raft = {_quoted(str(config.raft))}",
-        f"insecure = {'true' if config.insecure else 'false'}",
-        f"log_level = {_quoted(config.log_level)}",
-    ]
+    settings: dict[str, object] = {
+        "node_id": config.node_id,
+        "http": config.http,
+        "raft": str(config.raft),
+        "insecure": config.insecure,
+        "log_level": config.log_level,
+    }
     if config.http_listen != default_listen(http_address(config.http)):
-        lines.append(f"http_listen = {_quoted(str(config.http_listen))}")
+        settings["http_listen"] = str(config.http_listen)
     if config.raft_listen != default_listen(config.raft):
-        lines.append(f"raft_listen = {_quoted(str(config.raft_listen))}")
+        settings["raft_listen"] = str(config.raft_listen)
     if config.names:
-        lines.append(f"name = {_quoted(','.join(config.names))}")
-    for name, table in (("service", config.service), ("raft_settings", config.raft_settings)):
-        if table:
-            lines += ["", f"[{name}]", *(f"{key} = {_toml(value)}" for key, value in table.items())]
-    return "\n".join(lines) + "\n"
+        settings["name"] = ",".join(config.names)
+    tables = {"service": config.service, "raft_settings": config.raft_settings}
+    settings |= {name: table for name, table in tables.items() if table}
+    heading = "# Written by `trimaran tracker init`. Flags and TRIMARAN_* variables override this file."
+    return f"{heading}\n{tomlkit.dumps(settings)}"
 
 
 def changeable_settings(kind: type) -> dict[str, Any]:
@@ -363,13 +363,3 @@ def certificate_hosts(http: str, raft: str) -> list[str]:
     """Return the hosts in a node's two addresses, and the names of loopback, by which its own machine can reach it."""
     hosts = [http_address(http).host, host_port(raft, field="raft", source="raft").host]
     return list(dict.fromkeys([*hosts, "localhost", "127.0.0.1"]))
-
-
-def _quoted(text: str) -> str:
-    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
-
-
-def _toml(value: Any) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return _quoted(value) if isinstance(value, str) else repr(value)

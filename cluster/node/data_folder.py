@@ -21,7 +21,7 @@ import msgspec
 from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError
 from state_machine.commands import ClaimTracker
-from state_machine.hints import command_line
+from trimaran.hints import command_line
 
 
 @dataclass(frozen=True, slots=True)

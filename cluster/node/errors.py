@@ -1,6 +1,6 @@
 """Errors of a tracker node for its operator: the message says what is wrong, where, and what to do.
 
-The modules of this folder raise them, and `trimaran/errors.py` turns them into the error that a command prints.
+The modules of this folder raise them, and `peer/verbs/errors.py` turns them into the error that a command prints.
 """
 
 from __future__ import annotations

@@ -24,7 +24,8 @@ from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import sync_data
 from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.data_folder import DataFolder
-from state_machine.hints import command_line, shell_line
+from trimaran.formatting import format_count, format_size, format_time
+from trimaran.hints import command_line, shell_line
 
 _LOG_BYTES: Final = 64 << 20
 _SYNCS: Final = 5
@@ -63,7 +64,7 @@ def check_folder(folder: DataFolder, now: datetime, *, insecure: bool) -> Iterat
 def certificate_finding(name: str, ends: datetime, now: datetime, soon_days: int, advice: str) -> Finding:
     days = (ends - now).days
     state = State.BROKEN if ends <= now else State.SOON if days < soon_days else State.FINE
-    found = f"ended on {ends:%Y-%m-%d}" if ends <= now else f"{days} days left"
+    found = f"ended on {format_time(ends)}" if ends <= now else f"{format_count(days, 'day')} left"
     return Finding(f"certificate: {name}", state, found, "" if state is State.FINE else advice)
 
 
@@ -134,7 +135,7 @@ def _room(folder: DataFolder) -> Finding:
     return Finding(
         "room",
         state,
-        f"{free >> 20} MiB free, and the node needs up to {needed >> 20} MiB",
+        f"{format_size(free)} free, and the node needs up to {format_size(needed)}",
         "" if state is State.FINE else f"Make room on the disk of {folder.path}",
     )
 

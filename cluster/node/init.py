@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -19,14 +18,15 @@ from cluster.api import types as t
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from cluster.client.pinned_ca import WrongClusterError, fetch_ca
 from cluster.consensus import NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig, parse_config, render
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import ConfigError
-from cluster.node.invites import Invite
+from cluster.node.invites import read_invite
 from cluster.service.authority import AuthorityError
-from state_machine.hints import command_line
+from trimaran.hints import command_line
 
 OPERATOR = "operator"
 JOIN_SECONDS = 30.0
@@ -85,25 +85,24 @@ def certify_node(config: NodeConfig, authority: tls.ClusterAuthority) -> NodeInf
 async def init_join(
     invite_text: str, data_dir: Path, flags: Mapping[str, Any], environment: Mapping[str, str]
 ) -> NodeConfig:
-    """Create a node that joins a cluster with an invite, which gives its id and Raft address.
+    """Create a node that joins a cluster with an invite, which may give its id and Raft address.
 
     `flags`: http, and the other settings. Raises as `join_cluster`, and `AuthorityError` for an invalid invite.
     """
-    invite = Invite.decode(invite_text)
-    if time.time() * 1000 >= invite.expires_at_ms:
-        raise AuthorityError(
-            "this invite has expired",
-            denied=True,
-            hint=f"make a new one: {command_line('tracker invite', invite.node_id, raft=invite.raft)}",
-        )
-    for name, invited in (("node_id", invite.node_id), ("raft", invite.raft)):
+    link, ca_pem = read_invite(invite_text)
+    named = {} if link.node_id is None else {"node_id": link.node_id, "raft": link.raft}
+    for name, invited in named.items():
         if flags.get(name) not in (None, invited):
             raise ConfigError(
                 f"--{name.replace('_', '-')} is {flags[name]!r}, but the invite says {invited!r}", field=name
             )
-    settings = {**flags, "node_id": invite.node_id, "raft": invite.raft, "insecure": False}
-    config = parse_config(data_dir, flags=settings, environment=environment)
-    await join_cluster(config, inviter=invite.inviter, ca_pem=invite.ca_pem, secret=invite.secret)
+    config = parse_config(data_dir, flags={**flags, **named, "insecure": False}, environment=environment)
+    try:
+        ca_pem = ca_pem or (await fetch_ca(link)).decode()
+    except WrongClusterError:
+        message = f"another cluster answers at {link.tracker}, or its CA was replaced; nothing was sent"
+        raise AuthorityError(message, denied=True, hint="Ask for a new invite.") from None
+    await join_cluster(config, inviter=link.tracker, ca_pem=ca_pem, secret=link.secret)
     return config
 
 

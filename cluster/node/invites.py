@@ -1,48 +1,56 @@
-"""The invite file, which lets a machine join the cluster as a node.
+"""Reading an invite, with which a machine joins the cluster as a node. `init.py` calls `read_invite`.
 
-It has a secret, the node that made it (the inviter), the cluster's CA, and the new node's id and Raft address. `join.py`
-writes it, and `init.py` reads it on the machine that joins. `state_machine/rules/node_invites.py` decides whether it counts.
+An invite is a tracker link (`cluster/api/group_links.py`). Nodes of earlier builds make another text, which is still read.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
+from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
+from cluster.api.group_links import LinkError, TrackerLink, parse_link, pin_of
 from cluster.service.authority import AuthorityError
 
-INVITE_PREFIX = "trimaran-invite-1."
+_EARLIER_PREFIX = "trimaran-invite-1."
 
 
-class Invite(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of an invite file."""
+class Invite(NamedTuple):
+    link: TrackerLink
+    ca_pem: str | None = None  # only from earlier builds, whose nodes may not show their CA
 
+
+class _EarlierInvite(msgspec.Struct):
     node_id: str
     raft: str
-    cluster_id: str
-    inviter: str  # URL of the node that made it
+    inviter: str
     ca_pem: str
     secret: str
-    expires_at_ms: int
 
-    def encode(self) -> str:
-        body = msgspec.json.encode(self)
-        check = hashlib.sha256(body).digest()[:4]
-        return INVITE_PREFIX + base64.urlsafe_b64encode(check + body).decode().rstrip("=")
 
-    @classmethod
-    def decode(cls, text: str) -> Invite:
-        """Read an invite, ignoring line breaks. Raises `AuthorityError` when it is damaged or none at all."""
-        stripped = "".join(text.split())
-        if not stripped.startswith(INVITE_PREFIX):
-            raise AuthorityError("this is not an invite for a tracker", field="join")
-        coded = stripped.removeprefix(INVITE_PREFIX)
-        try:
-            data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
-            if hashlib.sha256(data[4:]).digest()[:4] != data[:4]:
-                raise AuthorityError("the invite is damaged: copy all of it again", field="join")
-            return msgspec.json.decode(data[4:], type=cls)
-        except (ValueError, msgspec.MsgspecError) as error:
-            raise AuthorityError("the invite is damaged: copy all of it again", field="join") from error
+def read_invite(text: str) -> Invite:
+    """Read an invite, ignoring line breaks. Raises `AuthorityError` when it is damaged or none at all."""
+    text = "".join(text.split())
+    if text.startswith(_EARLIER_PREFIX):
+        return _read_earlier(text.removeprefix(_EARLIER_PREFIX))
+    try:
+        link = parse_link(text)
+    except LinkError:
+        link = None
+    if not isinstance(link, TrackerLink):
+        raise AuthorityError("this is no whole invite for a tracker: https://HOST:7000/tracker#1.…")
+    return Invite(link)
+
+
+def _read_earlier(coded: str) -> Invite:
+    """`coded` is the base64 of a checksum and JSON."""
+    with suppress(ValueError, msgspec.MsgspecError):
+        data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
+        if hashlib.sha256(data[4:]).digest()[:4] == data[:4]:
+            said = msgspec.json.decode(data[4:], type=_EarlierInvite)
+            link = TrackerLink(said.inviter, said.secret, pin_of(said.ca_pem), said.node_id, said.raft)
+            return Invite(link, said.ca_pem)
+    raise AuthorityError("the invite is damaged: copy all of it again")

@@ -22,13 +22,12 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.certificates import CertificateError, SSLInfo
-from cluster.api.group_links import pin_of
+from cluster.api.group_links import TrackerLink, pin_of
 from cluster.consensus import Consensus, MembershipError, NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.node.config import certificate_hosts, host_port, http_url
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
-from cluster.node.invites import Invite
 from cluster.service.authority import AuthorityError, Operator
 from cluster.service.problems import ProblemError
 from state_machine.commands import EndNodeInvites
@@ -51,7 +50,6 @@ class NodeAuthority:
         self,
         folder: DataFolder,
         *,
-        node_id: str,
         http: str,
         cluster_id: str,
         consensus: Consensus,
@@ -59,7 +57,6 @@ class NodeAuthority:
     ) -> None:
         self._folder = folder
         self._names = names
-        self._node_id = node_id
         self._http = http
         self._cluster_id = cluster_id
         self.consensus = consensus
@@ -129,23 +126,14 @@ class NodeAuthority:
     async def signing_pin(self) -> str:
         return pin_of((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
-    def invite_file(self, body: t.InviteBody, secret: str, expires_ms: int) -> tuple[str, str]:
+    def tracker_link(self, body: t.InviteBody, secret: str) -> TrackerLink:
         if any(node.info.node_id == body.id for node in self.consensus.status().nodes):
             raise AuthorityError(f"the cluster already has a node {body.id}", field="id")
         try:
             raft = str(host_port(body.raft, field="raft", source="raft"))
         except ConfigError as error:
             raise AuthorityError(str(error), field="raft") from error
-        invite = Invite(
-            node_id=body.id,
-            raft=raft,
-            cluster_id=self._cluster_id,
-            inviter=self._http,
-            ca_pem=self._ca_pem,
-            secret=secret,
-            expires_at_ms=expires_ms,
-        )
-        return invite.encode(), raft
+        return TrackerLink(self._http, secret, pin_of(self._ca_pem), body.id, raft)
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
         members = [node.info for node in self.consensus.status().nodes]

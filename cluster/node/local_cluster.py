@@ -17,15 +17,16 @@ from pathlib import Path
 
 import orjson
 
-from cluster.api.child_processes import child_options, module_command
 from cluster.api.durable_files import write_durably
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import PREFIX, NodeConfig, load_config, parse_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.init import create_cluster
-from cluster.node.node import EXIT_CONFLICT, RunningNode
+from cluster.node.process import EXIT_CONFLICT, RunningNode
+from trimaran.child_processes import child_options, module_command
 
 HOST = "127.0.0.1"
 RAFT_PORT_OFFSET = 100
@@ -141,8 +142,8 @@ def log_file(config: NodeConfig) -> Path:
 
 
 def _startup_failure(config: NodeConfig, code: int) -> NodeError:
-    lines = log_file(config).read_text(errors="replace").splitlines()[-1:]
-    reason = f": {lines[0]}" if lines else ""
+    lines = log_file(config).read_text(errors="replace").splitlines()
+    reason = f": {lines[-1]}" if lines else ""
     if code == EXIT_CONFLICT:
         return NodeConflictError(
             f"tracker {config.node_id} cannot start{reason}",
@@ -250,6 +251,4 @@ class LocalCluster:
                     with suppress(ProcessLookupError):
                         process.kill()
                     await process.wait()
-        for watcher in self._watchers.values():
-            watcher.cancel()
-        await asyncio.gather(*self._watchers.values(), return_exceptions=True)
+        await cancel_and_wait(*self._watchers.values())

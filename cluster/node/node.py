@@ -28,15 +28,19 @@ from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
 from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
+from cluster.http.server import LimitedSite, make_runner
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings, service_settings
 from cluster.node.data_folder import ClusterIdentity, DataFolder, load_claim
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.join import NodeAdmission, NodeAuthority
+from cluster.node.metrics import FolderMetrics
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
+    EXIT_CONFLICT,
     LoopExceptionHandler,
+    RunningNode,
     call_at_end_of_stdin,
     call_on_signals,
     configure_log,
@@ -46,7 +50,10 @@ from cluster.node.process import (
     rare_collections,
     use_small_tls_buffers,
 )
+from cluster.raft.node import open_node as open_raft_node
 from cluster.service.authority import AuthorityError
+from cluster.service.service import Service
+from state_machine.machine import StateMachine
 
 _log = logging.getLogger("cluster.app")
 
@@ -54,28 +61,6 @@ TRANSFER_SECONDS = 2.0
 MOVE_SECONDS = 10.0
 NOTE_SECONDS = 2.0
 BACKLOG = 1024
-EXIT_CONFLICT = 5
-"""The exit code of a child process whose data folder or port is used by another process."""
-
-
-@dataclass(frozen=True, slots=True)
-class RunningNode:
-    """The name, the addresses and the process of a node that serves."""
-
-    id: str
-    http: str
-    raft: str
-    pid: int
-    data_dir: Path
-
-    def document(self) -> dict[str, object]:
-        return {
-            "id": self.id,
-            "http": self.http,
-            "raft": self.raft,
-            "pid": self.pid,
-            "data_dir": str(self.data_dir),
-        }
 
 
 def run_node(
@@ -114,14 +99,6 @@ async def _run(config: NodeConfig, ready: Callable[[RunningNode], None], *, stop
 @asynccontextmanager
 async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> AsyncIterator[RunningNode]:
     """Start a node, and stop it when the context ends. Raises `NodeError` when it cannot start."""
-    # Imported here, so that `tracker init` and `--help` start fast.
-
-    from cluster.http.server import LimitedSite, make_runner
-    from cluster.node.metrics import FolderMetrics
-    from cluster.raft.node import open_node as open_raft_node
-    from cluster.service.service import Service
-    from state_machine.machine import StateMachine
-
     folder = config.folder
     cluster = ClusterIdentity.load(folder)
     credentials = _Credentials.load(config)
@@ -145,7 +122,6 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     if not config.insecure:
         authority = NodeAuthority(
             folder,
-            node_id=config.node_id,
             http=config.http,
             names=config.names,
             cluster_id=cluster.cluster_id,

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 
 from cluster.api import certificates
 from cluster.api.certificates import CertificateError
+from cluster.api.tasks import cancel_and_wait
 from cluster.node.data_folder import DataFolder
 from cluster.service.problems import ProblemError
 from cluster.service.service import Service
@@ -37,9 +38,7 @@ class OperatorsCheck:
         self._task = asyncio.create_task(self._run(), name="trimaran operators")
 
     async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _run(self) -> None:
         while self._service.machine.log_level < OPERATORS_LEVEL:  # noqa: ASYNC110 - until all nodes are upgraded

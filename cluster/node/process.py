@@ -1,6 +1,7 @@
 """A tracker node as a process of the operating system: lock, signals, memory, log, and the service manager.
 
-`node.py` uses these functions while it runs the node. A recovery takes the lock, too.
+`node.py` uses these functions while it runs the node. A recovery takes the lock, too. `local_cluster.py` reads what its
+child processes report, without loading a whole node.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ import sys
 from asyncio.sslproto import SSLProtocol
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from cluster.api.safe_logs import without_secrets
@@ -29,6 +32,28 @@ _log = logging.getLogger("cluster.app")
 
 WARNING_SECONDS = 10.0
 _NO_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+EXIT_CONFLICT = 5
+"""The exit code of a child process whose data folder or port is used by another process."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunningNode:
+    """The name, the addresses and the process of a node that serves."""
+
+    id: str
+    http: str
+    raft: str
+    pid: int
+    data_dir: Path
+
+    def document(self) -> dict[str, object]:
+        return {
+            "id": self.id,
+            "http": self.http,
+            "raft": self.raft,
+            "pid": self.pid,
+            "data_dir": str(self.data_dir),
+        }
 
 
 @contextmanager

@@ -43,21 +43,21 @@ from cluster.raft.snapshots.installation import SnapshotInstallation
 from cluster.raft.snapshots.sending import SnapshotSending
 from cluster.raft.status import cluster_status
 from cluster.raft.storage.journal import Journal
-from cluster.raft.transport.links import LinkEvents, Links
+from cluster.raft.transport.interface import ConnectionEvents, Connections
 from cluster.raft.wall_clocks import WallClocks
 
 log = logging.getLogger("cluster.raft")
 
 
 class RaftCore:
-    """Implements `RaftHost` for the algorithm, and `LinkEvents` for the connections."""
+    """Implements `RaftHost` for the algorithm, and `ConnectionEvents` for the connections."""
 
     def __init__(
         self,
         settings: RaftSettings,
         disk: Disk,
         runtime: Runtime,
-        make_links: Callable[[LinkEvents], Links],
+        make_connections: Callable[[ConnectionEvents], Connections],
         replica: Replica,
         open_journal: Callable[..., Journal] = Journal.open,
     ) -> None:
@@ -67,9 +67,9 @@ class RaftCore:
         self.replica = replica
         self.wall_clocks = WallClocks(runtime)
         self.processes = RunningProcesses(runtime)
-        self._linked: set[str] = set()  # nodes with a connection
+        self._connected: set[str] = set()  # nodes with a connection
         self._log_levels: dict[str, int] = {}  # of nodes that have introduced themselves
-        self._connected: set[str] = set()  # linked nodes that understand the log
+        self._compatible: set[str] = set()  # connected nodes that understand the log
         self._on_fatal: Callable[[str], None] | None = None
         self._fatal_reason: str | None = None
         self._on_leadership: list[Callable[[bool], None]] = []
@@ -91,9 +91,9 @@ class RaftCore:
         self.state = self.raft.state
         if recovered.snapshot_index:
             self.raft.restore(recovered.snapshot_index)
-        self._links = make_links(self)
+        self._connections = make_connections(self)
         self.membership = Membership(
-            self.state, self._links, recovered.configuration, recovered.snapshot_index, self._on_removed
+            self.state, self._connections, recovered.configuration, recovered.snapshot_index, self._on_removed
         )
         self.transfer = LeadershipTransfer(self.state)
         self.changes = MembershipChanges(self.raft, self.membership, self.transfer)
@@ -198,7 +198,7 @@ class RaftCore:
         self.snapshot_creation.tick()
         self.operator_requests.tick(now)
         if self.wall_clocks.is_sending_due(now):
-            for node_id in sorted(self._linked):
+            for node_id in sorted(self._connected):
                 self._introduce(node_id)
         self.proposals.propose_soon()
 
@@ -227,12 +227,12 @@ class RaftCore:
             runs_twice=self.processes.own_name_runs_twice(),
         )
 
-    # -- events of the connections (`LinkEvents`)
+    # -- events of the connections (`ConnectionEvents`)
 
     def on_connected(self, node_id: str) -> None:
         if self.state.stopped:
             return
-        self._linked.add(node_id)
+        self._connected.add(node_id)
         if self.membership.notify_if_removed(node_id):
             return
         self._introduce(node_id)
@@ -258,25 +258,25 @@ class RaftCore:
                 "node %s runs a version of Trimaran that does not understand this cluster's log: upgrade it",
                 node_id,
             )
-            self._connected.discard(node_id)
+            self._compatible.discard(node_id)
         self._begin_exchange(node_id)
 
     def _begin_exchange(self, node_id: str) -> None:
         """Begin to exchange entries with a node, once it has introduced itself and understands the log."""
-        if node_id in self._connected or node_id not in self._linked:
+        if node_id in self._compatible or node_id not in self._connected:
             return
         if self._log_levels.get(node_id, 0) < self.replica.log_level:
             return
-        self._connected.add(node_id)
+        self._compatible.add(node_id)
         self.raft.replication.on_connected(node_id)
         self.proposals.on_connected(node_id)
         self.reads.on_connected(node_id)
         self.snapshot_sending.on_connected(node_id)
 
     def on_disconnected(self, node_id: str) -> None:
-        self._linked.discard(node_id)
-        self.wall_clocks.forget(node_id)
         self._connected.discard(node_id)
+        self.wall_clocks.forget(node_id)
+        self._compatible.discard(node_id)
         if not self.state.stopped:
             self.raft.on_disconnected(node_id)
 
@@ -305,10 +305,10 @@ class RaftCore:
     # -- calls of the algorithm (`RaftHost`)
 
     def send(self, node_id: str, message: Message) -> bool:
-        return self._links.send(node_id, message)
+        return self._connections.send(node_id, message)
 
     def is_connected(self, node_id: str) -> bool:
-        return node_id in self._connected
+        return node_id in self._compatible
 
     def apply(self, command: bytes, index: int, term: int) -> None:
         if command[:1] == COMMANDS:

@@ -16,7 +16,7 @@ import os
 import queue
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -132,6 +132,7 @@ class FolderDisk:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self._descriptors = ExitStack()
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._folder_descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -139,9 +140,11 @@ class FolderDisk:
             raise ConsensusStartError(
                 f"The data folder {folder} cannot be used: {error.strerror}. Check its path and its permissions."
             ) from error
+        self._descriptors.callback(os.close, self._folder_descriptor)
         try:
-            self._lock_descriptor = self._open(self.LOCK, os.O_RDWR | os.O_CREAT)
-            fcntl.flock(self._lock_descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock = self._open(self.LOCK, os.O_RDWR | os.O_CREAT)
+            self._descriptors.callback(os.close, lock)
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             self.close()
             if isinstance(error, BlockingIOError):
@@ -189,11 +192,8 @@ class FolderDisk:
 
     def close(self) -> None:
         """Unlock the folder. Journal and snapshots must be closed before."""
-        for attribute in ("_lock_descriptor", "_folder_descriptor"):
-            descriptor = getattr(self, attribute, -1)
-            if descriptor >= 0:
-                setattr(self, attribute, -1)
-                os.close(descriptor)
+        self._folder_descriptor = -1  # a late call then fails, instead of reaching another folder
+        self._descriptors.close()
 
     def _open(self, name: str, flags: int) -> int:
         return os.open(name, flags | os.O_CLOEXEC, 0o600, dir_fd=self._folder_descriptor)

@@ -17,8 +17,7 @@ import msgspec
 from cluster.consensus import NodeInfo
 
 COMMANDS = b"\x00"
-NO_OP = b"\x01"
-CONFIGURATION = b"\x02"
+CONFIGURATION = b"\x02"  # 1 is the no-op entry
 
 Batch: TypeAlias = tuple[int, int, list[bytes]]
 """(origin, sequence, commands): commands that one node proposed together.
@@ -37,12 +36,16 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     learners: tuple[NodeInfo, ...] = ()
     removed: tuple[NodeInfo, ...] = ()  # the latest ones, which are told of their removal when they connect
 
+    @property
+    def members(self) -> tuple[NodeInfo, ...]:
+        return (*self.voters, *self.learners)
+
     def voter_ids(self) -> frozenset[str]:
         return frozenset(node.node_id for node in self.voters)
 
     def find(self, node_id: str) -> NodeInfo | None:
         """Return a voter or learner."""
-        for node in (*self.voters, *self.learners):
+        for node in self.members:
             if node.node_id == node_id:
                 return node
         return None

@@ -14,7 +14,13 @@ from typing import TypeAlias
 import msgspec
 
 Entry: TypeAlias = tuple[bytes, int, int]
-"""(command, index, term), as PySyncObj's journal keeps them."""
+"""(command, index, term), as PySyncObj's journal keeps them. No named tuple: the garbage collector would keep visiting
+each one of a long log. Unpack it."""
+
+
+def index_of(entry: Entry) -> int:
+    _, index, _ = entry
+    return index
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
@@ -171,6 +177,7 @@ class ControlAnswer(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     request: int
     outcome: str
     message: str
+    is_busy: bool = False  # refused only for a moment; earlier builds would take a new outcome for `done`
 
 
 class Removed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=18):

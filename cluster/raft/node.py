@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -26,14 +26,17 @@ from cluster.consensus import (
 )
 from cluster.raft.core import RaftCore
 from cluster.raft.disk import Disk, FolderDisk, ThreadSyncer
-from cluster.raft.membership.changes import TRY_AGAIN
 from cluster.raft.proposals.outcomes import STOPPING
 from cluster.raft.runtime import AsyncioRuntime, Runtime
 from cluster.raft.settings import RaftSettings
-from cluster.raft.transport.links import LinkEvents, Links
+from cluster.raft.transport.interface import ConnectionEvents, Connections
 from cluster.raft.transport.transport import Transport
 
 _STOP_SECONDS_MAX = 3.0
+
+
+class _LeaderBusyError(MembershipError):
+    """The leader refuses a change only for a moment, for example because it was just elected."""
 
 
 class Environment(Protocol):
@@ -42,11 +45,11 @@ class Environment(Protocol):
     disk: Disk
     runtime: Runtime
 
-    def make_links(self, events: LinkEvents) -> Links: ...
+    def make_connections(self, events: ConnectionEvents) -> Connections: ...
 
-    async def open_links(self) -> None: ...
+    async def open_connections(self) -> None: ...
 
-    async def close_links(self) -> None: ...
+    async def close_connections(self) -> None: ...
 
     def close(self) -> None:
         """Finish the disk work and unlock the folder. Blocks."""
@@ -79,7 +82,11 @@ class RaftNode:
         environment = self._open_environment()
         try:
             core = RaftCore(
-                self._settings, environment.disk, environment.runtime, environment.make_links, self._replica
+                self._settings,
+                environment.disk,
+                environment.runtime,
+                environment.make_connections,
+                self._replica,
             )
         except BaseException:
             environment.close()
@@ -89,7 +96,7 @@ class RaftNode:
         core.state.journal.writer.on_written = self._on_log_written
         self._environment, self._core = environment, core
         try:
-            await environment.open_links()
+            await environment.open_connections()
         except BaseException:
             core.halt()
             core.close()
@@ -116,7 +123,7 @@ class RaftNode:
                 await asyncio.sleep(self._settings.tick_seconds)
             core.halt()
         core.close()
-        await environment.close_links()
+        await environment.close_connections()
         await loop.run_in_executor(None, environment.close)
 
     async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalEnd:
@@ -191,27 +198,17 @@ class RaftNode:
             await self.transfer_leadership(None, deadline_seconds=deadline_seconds)
             while self._without_other_leader(node_id) and asyncio.get_running_loop().time() < until:  # noqa: ASYNC110
                 await asyncio.sleep(self._settings.tick_seconds)
-        await self._retry(
-            lambda: self._control("remove", node_id.encode(), until - asyncio.get_running_loop().time()),
-            until,
-        )
+        while True:
+            try:
+                await self._control("remove", node_id.encode(), until - asyncio.get_running_loop().time())
+                return
+            except _LeaderBusyError:
+                if asyncio.get_running_loop().time() >= until:
+                    raise
+                await asyncio.sleep(self._settings.heartbeat_seconds)
 
     def _without_other_leader(self, node_id: str) -> bool:
         return self.core.state.leader_id in (None, node_id)
-
-    async def _retry(self, change: Callable[[], Awaitable[str]], until: float) -> None:
-        """Repeat a change while the leader refuses it only for a moment, for example because it was just elected."""
-        while True:
-            try:
-                await change()
-            except MembershipUnknownError:
-                raise
-            except MembershipError as error:
-                if TRY_AGAIN not in str(error) or asyncio.get_running_loop().time() >= until:
-                    raise
-                await asyncio.sleep(self._settings.heartbeat_seconds)
-            else:
-                return
 
     async def transfer_leadership(self, node_id: str | None, *, deadline_seconds: float) -> str:
         return await self._control("transfer", (node_id or "").encode(), deadline_seconds)
@@ -226,6 +223,8 @@ class RaftNode:
 
         self.core.control(verb, argument, loop.time() + deadline_seconds, ended)
         outcome, message = await future
+        if outcome == "busy":
+            raise _LeaderBusyError(message)
         if outcome == "refused":
             raise MembershipError(message)
         if outcome == "unknown":
@@ -250,27 +249,27 @@ class _RealEnvironment:
         self.disk: Disk = self._folder
         self.runtime: Runtime = AsyncioRuntime(self._syncer, loop)
         self._settings = settings
-        self._listen = listen
-        self._tls = (server_tls, client_tls)
+        self._host, self._port = listen
+        self._server_tls, self._client_tls = server_tls, client_tls
         self._transport: Transport | None = None
 
-    def make_links(self, events: LinkEvents) -> Links:
+    def make_connections(self, events: ConnectionEvents) -> Connections:
         self._transport = Transport(
             events,
             node_id=self._settings.node.node_id,
             cluster_id=self._settings.cluster_id,
-            listen_host=self._listen[0],
-            listen_port=self._listen[1],
-            server_tls=self._tls[0],
-            client_tls=self._tls[1],
+            listen_host=self._host,
+            listen_port=self._port,
+            server_tls=self._server_tls,
+            client_tls=self._client_tls,
         )
         return self._transport
 
-    async def open_links(self) -> None:
+    async def open_connections(self) -> None:
         assert self._transport is not None
         await self._transport.open()
 
-    async def close_links(self) -> None:
+    async def close_connections(self) -> None:
         if self._transport is not None:
             await self._transport.close()
 

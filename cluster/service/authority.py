@@ -11,6 +11,7 @@ from typing import Protocol
 
 from cluster.api import types as t
 from cluster.api.certificates import SSLInfo
+from cluster.api.group_links import TrackerLink
 
 
 class AuthorityError(Exception):
@@ -79,8 +80,8 @@ class Authority(Protocol):
     async def signing_pin(self) -> str:
         """Return the pin of the CA whose key this node has. Raises `AuthorityError` if it has none."""
 
-    def invite_file(self, body: t.InviteBody, secret: str, expires_ms: int) -> tuple[str, str]:
-        """Return the content of an invite file, and the Raft address in it. Raises `AuthorityError`."""
+    def tracker_link(self, body: t.InviteBody, secret: str) -> TrackerLink:
+        """Return the link that invites this one node. Raises `AuthorityError`."""
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
         """Return all that a new node needs, with the CA's key. The caller checks the invite. Raises `AuthorityError`."""

@@ -6,6 +6,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from cluster.api.tasks import cancel_and_wait
+
 log = logging.getLogger("cluster.service")
 
 
@@ -36,6 +38,4 @@ class PeriodicTasks:
         self._tasks.append(asyncio.create_task(repeat(), name=f"trimaran {name}"))
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)

@@ -28,6 +28,7 @@ class ProblemError(Exception):
         field: str = "",
         hint: str = "",
         retry_after_seconds: float | None = None,
+        allow: str | None = None,
     ) -> None:
         super().__init__(detail)
         self.kind = kind
@@ -35,6 +36,7 @@ class ProblemError(Exception):
         self.field = field
         self.hint = hint or kind.advice
         self.retry_after_seconds = retry_after_seconds
+        self.allow = allow  # the header `Allow`
 
     def document(self, envelope: dict[str, Any]) -> dict[str, Any]:
         document: dict[str, Any] = {

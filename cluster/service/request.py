@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import hashlib
+from dataclasses import dataclass
 from typing import Any
 
 import orjson
@@ -23,34 +24,22 @@ NO_OPERATOR = Operator("", "")
 NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expires_at_ms=0)
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Request:
     """`params` are the parameters in the path.
 
     `body` has the type that the route names; `raw_body` is the decoded JSON.
     """
 
-    __slots__ = (
-        "body",
-        "body_bytes",
-        "http_request",
-        "operator",
-        "params",
-        "raw_body",
-        "request_id",
-        "route",
-        "session",
-    )
-
-    def __init__(self, http_request: web.BaseRequest, route: Route, params: dict[str, str]) -> None:
-        self.http_request = http_request
-        self.route = route
-        self.params = params
-        self.session = NO_SESSION
-        self.operator = NO_OPERATOR
-        self.request_id = ""
-        self.body: Any = None
-        self.raw_body: Any = None
-        self.body_bytes = 0  # taken from the dispatcher's budget until the request is answered
+    http_request: web.BaseRequest
+    route: Route
+    params: dict[str, str]
+    session: SessionClaims = NO_SESSION
+    operator: Operator = NO_OPERATOR
+    request_id: str = ""
+    body: Any = None
+    raw_body: Any = None
+    body_bytes: int = 0  # taken from the dispatcher's budget until the request is answered
 
     @property
     def user(self) -> str:

@@ -18,8 +18,7 @@ import logging
 import time
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable
-from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from cluster.api import problems as kinds
 from cluster.api.tracker_health import FORMER_CA
@@ -55,6 +54,7 @@ from state_machine.levels import WRONG_CLOCK_LEVEL, level_of
 from state_machine.machine import StateMachine
 from state_machine.outcomes import AnnounceValue
 from state_machine.rules.node_invites import nodes_with_rights
+from trimaran.formatting import format_count
 
 log = logging.getLogger("cluster.service")
 
@@ -65,6 +65,12 @@ _SESSION_ROUND_SECONDS: Final = 30.0
 _CA_SECONDS: Final = 1.0
 _CLOCK_SECONDS: Final = 5.0
 _BEHIND_ENTRIES_MAX: Final = 10_000
+
+
+class _Waiter(NamedTuple):
+    revision: int
+    number: int  # orders those that wait for the same revision
+    future: asyncio.Future[None]
 
 
 class Service:
@@ -109,7 +115,7 @@ class Service:
         self._has_clock_error = False  # as last logged
         self._clock_offset_ms = wall_ms() - monotonic() * 1000  # at the last round of pruning
         self._clock_set_at = monotonic()  # it may have been set while the node was off
-        self._waiters: list[tuple[int, int, asyncio.Future[None]]] = []  # revision, number, future; sorted
+        self._waiters: list[_Waiter] = []  # sorted
         self._waiter_number = 0
         self._sweeps: list[Callable[[], None]] = []
         machine.subscribe(self.hub.publish, self.hub.restored)
@@ -252,21 +258,22 @@ class Service:
             "revision": self.machine.state.revision,
         }
 
-    def clock_error(self) -> str:
-        """Return how wrong this node's clock is, by the clocks of the other nodes; "" while it is right."""
+    def clock_error(self) -> str | None:
+        """Return how wrong this node's clock is, by the clocks of the other nodes; None while it is right."""
         ahead_seconds = self.consensus.clock_ahead_ms() / 1000
         if abs(ahead_seconds) <= self.settings.skew_seconds:
-            return ""
+            return None
         direction = "ahead of" if ahead_seconds > 0 else "behind"
-        return f"its clock is {abs(ahead_seconds) / 60:.0f} minutes {direction} the other nodes' clocks"
+        minutes = format_count(round(abs(ahead_seconds) / 60), "minute")
+        return f"its clock is {minutes} {direction} the other nodes' clocks"
 
     def require_right_clock(self) -> None:
         """Raise `ProblemError` while this node would refuse valid sessions, and sign some that other nodes refuse."""
         if error := self.clock_error():
             raise ProblemError(kinds.UNAVAILABLE, f"This node cannot answer now, because {error}.")
 
-    def unready_reason(self) -> str:
-        """Return why this node cannot answer all requests now; "" when it can."""
+    def unready_reason(self) -> str | None:
+        """Return why this node cannot answer all requests now; None when it can."""
         status = self.consensus.status()
         if self._is_stopping:
             return "stopping"
@@ -288,7 +295,7 @@ class Service:
             return "catching up"
         if not self.keys.ready:
             return "its signing key is not known to the cluster yet"
-        return ""
+        return None
 
     def members(self) -> set[str]:
         return {node.info.node_id for node in self.consensus.status().nodes}
@@ -359,11 +366,11 @@ class Service:
         if self.machine.revision >= revision:
             return True
         self._waiter_number += 1
-        waiter = (revision, self._waiter_number, asyncio.get_running_loop().create_future())
+        waiter = _Waiter(revision, self._waiter_number, asyncio.get_running_loop().create_future())
         insort(self._waiters, waiter)
         try:
             async with asyncio.timeout(seconds):
-                await waiter[2]
+                await waiter.future
         except TimeoutError:
             return False
         finally:
@@ -373,7 +380,7 @@ class Service:
         return True
 
     def _on_revision_change(self) -> None:
-        reached = bisect_right(self._waiters, self.machine.revision, key=itemgetter(0))
+        reached = bisect_right(self._waiters, self.machine.revision, key=lambda waiter: waiter.revision)
         for _, _, future in self._waiters[:reached]:
             if not future.done():
                 future.set_result(None)

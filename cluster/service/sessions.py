@@ -68,9 +68,7 @@ class Passwords:
         self._executor = ThreadPoolExecutor(settings.hash_threads, thread_name_prefix="argon2id")
         self._waiting_max = settings.hash_queue_max
         self._waiting = 0
-        self._registration = (
-            asyncio.Lock()
-        )  # one at a time is hashed, so that sign-ins need not wait for many
+        self._registration = asyncio.Lock()  # one at a time, so that sign-ins need not wait for many
         # Verified when the user does not exist, so that the time of the answer does not reveal it.
         self._dummy_hash = self._hasher.hash(secrets.token_urlsafe(16))
 
@@ -135,7 +133,8 @@ class Attempts:
         self._address_max = settings.attempts_per_address
         self._window_seconds = settings.attempts_seconds
         self._monotonic = monotonic
-        self._windows: OrderedDict[tuple[str, str], tuple[float, int]] = OrderedDict()
+        # By account and address; None stands for all accounts. When the window began, and the failures in it.
+        self._windows: OrderedDict[tuple[str | None, str], tuple[float, int]] = OrderedDict()
 
     def begin(self, account: str, address: str, *, exists: bool) -> None:
         """Count an attempt as failed. `succeed` or `cancel` correct the count afterwards.
@@ -144,12 +143,11 @@ class Attempts:
         """
         now = self._monotonic()
         address_max = self._address_max
-        if exists and self._windows.get((account, address), (now, 0))[1] < _FEW_FAILURES:
+        _, failures = self._windows.get((account, address), (now, 0))
+        if exists and failures < _FEW_FAILURES:
             address_max *= 2
-        for key, attempts_max in (
-            ((account, address), self._account_max),
-            (("", address), address_max),
-        ):
+        limits = {(account, address): self._account_max, (None, address): address_max}
+        for key, attempts_max in limits.items():
             started, count = self._windows.get(key, (now, 0))
             if count >= attempts_max and now < started + self._window_seconds:
                 raise ProblemError(
@@ -157,7 +155,7 @@ class Attempts:
                     "Too many failed attempts; this one was not tried.",
                     retry_after_seconds=started + self._window_seconds - now,
                 )
-        for key in ((account, address), ("", address)):
+        for key in limits:
             started, count = self._windows.pop(key, (now, 0))
             if now >= started + self._window_seconds:
                 started, count = now, 0
@@ -168,14 +166,14 @@ class Attempts:
     def succeed(self, account: str, address: str) -> None:
         """The password was correct: forget the earlier failures for this account."""
         self._windows.pop((account, address), None)
-        self._uncount("", address)
+        self._uncount(None, address)
 
     def cancel(self, account: str, address: str) -> None:
         """The password was not checked."""
         self._uncount(account, address)
-        self._uncount("", address)
+        self._uncount(None, address)
 
-    def _uncount(self, account: str, address: str) -> None:
+    def _uncount(self, account: str | None, address: str) -> None:
         started, count = self._windows.get((account, address), (0.0, 0))
         if count > 1:
             self._windows[account, address] = (started, count - 1)

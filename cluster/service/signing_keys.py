@@ -78,23 +78,24 @@ class NodeKeys:
         self._wall_ms = wall_ms
         self._folder = settings.data_dir / "signing"
         self._private: dict[str, Ed25519PrivateKey] = {}
-        self._current = ""
+        self._current: str | None = None
 
     @property
     def ready(self) -> bool:
         """Whether this node can sign, because the cluster knows one of its keys."""
-        return bool(self._current)
+        return self._current is not None
 
     @property
     def key_id(self) -> str:
-        """The id of the key that signs."""
+        """The id of the key that signs. Only while `ready`."""
+        assert self._current is not None
         return self._current
 
     def sign_session(self, claims: SessionClaims) -> str:
-        return sign_session(claims, self._private[self._current], self._current)
+        return sign_session(claims, self._private[self.key_id], self.key_id)
 
     def sign_token(self, claims: Claims) -> str:
-        return sign_token(claims, self._private[self._current], self._current)
+        return sign_token(claims, self._private[self.key_id], self.key_id)
 
     def load(self) -> None:
         """Read the keys from the disk, or create the first one. Raises `OSError`."""
@@ -120,7 +121,7 @@ class NodeKeys:
         }
         if not rows:
             # All keys of this node are retired, for example because the node was removed and has joined again.
-            self._current = ""
+            self._current = None
             self._create()
             return
         # Until `is_settled`, some nodes and peers may not have received the newest key.

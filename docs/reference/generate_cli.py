@@ -11,7 +11,7 @@ from pathlib import Path
 from cyclopts import App
 from rich.console import Console
 
-from trimaran.cli.command_tree import build_app
+from trimaran_cli.cli.command_tree import build_app
 
 PAGE = Path(__file__).with_name("cli.md")
 _HEAD = """\

@@ -5,8 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from peer.api import Progress, State
-from peer.strategy.events import WaitReason
+from trimaran.reports import Progress, State
 
 STALLED_SECONDS: Final = 2.0  # without new bytes, and without a peer that could send some
 SILENT_SECONDS: Final = 30.0  # without new bytes from such a peer
@@ -31,8 +30,7 @@ class Activity:
             self.done_bytes, self._arriving_bytes = progress.done_bytes, progress.arriving_bytes
             self._moved_at = time.monotonic()
         may_move = progress.state is State.VERIFYING or (
-            progress.peers
-            and (progress.state is not State.WAITING or progress.message == WaitReason.BUSY.value)
+            progress.peers and (progress.state is not State.WAITING or progress.peers_are_busy)
         )
         self._limit_seconds = SILENT_SECONDS if may_move else STALLED_SECONDS
         self.reason = progress.message or "no peer sends it now"

@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from peer.api import OnProgress, State
 from peer.download import errors
 from peer.download.download import Download
 from peer.download.status import progress_of
 from peer.strategy.events import WaitReason
 from peer.tracker.agent import TrackerAgent
+from trimaran.reports import OnProgress, State
 
 PROGRESS_SECONDS: Final = 0.2  # between reports, while a download is young
 PROGRESS_SECONDS_MAX: Final = 0.5
@@ -33,15 +33,16 @@ async def wait_for_completion(
     """
     loop = asyncio.get_running_loop()
     started_at = moved_at = loop.time()
-    previous_bytes = -1
+    previous_bytes = None
     while not download.is_idle:
         pause_seconds = max(PROGRESS_SECONDS, PROGRESS_SHARE * (loop.time() - started_at))
         await download.wait(min(pause_seconds, PROGRESS_SECONDS_MAX))
         progress = progress_of(download)
         on_progress(progress)
         is_replaced = _has_new_version(download, agent)
-        # The linked peers also download the old version, and miss the same pieces.
-        is_stuck = is_replaced and progress.message == WaitReason.PIECES_MISSING.value
+        # The connected peers also download the old version, and miss the same pieces.
+        waiting = download.driver.waiting if download.driver is not None else None
+        is_stuck = is_replaced and waiting is WaitReason.PIECES_MISSING
         if (
             progress.done_bytes != previous_bytes
             or (progress.peers and not is_stuck)

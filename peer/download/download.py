@@ -16,11 +16,10 @@ import logging
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import msgspec
 
-from peer.api import PeerSettings, State, TrimaranError
 from peer.bitfield import PieceSet, full_mask
 from peer.download import errors
 from peer.download.driver import DownloadDriver
@@ -28,14 +27,19 @@ from peer.download.manifest_fetcher import ManifestResult
 from peer.download.peer_discovery import PeerDiscovery
 from peer.home.state_db import ShareKey, ShareRecord, StateDatabase
 from peer.manifest import Manifest
+from peer.settings import PeerSettings
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.storage.part_files import PROCESS_UMASK, remove_part
 from peer.storage.part_store import PartStore, new_part_paths
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
+from trimaran.errors import TrimaranError
+from trimaran.formatting import format_count
+from trimaran.reports import State
 
 T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 log = logging.getLogger("trimaran.peer.download")
 
 
@@ -53,12 +57,11 @@ class DownloadContext(SharingContext, Protocol):
     def serving_report(self) -> str: ...
 
 
-class Verification:
+class Verification(msgspec.Struct):
     """A running verification. Other commands set its fields to influence it."""
 
-    def __init__(self) -> None:
-        self.start_afterwards = False  # whether the download starts when the verification has ended
-        self.is_interrupted = False  # set by a command that needs the part: the verification ends early
+    start_afterwards: bool = False  # whether the download starts when the verification has ended
+    is_interrupted: bool = False  # set by a command that needs the part: the verification ends early
 
 
 class Download:
@@ -116,8 +119,8 @@ class Download:
     def complete_pieces(self) -> PieceSet:
         return self.driver.scheduler.have if self.driver is not None and self.is_running else self.have
 
-    def set_state(self, state: State, reason: str = "") -> None:
-        self.record = msgspec.structs.replace(self.record, state=state, reason=reason)
+    def set_state(self, state: State, reason: str | None = None) -> None:
+        self.record = msgspec.structs.replace(self.record, state=state, reason=reason or "")
 
     def set_replace(self, replace: bool, versions_folder: str = "") -> None:
         """Decide whether the complete download replaces an older version at its path, and which folder keeps that."""
@@ -155,13 +158,15 @@ class Download:
             self.set_state(State.QUEUED)
             self._task = asyncio.create_task(self._run(self))
 
-    async def stop(self, state: State, reason: str = "", error: TrimaranError | None = None) -> None:
+    async def stop(self, state: State, reason: str | None = None, error: TrimaranError | None = None) -> None:
         """End the run, close the part and save `state`. Does nothing if the download is complete first. Commands that
         wait for the download raise `error`, or one made from `state` and `reason`."""
         self._interrupt_verification()
         await self._exclusively(self._stop(state, reason, error))
 
-    async def _stop(self, state: State, reason: str, error: TrimaranError | None = None) -> None:
+    async def _stop(
+        self, state: State, reason: str | None = None, error: TrimaranError | None = None
+    ) -> None:
         if self.is_ended:
             return
         # `ps` shows the new state at once, though the run may take a while to end.
@@ -169,7 +174,7 @@ class Download:
         if self._task is not None and not self._task.done():
             self._task.cancel()
             await asyncio.wait({self._task})
-        if self.is_ended:
+        if self.is_ended:  # the run has completed the download meanwhile
             return
         await self.close_part()
         if error is not None:
@@ -203,15 +208,15 @@ class Download:
         await self._exclusively(self._cancel())
 
     async def _cancel(self) -> None:
-        await self._stop(State.PAUSED, "")
+        await self._stop(State.PAUSED)
         if not self.is_ended:
             self.error = errors.cancelled(self.record)
             await asyncio.to_thread(delete_download, self._context.database, self.record)
             self._end()
 
-    async def verify(self) -> str:
+    async def verify(self) -> str | None:
         """Hash the pieces on the disk, and forget those that are wrong, so that they are fetched again. Return a
-        message about them, or an empty one. Raises TrimaranError."""
+        message if there were any. Raises TrimaranError."""
         if self._verification is not None:
             raise errors.verifying_already(self.record)
         verification = self._verification = Verification()
@@ -221,32 +226,35 @@ class Download:
             verification.is_interrupted = True
             raise
 
-    async def _verify(self, verification: Verification) -> str:
-        message = ""
+    async def _verify(self, verification: Verification) -> str | None:
+        message = None
         try:
             verification.start_afterwards |= self.is_running
-            await self._stop(State.VERIFYING, "")
+            await self._stop(State.VERIFYING)
             if self.is_ended:
-                if self.error is not None:
+                if self.error is not None:  # it was cancelled
                     raise self.error
-                return ""  # complete: each piece was hashed when it arrived
+                return None  # complete: each piece was hashed when it arrived
             part = await self.open_part()
-            wrong = await asyncio.get_running_loop().run_in_executor(
-                self._context.file_threads, part.verify, lambda: verification.is_interrupted
-            )
+            wrong = await self._in_file_thread(part.verify, lambda: verification.is_interrupted)
             self.have = part.map.mask
-            message = f"{len(wrong)} pieces were wrong and will be fetched again" if wrong else ""
+            if wrong:
+                message = f"{format_count(len(wrong), 'wrong piece')} will be fetched again"
         finally:
-            self._verification = None
-            if not self.is_ended:
-                if verification.start_afterwards:
-                    self._start()
-                else:
-                    self.set_state(State.PAUSED, message)
-                    await self.save_if_possible()
+            await self._end_verification(verification, message)
         if verification.is_interrupted:
             raise errors.verification_interrupted(self.record)
         return message
+
+    async def _end_verification(self, verification: Verification, message: str | None) -> None:
+        self._verification = None
+        if self.is_ended:
+            return
+        if verification.start_afterwards:
+            self._start()
+        else:
+            self.set_state(State.PAUSED, message)
+            await self.save_if_possible()
 
     def _interrupt_verification(self) -> None:
         if self._verification is not None:
@@ -301,22 +309,13 @@ class Download:
 
     async def open_part(self) -> PartStore:
         """Return the open part. Open it first if needed, or make a new one if it is gone. Raises TrimaranError."""
-        if self.part is not None:
-            return self.part
-        record, loop = self.record, asyncio.get_running_loop()
-        self.part = await loop.run_in_executor(
-            self._context.file_threads,
-            PartStore.resume,
-            self.manifest,
-            Path(record.part),
-            Path(record.path),
-            Path(record.map),
-            _umask(record),
-        )
+        record = self.record
+        if self.part is None:
+            self.part = await self._in_file_thread(PartStore.resume, *self._part_arguments())
         if self.part is not None:
             return self.part
         log.warning("the part of %s/%s is gone: starting from the beginning", record.group, record.name)
-        await loop.run_in_executor(self._context.file_threads, _delete_part, record)
+        await self._in_file_thread(_delete_part, record)
         return await self.create_part()
 
     async def close_part(self) -> None:
@@ -333,20 +332,16 @@ class Download:
         self.record = msgspec.structs.replace(self.record, part=str(part), map=str(piece_map))
         # Save the record first: after a kill, a part without a record would never be deleted.
         await self.save()
-        self.part = await asyncio.get_running_loop().run_in_executor(
-            self._context.file_threads,
-            PartStore.create,
-            self.manifest,
-            part,
-            target,
-            piece_map,
-            _umask(self.record),
-        )
+        self.part = await self._in_file_thread(PartStore.create, *self._part_arguments())
         return self.part
 
+    def _part_arguments(self) -> tuple[Manifest, Path, Path, Path, int]:
+        record = self.record
+        umask = record.umask if record.umask is not None else PROCESS_UMASK
+        return self.manifest, Path(record.part), Path(record.path), Path(record.map), umask
 
-def _umask(record: ShareRecord) -> int:
-    return record.umask if record.umask is not None else PROCESS_UMASK
+    async def _in_file_thread(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._context.file_threads, work, *arguments)
 
 
 def delete_download(database: StateDatabase, record: ShareRecord) -> None:

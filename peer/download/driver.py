@@ -2,7 +2,7 @@
 
 The runner (`runner.py`) creates and runs the driver. The scheduler (`strategy/scheduler.py`) takes events and returns
 actions, for example "request piece 7 from this peer". The driver performs these actions and reports the results to the
-scheduler as events. Links and the trackers' events reach the scheduler through `feed`. The driver also counts what each
+scheduler as events. Connections and the trackers' events reach the scheduler through `feed`. The driver also counts what each
 peer has sent. `storage/part_store.py` checks and writes the pieces, in threads.
 """
 
@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait
 from peer.bitfield import PieceSet, to_wire
 from peer.errors import is_disk_full
 from peer.storage.part_files import piece_buffer
@@ -29,7 +30,7 @@ from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure, Fault, WaitReason
 from peer.strategy.scheduler import PieceScheduler
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
-from peer.swarm.links import Links
+from peer.swarm.connections import SwarmConnections
 from peer.swarm.messages import NextBody, swarm_path
 from peer.swarm.swarm import Swarm
 
@@ -39,7 +40,7 @@ SYNC_SECONDS: Final = 2.0
 SPARE_BYTES_MAX: Final = (
     8 << 20
 )  # in buffers that are used again, because new memory costs a page fault for each page
-FAILURES_SHOWN_MAX: Final = 3  # of links, in one message
+FAILURES_SHOWN_MAX: Final = 3  # of connections, in one message
 NOBODY_RUNS: Final = "no peer that has this file is running"
 ONLY_WRONG_PIECES: Final = "the peers that have this file sent wrong pieces, and are not asked again"
 
@@ -53,15 +54,12 @@ class PieceWriter(Protocol):
     def sync(self) -> None: ...
 
 
-class Contribution:
+class Contribution(msgspec.Struct):
     """The verified pieces that one peer has sent since the download was last started."""
 
-    __slots__ = ("bytes", "pieces", "user")
-
-    def __init__(self) -> None:
-        self.bytes = 0
-        self.pieces = 0
-        self.user = ""
+    bytes: int = 0
+    pieces: int = 0
+    user: str = ""
 
 
 class RetryAfter(Struct):
@@ -84,7 +82,7 @@ class DownloadDriver:
         peer_client: PeerClient,
         memory_bytes: int,
         executor: Executor,
-        links: Links,
+        connections: SwarmConnections,
         token: Callable[[str], str | None],
         limiter: RateLimiter,
         find_peers: Callable[[DownloadDriver], None],
@@ -112,7 +110,7 @@ class DownloadDriver:
         self._must_sync = asyncio.Event()
         self._peer_client = peer_client
         self._executor = executor
-        self._links = links
+        self._connections = connections
         self._token = token
         self.own_limiter = RateLimiter()  # for this download alone
         self._limiters = [limiter, self.own_limiter]
@@ -127,14 +125,14 @@ class DownloadDriver:
         self._timer: asyncio.TimerHandle | None = None
         self._syncer: asyncio.Task[None] | None = None
         self.is_stopped = False
-        self.is_held = False  # by the runner: it keeps its links, but has no budget for requests
+        self.is_held = False  # by the runner: it keeps its connections, but has no budget for requests
 
     # --- start and stop -------------------------------------------------------------------------
 
     def start(self) -> None:
         self._syncer = asyncio.create_task(self._sync_regularly())
-        for link in self.swarm.links.values():
-            self.feed(ev.LinkUp(link.peer_id, link.have, link.addresses))
+        for connection in self.swarm.connections.values():
+            self.feed(ev.Connected(connection.peer_id, connection.have, connection.addresses))
         self._schedule_step()
 
     async def stop(self) -> None:
@@ -145,9 +143,7 @@ class DownloadDriver:
                 handle.cancel()
         for request in list(self._requests.values()):
             request.cancel()
-        if self._syncer is not None:
-            self._syncer.cancel()
-            await asyncio.gather(self._syncer, return_exceptions=True)
+        await cancel_and_wait(self._syncer)
         await asyncio.gather(*self._requests.values(), *self._writes, return_exceptions=True)
         self._spare_buffers.clear()
 
@@ -160,16 +156,16 @@ class DownloadDriver:
         if self.scheduler.feed(event, self._loop.time()):
             self._schedule_step()
 
-    def link_up(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None:
+    def on_connected(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None:
         self._source(peer_id).user = user
-        self.feed(ev.LinkUp(peer_id, have, addresses))
+        self.feed(ev.Connected(peer_id, have, addresses))
 
     def ask_first(self, seeders: Iterable[t.SwarmPeer]) -> None:
-        """Request the first pieces from seeders that just sent the manifest, without waiting for a link to them."""
+        """Request the first pieces from seeders that just sent the manifest, without waiting for a connection to them."""
         for seeder in seeders:
             addresses = tuple(seeder.addresses)
-            self.link_up(seeder.peer_id, addresses, self.swarm.all_pieces, seeder.user)
-            self._links.open(self.swarm, self.group, Endpoint(seeder.peer_id, addresses))
+            self.on_connected(seeder.peer_id, addresses, self.swarm.all_pieces, seeder.user)
+            self._connections.open(self.swarm, self.group, Endpoint(seeder.peer_id, addresses))
 
     @property
     def waiting(self) -> WaitReason | None:
@@ -178,7 +174,7 @@ class DownloadDriver:
 
     @property
     def has_source(self) -> bool:
-        """Whether a linked peer has a missing piece."""
+        """Whether a connected peer has a missing piece."""
         return self.waiting in (None, WaitReason.BUSY, WaitReason.REFUSED)
 
     @property
@@ -189,7 +185,7 @@ class DownloadDriver:
             return ""
         if reason is WaitReason.NO_PEERS and not self.scheduler.has_listed_peers:
             return ONLY_WRONG_PIECES if self.swarm.banned else NOBODY_RUNS
-        failures = list(self.swarm.link_failures.values())[-FAILURES_SHOWN_MAX:]
+        failures = list(self.swarm.connect_failures.values())[-FAILURES_SHOWN_MAX:]
         if reason in (WaitReason.NO_PEERS, WaitReason.NO_PEERS_NO_TRACKER) and failures:
             return f"{reason.value} ({'; '.join(failures)})"
         return reason.value
@@ -229,22 +225,22 @@ class DownloadDriver:
                 if (request := self._requests.get(action.request)) is not None:
                     request.cancel()
             case ev.PushHave():
-                self._links.push_have(self.swarm)
+                self._connections.push_have(self.swarm)
                 self._announce(self.swarm)
             case ev.Connect():
-                self._links.open(self.swarm, self.group, Endpoint(action.peer_id, action.addresses))
+                self._connections.open(self.swarm, self.group, Endpoint(action.peer_id, action.addresses))
             case ev.DropPeer():
                 if action.banned:
                     self.swarm.banned.add(action.peer_id)
-                self._links.drop_peer(self.swarm, action.peer_id)
+                self._connections.drop_peer(self.swarm, action.peer_id)
                 log.info("left peer %s: %s", action.peer_id, action.reason)
             case ev.ReportPeer():
                 self._report(self, action.peer_id, action.fault)
             case ev.FindPeers():
                 self._find_peers(self)
-                # A peer that refused a piece may have it again. Its link tells of each piece only once.
-                for link in self.swarm.links.values():
-                    self.feed(ev.Have(link.peer_id, link.have))
+                # A peer that refused a piece may have it again. Its connection tells of each piece only once.
+                for connection in self.swarm.connections.values():
+                    self.feed(ev.Have(connection.peer_id, connection.have))
             case ev.Done():
                 if not self.done.done():
                     self.done.set_result(None)
@@ -276,7 +272,7 @@ class DownloadDriver:
             body = msgspec.msgpack.encode(NextBody(to_wire(want, layout.pieces)))
 
         def buffer(answer: Response) -> memoryview:
-            if answer.piece < 0 or not want >> answer.piece & 1:
+            if answer.piece is None or answer.piece < 0 or not want >> answer.piece & 1:
                 raise FetchError(Failure.MALFORMED, "a piece that was not asked for")
             self.feed(ev.PieceStarted(action.request, answer.piece))
             length, spare = layout.piece_length(answer.piece), self._spare_buffers
@@ -290,6 +286,7 @@ class DownloadDriver:
         answer = await self._peer_client.request(endpoint, request)
         if answer.status != 200:
             raise _refusal(answer)
+        assert answer.piece is not None, "`buffer` has checked it"
         return answer.piece, answer.body
 
     async def _check_and_write(

@@ -8,11 +8,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from cluster.api import types as t
-from peer.api import Exit, State, TrimaranError
 from peer.home.state_db import ShareRecord
 from peer.manifest import ManifestError
 from peer.paths import PathError
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import State
 
 
 def file_unknown() -> TrimaranError:

@@ -18,7 +18,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
-from peer.api import State
 from peer.bitfield import PieceSet, indices_of
 from peer.download.download import Download, DownloadContext
 from peer.manifest import Manifest, Span
@@ -26,6 +25,7 @@ from peer.sharing.inspection import signatures_for
 from peer.storage.content import Content
 from peer.storage.part_store import PartStore
 from peer.storage.piece_map import pieces_on_disk
+from trimaran.reports import State
 
 
 class LocalCopy:
@@ -128,7 +128,7 @@ def _spans_by_position(
         number, size_bytes = sizes.get(manifest.layout.files[file_index].path, (-1, -1))
         if offset + length > size_bytes:
             return None
-        spans.append((number, offset, length))
+        spans.append(Span(number, offset, length))
     return spans
 
 

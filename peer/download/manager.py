@@ -15,7 +15,6 @@ from pathlib import Path
 
 import msgspec
 
-from peer.api import FolderFile, GetReport, OnProgress, PsRow, State, TrimaranError
 from peer.bitfield import full_mask
 from peer.download import errors
 from peer.download.completion_wait import ALONE_SECONDS, wait_for_completion
@@ -31,6 +30,8 @@ from peer.manifest import Manifest
 from peer.storage.piece_map import pieces_on_disk
 from peer.storage.verification import sha256_of
 from peer.swarm.swarm import Swarm
+from trimaran.errors import TrimaranError
+from trimaran.reports import FolderFile, GetReport, OnProgress, PsRow, State
 
 log = logging.getLogger("trimaran.peer.download")
 
@@ -125,7 +126,7 @@ class DownloadManager:
         on_progress: OnProgress,
         foreground: bool,
     ) -> GetReport:
-        """Download a file; see `PeerSession.get`. With `foreground`, give up after `ALONE_SECONDS` without peers.
+        """Download a file; see `Client.get`. With `foreground`, give up after `ALONE_SECONDS` without peers.
 
         With `versions_folder`, `replace` replaces only an earlier version of the file, which that folder keeps.
         """
@@ -236,10 +237,10 @@ class DownloadManager:
     async def resume(self, group: str, name: str) -> None:
         await self._find_or_raise(group, name).start()
 
-    async def interrupt(self, group: str, name: str, *, except_version: str = "") -> None:
+    async def interrupt(self, group: str, name: str, *, except_version: str | None = None) -> None:
         """Pause the downloads of a file that no `get` waits for. `except_version` is the id of a manifest."""
-        for download in list(self.unfinished.values()):
-            if download.key[:2] == (group, name) and download.key[2] != except_version:
+        for key, download in list(self.unfinished.items()):
+            if (key.group, key.name) == (group, name) and key.manifest_id != except_version:
                 await download.pause_if_unwanted()
 
     async def cancel(self, group: str, name: str) -> None:

@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.download import errors
 from peer.download.driver import FAILURES_SHOWN_MAX, NOBODY_RUNS
@@ -141,9 +142,7 @@ class ManifestFetcher:
                     if (manifest := task.result()) is not None:
                         return manifest
         finally:
-            for task in requests:
-                task.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
+            await cancel_and_wait(*requests)
         return None
 
     async def _ask_peer(

@@ -1,6 +1,6 @@
 """Peer discovery: asks the trackers for the peers of running downloads, and reports faulty peers to the trackers.
 
-The driver of a download calls `find` and `report`. Peers also name each other over their links (peer exchange); that
+The driver of a download calls `find` and `report`. Peers also name each other over their connections (peer exchange); that
 does not go through this module.
 """
 

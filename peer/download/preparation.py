@@ -20,7 +20,6 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.api import OnProgress, State, TrimaranError
 from peer.bitfield import PieceSet, full_mask
 from peer.download import errors
 from peer.download.download import Download, DownloadContext
@@ -38,6 +37,8 @@ from peer.storage.obeyed_names import first_obeyed, refuse_homes
 from peer.storage.selected_files import lacks_only_files
 from peer.storage.verification import same_content
 from peer.tracker.trackers import Trackers
+from trimaran.errors import TrimaranError
+from trimaran.reports import OnProgress, State
 
 UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they count as unreachable
 # How long the follower asks for a manifest, before other files get their turn.
@@ -127,7 +128,7 @@ class DownloadPreparation:
                 file = newer
 
     def _existing(self, file: t.FileView) -> Download | None:
-        return self._unfinished.get((file.group, file.name, file.manifest_id))
+        return self._unfinished.get(ShareKey(file.group, file.name, file.manifest_id))
 
     async def _prepare_version(self, file: t.FileView, request: GetRequest) -> Download | ShareRecord:
         result = await self.fetch_manifest(file, request)

@@ -16,7 +16,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from peer.api import State, TrimaranError
 from peer.bitfield import PieceSet, full_mask, mask_of
 from peer.download import errors
 from peer.download.activity import STALLED_SECONDS, Activity
@@ -35,6 +34,8 @@ from peer.storage.piece_map import PieceMapDamagedError, pieces_on_disk
 from peer.storage.verification import same_content
 from peer.strategy import events as ev
 from peer.swarm.swarm import Swarm
+from trimaran.errors import TrimaranError
+from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.download")
 
@@ -177,7 +178,7 @@ class DownloadRunner:
         context, manifest, record = self._context, download.manifest, download.record
         swarm = context.swarms.get(record.swarm_key)
         if swarm is not None and not swarm.is_complete and swarm.content.signatures is not None:
-            context.links.reopen(swarm)  # a damaged share: the download has the missing pieces soon
+            context.connections.reopen(swarm)  # a damaged share: the download has the missing pieces soon
             swarm = None
         if swarm is None or swarm.withdrawn_reason:
             swarm = Swarm(
@@ -194,7 +195,7 @@ class DownloadRunner:
         context = self._context
         if _is_served(part, swarm):
             context.agent.announcer.withdraw(download.key)
-            context.links.leave_swarm(swarm, "paused")
+            context.connections.leave_swarm(swarm, "paused")
             context.swarms.remove(swarm)
             swarm.names.clear()
             context.server.recheck()
@@ -270,7 +271,7 @@ class DownloadRunner:
             peer_client=context.peer_client,
             memory_bytes=context.settings.memory_bytes,
             executor=context.piece_threads,
-            links=context.links,
+            connections=context.connections,
             token=context.agent.credentials.token,
             limiter=context.download_limiter,
             find_peers=context.peer_discovery.find,

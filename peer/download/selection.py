@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from weakref import WeakValueDictionary
 
 from cluster.api import types as t
-from peer.api import Exit, GetReport, Progress, State, TrimaranError
+from cluster.api.tasks import cancel_and_wait
 from peer.bitfield import full_mask, without
 from peer.download import errors
 from peer.download.completion_wait import ALONE_SECONDS, PROGRESS_SECONDS_MAX
@@ -24,11 +24,14 @@ from peer.download.preparation import GetRequest, check_target
 from peer.download.runner import DownloadRunner
 from peer.download.selected_pieces import note_selected_pieces
 from peer.download.status import sources
+from peer.home.state_db import ShareKey
 from peer.patterns import Patterns
 from peer.storage.part_store import DiskError, no_space
 from peer.storage.selected_files import SelectedFiles
 from peer.swarm.swarm import Swarm, SwarmKey
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import GetReport, Progress, State
 
 
 class Selections:
@@ -149,7 +152,7 @@ class Selections:
         swarm = Swarm(context.peer_id, file.group, group_id, manifest, selected.content, selected.fetched)
         swarm.names.add(file.name)
         if (damaged := context.swarms.get(swarm.key)) is not None:
-            context.links.reopen(damaged)
+            context.connections.reopen(damaged)
         context.swarms.add(swarm)
         context.agent.join_group(file.group)
         unwanted = without(full_mask(manifest.pieces), selected.wanted) | selected.have
@@ -158,11 +161,10 @@ class Selections:
         try:
             await _wait(driver, running, file, request, selected)
         finally:
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
+            await cancel_and_wait(running)
             swarm.driver = None
-            context.agent.announcer.withdraw((file.group, file.name, manifest.id))
-            context.links.leave_swarm(swarm, "it has the pieces that it wanted")
+            context.agent.announcer.withdraw(ShareKey(file.group, file.name, manifest.id))
+            context.connections.leave_swarm(swarm, "it has the pieces that it wanted")
             context.swarms.remove(swarm)
             context.catalog.offer_remains(swarm.key)
         return driver
@@ -183,7 +185,7 @@ async def _wait(
         await asyncio.wait({running}, timeout=PROGRESS_SECONDS_MAX)
         done_bytes = layout.size_of((driver.swarm.have | selected.have) & selected.wanted)
         rate, reason = driver.bytes_per_second(), driver.waiting
-        peers = len(driver.scheduler.linked_peers)
+        peers = len(driver.scheduler.connected_peers)
         request.on_progress(
             Progress(
                 group=file.group,

@@ -15,14 +15,15 @@ from typing import Final
 import msgspec
 
 from cluster.api import types as t
-from peer.api import Progress, PsRow, SourceReport, State
 from peer.bitfield import density_map
 from peer.download.download import Download
 from peer.download.driver import Contribution
 from peer.home.home import Home
 from peer.home.state_db import ShareRecord, StateDatabase
 from peer.storage.piece_map import pieces_on_disk
+from peer.strategy.events import WaitReason
 from peer.swarm.swarm import Swarm
+from trimaran.reports import Progress, PsRow, SourceReport, State
 
 MAP_PARTS_MAX: Final = 100
 
@@ -58,10 +59,11 @@ def progress_of(download: Download) -> Progress:
         size_bytes=record.size_bytes,
         rate_bytes_per_second=rate,
         seconds_left=(record.size_bytes - done_bytes) / rate if rate > 0 else None,
-        peers=len(driver.scheduler.linked_peers) if driver is not None else 0,
+        peers=len(driver.scheduler.connected_peers) if driver is not None else 0,
         sources=sources(driver.sources) if driver is not None else [],
         message=reason,
         arriving_bytes=sum(each.received_bytes for each in driver.scheduler.requests) if driver else 0,
+        peers_are_busy=driver is not None and driver.waiting is WaitReason.BUSY,
     )
 
 
@@ -112,7 +114,7 @@ def row_of_share(record: ShareRecord, swarm: Swarm | None) -> PsRow:
         return row
     if record.state is State.CHANGED and swarm.content.path == Path(record.path):
         row = msgspec.structs.replace(row, done_bytes=swarm.manifest.layout.size_of(swarm.have))
-    return _with_uploads(msgspec.structs.replace(row, peers=len(swarm.links)), swarm)
+    return _with_uploads(msgspec.structs.replace(row, peers=len(swarm.connections)), swarm)
 
 
 def _with_uploads(row: PsRow, swarm: Swarm) -> PsRow:

@@ -22,8 +22,8 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.api import Exit, FollowOptions, FollowReport, HeldBack, State, TrimaranError
 from peer.download.activity import STALLED_SECONDS, Activity
 from peer.download.download import DownloadContext
 from peer.download.driver import NOBODY_RUNS, finish_even_if_cancelled
@@ -32,13 +32,16 @@ from peer.errors import path_as_utf8, translate_tracker_error
 from peer.follow import old_versions
 from peer.follow.local_files import LocalFile, look
 from peer.follow.old_versions import OldVersion
-from peer.follow.rules import CHANGED_BY_USER, SHARED_BEFORE, GroupFile, Local, Plan, Rules
+from peer.follow.rules import CHANGED_BY_USER, GroupFile, Local, Plan, Rules
 from peer.home.saved_setting import SavedSetting
-from peer.home.state_db import StateDatabase
-from peer.ownership import make_own_folder
+from peer.home.state_db import ShareKey, StateDatabase
 from peer.paths import MARK, versions_path
+from peer.settings import FollowOptions
 from peer.storage.obeyed_names import refuse_group_folder, refuse_homes
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.ownership import make_own_folder
+from trimaran.reports import FollowReport, HeldBack, State
 
 log = logging.getLogger("trimaran.peer.follow")
 
@@ -49,7 +52,6 @@ LOOK_SECONDS: Final = 60.0  # between looks at the disk, and before a failed dow
 ASKED_SINGLY_MAX: Final = 8  # files that wait for a peer; for more, the whole group is listed
 SAVED_BYTES_PER_SECOND: Final = 50_000  # on average, of the setting
 FREE_BYTES: Final = 5 << 30  # of each disk, or a twentieth of a smaller one, stays free
-_WAITS: Final = "it waits for a peer: "  # then the reason
 _SETTING: Final = "followed/"  # then the user's name
 
 
@@ -111,6 +113,9 @@ class _Group:
             return attempt.activity.reason
         return obstacle.reason if obstacle and not (attempt and attempt.activity.done_bytes) else None
 
+    def lacks_peer(self, file: t.FileView) -> bool:
+        return file.manifest_id not in self.offered and file.name not in self.downloads
+
     def note_peers(self, files: Iterable[t.FileView]) -> None:
         self.offered.update(file.manifest_id for file in files if file.seeders or file.leechers)
 
@@ -168,6 +173,10 @@ class GroupFollower:
         self._noting = asyncio.Lock()  # so that no old version gets two records
         self._tasks: list[asyncio.Task[None]] = []
 
+    @property
+    def is_following(self) -> bool:
+        return bool(self._groups)
+
     def start(self) -> None:
         """Let files arrive from now on. Does nothing if that was called before."""
         if not self._tasks:
@@ -181,19 +190,16 @@ class GroupFollower:
 
     async def stop(self) -> None:
         """Wait for no download any more. The download manager stops the downloads themselves."""
-        tasks = [
+        await cancel_and_wait(
             *self._tasks,
             *(each.task for group in self._groups.values() for each in group.downloads.values()),
-        ]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        )
         await self._setting.save()
 
     # --- commands -------------------------------------------------------------------------------
 
     async def follow(self, name: str, folder: Path, options: FollowOptions) -> FollowReport:
-        """See `PeerSession.follow`. Raises TrimaranError."""
+        """See `Client.follow`. Raises TrimaranError."""
         context = self._context
         folder = folder.expanduser().absolute()
         Rules(options)  # raises TrimaranError for a bad pattern
@@ -223,7 +229,7 @@ class GroupFollower:
         return group.report()
 
     async def unfollow(self, name: str) -> None:
-        """See `PeerSession.unfollow`. Raises TrimaranError."""
+        """See `Client.unfollow`. Raises TrimaranError."""
         group = self._groups.pop(name, None)
         if group is None:
             raise TrimaranError(
@@ -351,7 +357,9 @@ class GroupFollower:
     async def _ask_for_peers(self, group: _Group) -> None:
         """For the files that wait: no event tells that a listed peer can be reached again. Raises TrackerError."""
         client, name = self._context.client, group.followed.group
-        waiting = [each.name for each in group.plan.held_back if each.why.startswith(_WAITS)]
+        wanted = {each.name for each in group.plan.held_back if not each.is_chosen}
+        files = (group.files or {}).values()
+        waiting = [file.name for file in files if file.name in wanted and group.lacks_peer(file)]
         if len(waiting) > ASKED_SINGLY_MAX:
             group.note_peers((await client.list_files(name)).files)
         else:
@@ -418,6 +426,7 @@ class GroupFollower:
                     local=found[file.name].local,
                     local_bytes=found[file.name].size_bytes,
                     was_here=file.name in followed.arrived,
+                    was_shared_before=followed.skipped.get(file.name) == file.manifest_id,
                     is_downloading=(file.group, file.name, file.manifest_id) in self._downloads.unfinished,
                     obstacle=self._obstacle(group, file),
                 )
@@ -429,9 +438,7 @@ class GroupFollower:
 
     def _obstacle(self, group: _Group, file: t.FileView) -> str:
         """Return why a version cannot arrive now; "" if it can."""
-        if group.followed.skipped.get(file.name) == file.manifest_id:
-            return SHARED_BEFORE
-        download = self._downloads.unfinished.get((file.group, file.name, file.manifest_id))
+        download = self._downloads.unfinished.get(ShareKey(file.group, file.name, file.manifest_id))
         if download is not None and download.state is State.PAUSED:
             return "its download is paused"
         obstacle = group.obstacles.get(file.name)
@@ -439,9 +446,9 @@ class GroupFollower:
             obstacle = None
         if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
             return obstacle.reason
-        if file.manifest_id in group.offered or file.name in group.downloads:
+        if not group.lacks_peer(file):
             return ""
-        return _WAITS + (obstacle.reason if obstacle is not None else NOBODY_RUNS)
+        return f"it waits for a peer: {obstacle.reason if obstacle is not None else NOBODY_RUNS}"
 
     async def _start_downloads(self, group: _Group) -> None:
         files = group.files or {}
@@ -469,8 +476,7 @@ class GroupFollower:
     async def _stop_waiting(self, group: _Group, name: str) -> None:
         """End the task that waits for a download. The download itself continues."""
         if (attempt := group.downloads.pop(name, None)) is not None:
-            attempt.task.cancel()
-            await asyncio.gather(attempt.task, return_exceptions=True)
+            await cancel_and_wait(attempt.task)
 
     async def _cancel(self, group: str, name: str) -> None:
         with contextlib.suppress(TrimaranError, OSError):  # it is complete, or was cancelled already

@@ -11,19 +11,13 @@ from typing import Final
 
 from msgspec import Struct
 
-from peer.api import FollowOptions, HeldBack
 from peer.patterns import Patterns
+from peer.settings import FollowOptions
+from trimaran.reports import HeldBack
 
 CHANGED_BY_USER: Final = "you changed it"
-DELETED_BY_USER: Final = "you deleted it"
 DISK_FULL: Final = "the disk is almost full"
 NO_ROOM: Final = "it does not fit into the room for this group"
-EXCLUDED: Final = "excluded"
-NOT_TAKEN: Final = "not among the files to take"
-TOO_LARGE: Final = "too large"
-SHARED_BEFORE: Final = "shared before you followed the group"
-# `status` does not repeat these.
-CHOSEN_BY_USER: Final = frozenset({DELETED_BY_USER, EXCLUDED, NOT_TAKEN, TOO_LARGE, SHARED_BEFORE})
 
 
 class Local(Enum):
@@ -46,6 +40,7 @@ class GroupFile(Struct, frozen=True, kw_only=True):
     local: Local = Local.NOTHING
     local_bytes: int = 0  # size of what is in the folder
     was_here: bool = False  # it has arrived, or its download was cancelled
+    was_shared_before: bool = False  # the user follows the group only from a later time
     is_downloading: bool = False  # its room on the disk is reserved
     obstacle: str = ""  # why it cannot arrive now, for example because its download is paused
 
@@ -69,12 +64,18 @@ class Rules:
         here, used_bytes = 0, old_versions_bytes
         wanted: list[GroupFile] = []
         why: dict[str, str] = {}
+        chosen: set[str] = set()
         for file in files:
             used_bytes += file.local_bytes
             if file.local in (Local.CURRENT, Local.SHARED):
                 here += 1
-            elif reason := self._why_unwanted(file):
+            elif file.local is Local.CHANGED:
+                why[file.name] = CHANGED_BY_USER
+            elif (reason := self._why_unwanted(file)) is not None:
                 why[file.name] = reason
+                chosen.add(file.name)
+            elif file.obstacle:
+                why[file.name] = file.obstacle
             else:
                 wanted.append(file)
         coming = []
@@ -87,19 +88,18 @@ class Rules:
                 coming.append(file.name)
                 used_bytes += file.size_bytes
                 free_bytes -= 0 if file.is_downloading else file.size_bytes
-        return Plan(here, coming, [HeldBack(name=name, why=why[name]) for name in sorted(why)])
+        held_back = [HeldBack(name=name, why=why[name], is_chosen=name in chosen) for name in sorted(why)]
+        return Plan(here, coming, held_back)
 
-    def _why_unwanted(self, file: GroupFile) -> str:
-        """Return why a file does not arrive, however much room there is; "" if it may."""
+    def _why_unwanted(self, file: GroupFile) -> str | None:
+        """Return how the user has chosen that a file does not arrive; None if it is wanted."""
         options = self._options
-        if file.local is Local.CHANGED:
-            return CHANGED_BY_USER
         if file.local is Local.NOTHING and file.was_here and not file.is_downloading:
-            return DELETED_BY_USER
+            return "you deleted it"
         if self._exclude.match(file.name, is_folder=file.is_folder):
-            return EXCLUDED
+            return "excluded"
         if options.only and not self._only.match(file.name, is_folder=file.is_folder):
-            return NOT_TAKEN
+            return "not among the files to take"
         if 0 < options.max_size_bytes < file.size_bytes:
-            return TOO_LARGE
-        return file.obstacle
+            return "too large"
+        return "shared before you followed the group" if file.was_shared_before else None

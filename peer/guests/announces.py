@@ -39,12 +39,13 @@ class Announces(asyncio.DatagramProtocol):
 
     def _announce(self, seeded: SeededLink, guest: Address, *, has_stopped: bool) -> list[bytes]:
         """Note a guest. Return the seeder and some other guests, in compact form."""
+        _, port = guest
         if has_stopped:
             seeded.guests.pop(guest, None)
-        elif 0 < guest[1] < 65536:
+        elif 0 < port < 65536:
             seeded.add_guest(guest)
         others = [each for each in seeded.guests if each != guest]
-        seeders = [(host, seeded.port) for host in self.own_hosts if seeded.port]
+        seeders = [(host, seeded.port) for host in self.own_hosts if seeded.port is not None]
         return [pack_address(each) for each in seeders + random.sample(others, min(PEERS_MAX, len(others)))]
 
     def answer_http(self, info_hash: str, query: str, caller: str) -> bytes:

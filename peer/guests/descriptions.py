@@ -18,13 +18,14 @@ from xml.etree.ElementTree import Element, SubElement, tostring
 from fastbencode import bencode
 
 from cluster.api.durable_files import write_durably
-from peer.api import Exit, OnProgress, Progress, State, TrimaranError
 from peer.guests.links import GuestContext, GuestLink, GuestLinks, path_of
 from peer.guests.seeding import Seeding
 from peer.manifest import Layout, Manifest, piece_digest
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import OnProgress, Progress, State
 
 PROGRESS_SECONDS: Final = 0.25
 

@@ -1,7 +1,7 @@
 """The guest links of this home: which there are, how long each counts, and what ends it.
 
 A link has a secret of its own, and stands for one version of a file. It ends with its time, with the right of its maker,
-and when this peer no longer shares the file. `PeerSession` makes, lists and ends links here, and `server.py` looks up the
+and when this peer no longer shares the file. The session makes, lists and ends links here, and `server.py` looks up the
 link of each request. An ended link is forgotten, and cannot count again.
 
 The peer may have been off when a right ended. So each link keeps the grant that the trackers named when it was made
@@ -23,14 +23,16 @@ import msgspec
 from msgspec import Struct
 
 from cluster.client.errors import TrackerError
-from peer.api import Exit, GuestAddress, GuestLinkReport, Limits, PeerSettings, State, TrimaranError
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.state_db import ShareKey, StateDatabase
+from peer.settings import GuestAddress, PeerSettings
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
-from state_machine.hints import command_line
 from state_machine.timestamps import rfc3339
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import GuestLinkReport, Limits, State
 
 log = logging.getLogger("trimaran.peer.guests")
 
@@ -66,7 +68,7 @@ class GuestLink(Struct, kw_only=True):
 
     @property
     def key(self) -> ShareKey:
-        return self.group, self.name, self.manifest_id
+        return ShareKey(self.group, self.name, self.manifest_id)
 
 
 def path_of(link: GuestLink, *parts: str) -> str:
@@ -225,7 +227,7 @@ class GuestLinks:
                 hint=f"The owner can allow them: {command_line('group links', group, 'on')}",
             )
         file = answer.file
-        record = context.catalog.records.get((group, name, file.manifest_id))
+        record = context.catalog.records.get(ShareKey(group, name, file.manifest_id))
         if record is None or record.state is not State.COMPLETE:
             raise TrimaranError(
                 f"This peer does not share the whole of {group}/{name}."

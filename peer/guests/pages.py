@@ -14,6 +14,7 @@ from typing import Final
 
 from peer.guests.links import GuestLink, path_of
 from state_machine.timestamps import rfc3339
+from trimaran.formatting import format_size, format_time
 
 ENTRIES_MAX: Final = 5000  # shown of a folder
 
@@ -37,20 +38,20 @@ HEADERS: Final = {
 
 def file_page(link: GuestLink) -> str:
     """The page of a link to a single file."""
-    return _page(link.name, _about(link, _size(link.size_bytes)) + _button(f"{path_of(link)}?download=1"))
+    return _page(link.name, _about(link) + _button(f"{path_of(link)}?download=1"))
 
 
 def folder_page(link: GuestLink, folder: Sequence[str], entries: Sequence[tuple[str, int, bool]]) -> str:
     """The page of a folder: `folder` is its path below the link, and each entry a name, a size and whether it is a folder."""
     rows = "".join(
         f'<tr><td><a href="{escape(path_of(link, *folder, name))}{"/" if is_folder else ""}">{_text(name)}'
-        f"{'/' if is_folder else ''}</a></td><td>{_size(size_bytes)}</td></tr>"
+        f"{'/' if is_folder else ''}</a></td><td>{format_size(size_bytes)}</td></tr>"
         for name, size_bytes, is_folder in entries[:ENTRIES_MAX]
     )
     more = len(entries) - ENTRIES_MAX
     rest = f"<p>And {more} more.</p>" if more > 0 else ""
     title = "/".join([link.name, *folder])
-    return _page(title, f"{_about(link, _size(link.size_bytes))}<table>{rows}</table>{rest}")
+    return _page(title, f"{_about(link)}<table>{rows}</table>{rest}")
 
 
 def gone_page() -> str:
@@ -67,8 +68,9 @@ def _page(title: str, body: str) -> str:
     )
 
 
-def _about(link: GuestLink, size: str) -> str:
-    return f"<p>{size}, from {_text(link.made_by)}. The link works until {rfc3339(link.expires_ms)[:10]}.</p>"
+def _about(link: GuestLink) -> str:
+    size, until = format_size(link.size_bytes), format_time(rfc3339(link.expires_ms))
+    return f"<p>{size}, from {_text(link.made_by)}. The link works until {until}, by the sender's clock.</p>"
 
 
 def _button(target: str) -> str:
@@ -78,12 +80,3 @@ def _button(target: str) -> str:
 def _text(text: str) -> str:
     """Escape a name. Characters that change the direction of the text could make it look like another name."""
     return f"<bdi>{escape(text)}</bdi>"
-
-
-def _size(size_bytes: int) -> str:
-    size, unit = float(size_bytes), "bytes"
-    for larger in ("KB", "MB", "GB", "TB"):
-        if size < 1000:
-            break
-        size, unit = size / 1000, larger
-    return f"{size:.0f} {unit}" if unit == "bytes" or size >= 10 else f"{size:.1f} {unit}"

@@ -14,12 +14,13 @@ from typing import Final
 
 import msgspec
 
-from peer.api import Exit, TrimaranError
+from cluster.api.tasks import cancel_and_wait
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.torrent.compact import Address
 from peer.torrent.messages import Seed
 from peer.torrent.process import require_libtorrent, start_program
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.guests")
 
@@ -34,7 +35,7 @@ class SeededLink:
 
     def __init__(self, request: Seed) -> None:
         self.request = request
-        self.port = 0  # of the process; 0 while it does not listen
+        self.port: int | None = None  # of the process, while it listens
         self.guests: dict[Address, None] = {}
         self._stdin: asyncio.StreamWriter | None = None
         self.task = asyncio.create_task(self._keep_running())
@@ -66,10 +67,11 @@ class SeededLink:
             self._send(self.request)
             for guest in self.guests:
                 self._send(guest)
-            self.port = int(await process.stdout.readline() or 0)
+            if line := await process.stdout.readline():
+                self.port = int(line) or None
             raise OSError(f"libtorrent ended with exit code {await process.wait()}")
         finally:
-            self.port, self._stdin = 0, None
+            self.port, self._stdin = None, None
             if process.returncode is None:
                 process.kill()
                 await process.wait()
@@ -120,9 +122,6 @@ class Seeding:
 
     async def stop(self) -> None:
         """End all processes, and delete the torrents of links that have ended."""
-        tasks = [seeded.task for seeded in self.running.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*(seeded.task for seeded in self.running.values()))
         for file in set(self._folder.glob("*")) - set(map(self.torrent_file, self._links)):
             file.unlink(missing_ok=True)

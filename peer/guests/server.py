@@ -29,18 +29,19 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from cluster.api.network.acceptor import network_of
-from peer.api import Exit, GuestAddress, TrimaranError
 from peer.guests import pages
 from peer.guests.announces import Announces
 from peer.guests.descriptions import Descriptions
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.guests.seeding import Seeding
 from peer.manifest import Layout, Span
-from peer.sharing.connections import SERVER_NAME, LimitedServer
+from peer.settings import GuestAddress
+from peer.sharing.listener import SERVER_NAME, LimitedServer
 from peer.sharing.uploads import Uploads, reset
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
 from peer.tracker.local_addresses import LocalAddresses
+from trimaran.errors import Exit, TrimaranError
 
 log = logging.getLogger("trimaran.peer.guests")
 
@@ -146,8 +147,8 @@ class GuestServer:
             url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
         await self._links.save_address(replace(address, listen=f"{host}:{self._port}"), url)
         with suppress(OSError):
-            resolved = await asyncio.to_thread(socket.gethostbyname_ex, urlsplit(url).hostname or "")
-            self._announces.own_hosts = resolved[2]
+            _, _, hosts = await asyncio.to_thread(socket.gethostbyname_ex, urlsplit(url).hostname or "")
+            self._announces.own_hosts = hosts
 
     async def stop(self) -> None:
         if self._http is not None:
@@ -232,13 +233,12 @@ class GuestServer:
                 status=304, headers={name: headers[name] for name in ("Cache-Control", "ETag", "Vary")}
             )
         asked = _RANGE.fullmatch(request.headers.get("Range", "").strip())
-        is_part = asked is not None and asked[0] != "bytes=-" and size_bytes > 0
-        if is_part and request.headers.get("If-Range", tag) == tag:
-            assert asked is not None
-            if asked[1]:
-                start, end = int(asked[1]), min(int(asked[2]) + 1 if asked[2] else size_bytes, size_bytes)
-            else:
-                start = max(0, size_bytes - int(asked[2]))
+        first, last = asked.groups() if asked is not None else (None, None)
+        if (first or last) and size_bytes > 0 and request.headers.get("If-Range", tag) == tag:
+            if first:
+                start, end = int(first), min(int(last) + 1 if last else size_bytes, size_bytes)
+            elif last:
+                start = max(0, size_bytes - int(last))
             if start >= end:
                 return _plain(416, "The file is shorter.", {"Content-Range": f"bytes */{size_bytes}"})
             headers["Content-Range"] = f"bytes {start}-{end - 1}/{size_bytes}"
@@ -279,7 +279,7 @@ class GuestServer:
         loop = asyncio.get_running_loop()
         while start < end:
             count = await self._uploads.wait_for_limit(min(end - start, BLOCK_BYTES))
-            span = (file_index, start, count)
+            span = Span(file_index, start, count)
             await self._verify(swarm, span)
             block = await loop.run_in_executor(self._context.piece_threads, swarm.content.read, [span])
             if not response.prepared:
@@ -302,7 +302,8 @@ class GuestServer:
         for index in swarm.manifest.layout.pieces_of_span(span):
             if (swarm.manifest_id, index) not in self._verified:
                 if await self._context.find_damage(swarm, index):
-                    raise SourceChangedError(f"{swarm.content.file(span[0])} is damaged", file_index=span[0])
+                    file = swarm.content.file(span.file_index)
+                    raise SourceChangedError(f"{file} is damaged", file_index=span.file_index)
                 self._verified.add((swarm.manifest_id, index))
 
 

@@ -1,17 +1,25 @@
 """`Account`: the signed-in user, with a client that calls the trackers in that user's name.
 
-Commands open one through `trimaran/connections.py`, and the page (`peer/page/`) gets one from the running session.
+Verbs get one from their `Host`: that of the running engine, or one from `signed_in`, which needs no lock on the home.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
 from cluster.client.client import TrackerClient
+from peer.errors import not_signed_in
+from peer.home.home import Home, learnt_trackers
+from peer.home.identity import SignIn, load_sign_in
 from peer.home.pending_writes import PendingWrites
+from peer.home.state_db import StateDatabase
+from peer.settings import peer_settings
+from trimaran.settings import HomeOptions
 
 A = TypeVar("A")
 
@@ -30,3 +38,40 @@ class Account:
         the trackers carry the action out only once.
         """
         return await self._pending.once("/".join((self.user, *action)), call)
+
+
+def stored_sign_in(options: HomeOptions) -> SignIn:
+    """The sign-in that this home stores. Raises `TrimaranError` when nobody is signed in."""
+    sign_in = load_sign_in(peer_settings(options).home)
+    if sign_in is None:
+        raise not_signed_in()
+    return sign_in
+
+
+@asynccontextmanager
+async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
+    """The account that is signed in on this home. Raises `TrimaranError` when nobody is signed in."""
+    sign_in = stored_sign_in(options)
+    database = await asyncio.to_thread(StateDatabase, Home(options.home_folder).state_file)
+    try:
+        async with tracker_client(options) as client:
+            trackers = client.as_session(sign_in.session)
+            yield Account(sign_in.user, trackers, options.ca_file, PendingWrites(database))
+    finally:
+        await asyncio.to_thread(database.close)
+
+
+@asynccontextmanager
+async def tracker_client(
+    options: HomeOptions, *, certificate: tuple[Path, Path] | None = None
+) -> AsyncIterator[TrackerClient]:
+    """A client of the trackers without a user. `certificate` is an operator's certificate and its key."""
+    settings = peer_settings(options)
+    async with TrackerClient(
+        settings.trackers,
+        ca=settings.ca,
+        insecure=settings.insecure,
+        client_certificate=certificate,
+        learnt=learnt_trackers(settings.home, settings.trackers),
+    ) as client:
+        yield client

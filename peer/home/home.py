@@ -31,10 +31,10 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
-from peer.api import Exit, TrimaranError
 from peer.manifest import Manifest, ManifestError
-from peer.ownership import refuse_foreign_home
 from state_machine.names import name_fault
+from trimaran.errors import Exit, TrimaranError
+from trimaran.ownership import refuse_foreign_home
 
 SESSION_FILE = "session.json"
 UNUSED_SECONDS = 86_400.0  # a manifest that no share or download needs is deleted after so long
@@ -64,8 +64,8 @@ class Home:
         self.log_file = self.folder / "peer.log"
         self.manifests = self.folder / "manifests"
         self.maps = self.folder / "maps"
-        self.control_socket = self.folder / "control.sock"
         self._lock: int | None = None
+        self._lock_count = 0
         try:
             # The folder itself may be any folder that the user named, so its mode stays.
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -83,7 +83,10 @@ class Home:
             ) from error
 
     def lock(self) -> None:
-        """Lock the home until `unlock`, or until this process ends. Raises `HomeInUseError`."""
+        """Lock the home until `unlock` was called as often, or until this process ends. Raises `HomeInUseError`."""
+        if self._lock is not None:
+            self._lock_count += 1
+            return
         descriptor = os.open(self.folder / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -93,13 +96,14 @@ class Home:
             raise HomeInUseError(self.folder, f"process {holder}" if holder else "") from error
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
-        self._lock = descriptor
+        self._lock, self._lock_count = descriptor, 1
         # Delete the files that a killed process has not finished writing.
         for unfinished in self.folder.glob(".*.new"):
             unfinished.unlink(missing_ok=True)
 
     def unlock(self) -> None:
-        if self._lock is not None:
+        self._lock_count -= 1
+        if self._lock is not None and not self._lock_count:
             os.close(self._lock)
             self._lock = None
 
@@ -135,23 +139,6 @@ class Home:
                     file.unlink()
                     deleted.add(file.name)
         return deleted
-
-
-def lock_holder(home: Path) -> tuple[int, float] | None:
-    """Return the process that runs the peer of this home: its id, and since when (Unix time). None if there is none."""
-    try:
-        descriptor = os.open(home / "lock", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return None
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError:
-        holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
-        return (int(holder), os.fstat(descriptor).st_mtime) if holder.isdecimal() else None
-    else:
-        return None
-    finally:
-        os.close(descriptor)
 
 
 _CLUSTER_FILE = "cluster.json"

@@ -22,9 +22,9 @@ from msgspec import Struct
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from peer.api import Exit, TrimaranError
 from peer.home.home import SESSION_FILE, Home
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
 NOT_YET_VALID_SECONDS = 60.0  # until another attempt to get a certificate that is valid now

@@ -18,13 +18,14 @@ from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 from msgspec import Struct
 
-from peer.api import Exit, Limits, State, TrimaranError
 from peer.manifest import StatSignature
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import Limits, State
 
 _SCHEMA_VERSION = 1
 # In `prints`, each body has the `StatSignature`s of a share's files. Existing homes have this name.
@@ -46,7 +47,10 @@ _DELETE_RECORD = "DELETE FROM records WHERE group_name=? AND name=? AND manifest
 _PUT_SIGNATURES = "INSERT OR REPLACE INTO prints VALUES (?, ?, ?)"
 
 
-ShareKey: TypeAlias = tuple[str, str, str]  # group, name, manifest id
+class ShareKey(NamedTuple):
+    group: str
+    name: str
+    manifest_id: str
 
 
 class ShareRecord(Struct, frozen=True, kw_only=True):
@@ -85,7 +89,7 @@ class ShareRecord(Struct, frozen=True, kw_only=True):
 
     @property
     def key(self) -> ShareKey:
-        return self.group, self.name, self.manifest_id
+        return ShareKey(self.group, self.name, self.manifest_id)
 
     @property
     def swarm_key(self) -> tuple[str, int, str]:

@@ -1,6 +1,6 @@
 """The page: a web page on this machine that shows what the peer does, and controls it.
 
-The peer's process serves it on 127.0.0.1. `PeerSession.open_page` returns its address, for `trimaran open`.
+The peer's process serves it on 127.0.0.1. The verb `open_page` returns its address, for `trimaran open`.
 
     browser   static/app.js        draws the page from documents, and sends what the user does
       ↕ HTTP  server.py            checks who asks (access.py), and sends the documents and their changes
@@ -8,6 +8,7 @@ The peer's process serves it on 127.0.0.1. `PeerSession.open_page` returns its a
               transfers.py         writes the documents of downloads and shares
               groups.py            writes the documents of groups, files and trackers
               followed.py          writes the documents of followed groups
+              clusters.py          writes the documents of groups in the home's other clusters
               actions.py           does what the user asked for, with the same verbs as the commands
 
 While no browser shows the page, nothing is read for it.

@@ -13,11 +13,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
-from peer.api import Exit, TrimaranError
 from peer.errors import translate_system_error
 from peer.paths import PathError, check_name
 from peer.storage.obeyed_names import refuse_group_folder
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
 
 DOWNLOADS_FOLDER: Final = "Trimaran"  # in the user's home folder
 

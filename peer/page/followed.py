@@ -11,22 +11,23 @@ from typing import Final
 
 import msgspec
 
-from peer.api import PeerSession
 from peer.page.board import Board
+from peer.verbs import files
+from peer.verbs.host import Host
 
 READ_SECONDS: Final = 2.0
 LOAD_MAX: Final = 0.02  # the part of the process's time that reading may take, because it looks at many files
 
 
 class FollowedDocuments:
-    def __init__(self, board: Board, session: PeerSession) -> None:
+    def __init__(self, board: Board, host: Host) -> None:
         self._board = board
-        self._session = session
+        self._host = host
 
     async def keep_reading(self) -> None:
         while True:
             begun = time.monotonic()
-            reports = await self._session.followed()
+            reports = await files.followed(self._host)
             self._board.replace_all(
                 "followed/", {f"followed/{report.group}": msgspec.to_builtins(report) for report in reports}
             )

@@ -1,6 +1,6 @@
 """The server of the page: HTTP on 127.0.0.1, for the browsers of this machine's user.
 
-`LocalSession` starts it when the user opens the page.
+The host of the process starts it when the user opens the page.
 
     GET  /                          the page and its files
     POST /api/enter                 {"code"} → {"token"}
@@ -8,7 +8,7 @@
     POST /api/do/ACTION             the arguments as JSON → {"result"}; actions.py has the actions
     PUT  /api/files/GROUP/NAME      the bytes of a file → {"result": {"path"}}, where it was saved
 
-An error is {"error": {"code", "message", "outcome", "hint"}}, like that of a command with `--json`.
+An error is {"error": an `ErrorDocument`}, like that of a command with `--json`.
 """
 
 from __future__ import annotations
@@ -18,19 +18,22 @@ import errno
 import logging
 from typing import Final
 
+import msgspec
 import orjson
 from aiohttp import web
 
-from peer.api import Exit, TrimaranError
 from peer.page.access import PageAccess
-from peer.page.actions import Actions, PageSession, Perform
+from peer.page.actions import Actions
 from peer.page.board import Board
+from peer.page.clusters import ClusterDocuments
 from peer.page.dropped_files import save_copy
 from peer.page.followed import FollowedDocuments
 from peer.page.groups import GroupDocuments
 from peer.page.site import HEADERS, json_answer, json_body, local_site, refuse, site_runner
 from peer.page.transfers import TransferDocuments
-from state_machine.hints import command_line
+from peer.verbs.host import Host
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.page")
 
@@ -41,22 +44,26 @@ RETRY_SECONDS: Final = 5.0  # after an unexpected error
 
 
 class PageServer:
-    """`perform` performs a verb of `session`."""
-
-    def __init__(self, session: PageSession, perform: Perform) -> None:
+    def __init__(self, host: Host) -> None:
         self._access = PageAccess()
         self._streams: set[web.RequestHandler] = set()  # connections on which events are sent
         self._port = 0
         self._opening = asyncio.Lock()
         self._board = Board()
-        self._actions = Actions(self._board, session, perform)
+        other_clusters = ClusterDocuments(self._board, host)
+        self._actions = Actions(self._board, host, other_clusters)
         self._documents = (
-            TransferDocuments(self._board, session),
-            GroupDocuments(self._board, session.account),
-            FollowedDocuments(self._board, session),
+            TransferDocuments(self._board, host),
+            GroupDocuments(self._board, host),
+            FollowedDocuments(self._board, host),
+            other_clusters,
         )
         self._reading: list[asyncio.Task[None]] = []  # while a tab is open
         self._runner: web.AppRunner | None = None
+
+    @property
+    def has_tabs(self) -> bool:
+        return self._board.has_tabs
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -133,7 +140,7 @@ class PageServer:
                 except TimeoutError:
                     await response.write(b": still there\n\n")
                 else:
-                    await response.write(b"data: %b\n\n" % orjson.dumps(changes))
+                    await response.write(b"data: %b\n\n" % orjson.dumps(changes, default=msgspec.to_builtins))
         except ConnectionError:
             return response  # the tab was closed
         finally:
@@ -148,7 +155,9 @@ class PageServer:
         self._reading.clear()
 
 
-async def _keep_reading(documents: TransferDocuments | GroupDocuments | FollowedDocuments) -> None:
+async def _keep_reading(
+    documents: TransferDocuments | GroupDocuments | FollowedDocuments | ClusterDocuments,
+) -> None:
     while True:
         try:
             await documents.keep_reading()

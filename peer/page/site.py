@@ -18,11 +18,10 @@ import msgspec
 import orjson
 from aiohttp import web
 
-from cluster.api.safe_logs import server_log
-from peer.api import Exit, TrimaranError
+from cluster.api.network.server_log import server_log
 from peer.page.access import is_of_this_user
-from peer.page.actions import described
-from state_machine.hints import command_line
+from trimaran.errors import ErrorDocument, Exit, TrimaranError
+from trimaran.hints import command_line
 
 BODY_BYTES_MAX: Final = 64 << 10
 _HOSTS: Final = frozenset({"127.0.0.1", "localhost", "::1"})
@@ -67,7 +66,7 @@ def local_site(first_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
             try:
                 response = await handler(request)
             except TrimaranError as error:
-                response = json_answer({"error": described(error)}, _STATUS.get(error.exit_code, 500))
+                response = json_answer({"error": ErrorDocument.of(error)}, _STATUS.get(error.exit_code, 500))
             except web.HTTPException as error:
                 response = refuse(error.status, "refused", error.reason)
         else:
@@ -138,5 +137,4 @@ def json_answer(document: object, status: int = 200) -> web.Response:
 
 
 def refuse(status: int, code: str, message: str, hint: str = "") -> web.Response:
-    error = {"code": code, "message": message, "outcome": "definite", "hint": hint}
-    return json_answer({"error": error}, status)
+    return json_answer({"error": ErrorDocument(code, message, "definite", hint)}, status)

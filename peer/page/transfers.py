@@ -16,17 +16,19 @@ from typing import Final
 
 import msgspec
 
-from peer.api import PeerSession, PsRow
 from peer.page.board import Board
+from peer.verbs import files
+from peer.verbs.host import Host
+from trimaran.reports import PsRow
 
 READ_SECONDS: Final = 1.0
 LOAD_MAX: Final = 0.02  # the part of the process's time that reading may take
 
 
 class TransferDocuments:
-    def __init__(self, board: Board, session: PeerSession) -> None:
+    def __init__(self, board: Board, host: Host) -> None:
         self._board = board
-        self._session = session
+        self._host = host
         self._rows: dict[str, PsRow] = {}
 
     async def keep_reading(self) -> None:
@@ -37,7 +39,9 @@ class TransferDocuments:
             await asyncio.sleep(max(READ_SECONDS - seconds, seconds / LOAD_MAX))
 
     async def _read(self) -> None:
-        rows = {f"transfer/{row.group}/{row.name}/{row.manifest_id}": row for row in await self._session.ps()}
+        rows = {
+            f"transfer/{row.group}/{row.name}/{row.manifest_id}": row for row in await files.ps(self._host)
+        }
         for key, row in rows.items():
             if row != self._rows.get(key):
                 self._board.put(key, msgspec.to_builtins(row))
@@ -48,4 +52,4 @@ class TransferDocuments:
         up = {row.manifest_id: row.upload_bytes_per_second for row in rows.values()}
         down = sum(row.rate_bytes_per_second for row in rows.values())
         self._board.put("speed", {"down": round(down), "up": sum(up.values())})
-        self._board.put("limits", msgspec.to_builtins(await self._session.limits(None)))
+        self._board.put("limits", msgspec.to_builtins(await files.limits(self._host, None, None)))

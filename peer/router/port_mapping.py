@@ -1,7 +1,7 @@
 """`PortMapping`: the port that the router forwards to this peer while the peer runs.
 
 The engine (`peer/session/engine.py`) makes one only if the user asks for it with `--map-port`, because it opens the peer
-to the internet. `trimaran/background/tracker.py` makes another for the home's tracker.
+to the internet. `peer/background/tracker.py` makes another for the home's tracker.
 After a kill, the router ends the forwarding by itself within `LEASE_SECONDS`.
 """
 

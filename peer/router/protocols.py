@@ -70,7 +70,7 @@ def _gateway() -> str:
 
 def upnp(port: int, outside_port: int, seconds: int) -> Mapping:
     try:
-        import miniupnpc
+        import miniupnpc  # noqa: PLC0415 - an optional extra
     except ImportError:
         raise OSError(f"UPnP needs: {install_command('upnp')}") from None
     try:

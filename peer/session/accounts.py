@@ -16,15 +16,13 @@ from msgspec.structs import replace
 from cluster.api.types import SessionAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.api import (
-    PeerSettings,
-    WhoReport,
-)
 from peer.errors import is_unanswered, not_signed_in, translate_tracker_error
 from peer.home.home import Home, HomeCluster, check_home_is_of, home_cluster, learnt_trackers
 from peer.home.identity import Identity, SignIn
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import StateDatabase
+from peer.settings import PeerSettings
+from trimaran.reports import WhoReport
 
 log = logging.getLogger("trimaran.peer")
 
@@ -44,10 +42,10 @@ class AccountSession:
         except BaseException:
             self.database.close()
             raise
-        self._client: TrackerClient | None = None  # made by `_tracker_client`
+        self._client: TrackerClient | None = None  # made by `tracker_client`
         self._pending_writes = PendingWrites(self.database)
 
-    def _tracker_client(self) -> TrackerClient:
+    def tracker_client(self) -> TrackerClient:
         if self._client is None:
             try:
                 self._client = TrackerClient(
@@ -81,7 +79,7 @@ class AccountSession:
         try:
             await self._pending_writes.once(
                 f"register/{user}",
-                lambda key: self._tracker_client().register(user, password, invitation, key=key),
+                lambda key: self.tracker_client().register(user, password, invitation, key=key),
             )
         except TrackerError as error:
             raise translate_tracker_error(error) from error
@@ -98,15 +96,15 @@ class AccountSession:
 
     async def _sign_in(self, user: str, password: str) -> SessionAnswer:
         """Get a new session, and bind this peer to it. Raises TrackerError."""
-        answer = await self._tracker_client().login(user, password)
-        trackers = self._tracker_client().as_session(answer.session)
+        answer = await self.tracker_client().login(user, password)
+        trackers = self.tracker_client().as_session(answer.session)
         peer = await trackers.put_peer(self.identity.peer_id, self.identity.certificate_request())
         await self.identity.set_certificate(peer.certificate_pem)
         return answer
 
     async def _save_cluster(self, user: str) -> None:
         """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
-        trackers = self._tracker_client()
+        trackers = self.tracker_client()
         with contextlib.suppress(TrackerError):  # if it fails, `_save_trackers` adds the other trackers later
             await trackers.within(STATUS_SECONDS_MAX).status()
         cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
@@ -121,7 +119,7 @@ class AccountSession:
     async def logout(self) -> int:
         sign_in = self._require_sign_in()
         try:
-            trackers = self._tracker_client().as_session(sign_in.session)
+            trackers = self.tracker_client().as_session(sign_in.session)
             done = await self._pending_writes.once(
                 f"{sign_in.user}/logout", lambda key: trackers.logout(key=key)
             )
@@ -136,7 +134,7 @@ class AccountSession:
     async def whoami(self) -> WhoReport:
         sign_in = self._require_sign_in()
         try:
-            trackers = self._tracker_client().within(WHOAMI_SECONDS_MAX)
+            trackers = self.tracker_client().within(WHOAMI_SECONDS_MAX)
             user = (await trackers.as_session(sign_in.session).whoami()).user
         except TrackerError as error:
             if not is_unanswered(error):
@@ -147,7 +145,7 @@ class AccountSession:
     async def change_password(self, password: str, new_password: str) -> int:
         sign_in = self._require_sign_in()
         try:
-            trackers = self._tracker_client().as_session(sign_in.session)
+            trackers = self.tracker_client().as_session(sign_in.session)
             done = await self._pending_writes.once(
                 f"{sign_in.user}/passwd",
                 lambda key: trackers.change_password(password, new_password, key=key),

@@ -1,33 +1,31 @@
 """`LinkSession`: the session of a peer that serves or downloads the file of a link, without an account and a cluster.
 
-`trimaran send` and `trimaran get` open one with `open_link_session`. The engine is the same as for groups; only its
+`peer/verbs/file_links.py` opens it. The engine is the same as for groups; only its
 `Trackers` are others (`peer/trackerless/`).
 """
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 from collections.abc import Sequence
-from functools import partial
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from peer.api import PeerSession, PeerSettings
 from peer.home.home import Home
 from peer.home.identity import SignIn
-from peer.session.local import LocalSession, open_session
-from peer.swarm.link import Link
+from peer.session.local import LocalSession, SessionEvents
+from peer.settings import PeerSettings
+from peer.swarm.connection import SwarmConnection
 from peer.tracker.trackers import Trackers
 from peer.trackerless.fallback import copy_shares
 from peer.trackerless.file_link import FileLink
-from peer.trackerless.keys import LinkKeys
-from peer.trackerless.link_homes import LinkHome, delete_unused_homes
-from peer.trackerless.link_trackers import KnownSwarms, LinkTrackers, user_of
+from peer.trackerless.file_link_trackers import FileLinkTrackers, KnownSwarms
+from peer.trackerless.keys import FileLinkKeys
 from peer.trackerless.meeting import MeetingPlace
+from peer.trackerless.peer_search import user_of
 
 
 class Receiver(Struct, frozen=True, kw_only=True):
@@ -36,7 +34,7 @@ class Receiver(Struct, frozen=True, kw_only=True):
     peer_id: str
     address: str  # "" if it has none
     share: float  # of the pieces that it has, from 0 to 1
-    is_here: bool  # it is linked to this peer now
+    is_here: bool  # it is connected to this peer now
 
 
 class LinkSession(LocalSession):
@@ -46,16 +44,17 @@ class LinkSession(LocalSession):
         self,
         settings: PeerSettings,
         home: Home,
+        events: SessionEvents,
         *,
         secret: bytes,
         known: KnownSwarms,
         users_home: Home,
         places: Sequence[MeetingPlace],
     ) -> None:
-        keys = LinkKeys(secret)
+        keys = FileLinkKeys(secret)
         ca = home.folder / "ca.pem"
         write_durably(ca, keys.authority.pem.encode())
-        super().__init__(replace(settings, ca=ca), home)
+        super().__init__(replace(settings, ca=ca), home, events)
         self.identity.sign_in = SignIn(user_of(self.identity.peer_id), session="")
         if known.group:
             copy_shares(known, users_home, home, self.identity.sign_in.user)
@@ -66,9 +65,9 @@ class LinkSession(LocalSession):
             )
 
         self._secret = secret
-        # By peer id: the latest link, and the pieces of its file.
-        self._links: dict[str, tuple[Link, int]] = {}
-        self._link_trackers = LinkTrackers(keys, self.identity.peer_id, context, known, places)
+        # By peer id: the latest connection, and the pieces of its file.
+        self._connections: dict[str, tuple[SwarmConnection, int]] = {}
+        self._link_trackers = FileLinkTrackers(keys, self.identity.peer_id, context, known, places)
 
     def _trackers_for_engine(self) -> Trackers:
         return self._link_trackers
@@ -80,6 +79,7 @@ class LinkSession(LocalSession):
     @property
     def port(self) -> int:
         """The port on which this peer accepts connections."""
+        assert self.listen_address is not None
         return int(self.listen_address.rpartition(":")[2])
 
     def link(self, name: str, *, lan: bool = False, dht: bool = False) -> FileLink:
@@ -99,29 +99,17 @@ class LinkSession(LocalSession):
         )
 
     def receivers(self) -> list[Receiver]:
-        """List the peers that are or were linked to this one, since the first call of this method."""
+        """List the peers that are or were connected to this one, since the first call of this method."""
         assert self.engine is not None
         for swarm in self.engine.swarms:
-            for link in swarm.links.values():
-                self._links[link.peer_id] = link, swarm.manifest.pieces
+            for connection in swarm.connections.values():
+                self._connections[connection.peer_id] = connection, swarm.manifest.pieces
         return [
             Receiver(
-                peer_id=link.peer_id,
-                address=next(iter(link.addresses), ""),
-                share=link.have.bit_count() / max(1, pieces),
-                is_here=not link.is_closed,
+                peer_id=connection.peer_id,
+                address=next(iter(connection.addresses), ""),
+                share=connection.have.bit_count() / max(1, pieces),
+                is_here=not connection.is_closed,
             )
-            for link, pieces in self._links.values()
+            for connection, pieces in self._connections.values()
         ]
-
-
-async def open_link_session(
-    settings: PeerSettings, home: LinkHome, known: KnownSwarms, places: Sequence[MeetingPlace] = ()
-) -> PeerSession:
-    """Return a `LinkSession`, or a `RemoteSession` if another command has opened this home already. `settings.home` is the
-    user's home. Raises TrimaranError."""
-    await asyncio.to_thread(delete_unused_homes, settings.home)
-    make = partial(
-        LinkSession, secret=home.secret, known=known, users_home=Home(settings.home), places=places
-    )
-    return await open_session(replace(settings, home=home.folder, trackers=()), make)

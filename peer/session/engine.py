@@ -1,12 +1,12 @@
 """The engine: all parts of one running peer.
 
-The engine makes, starts and stops the parts, and passes events from one part to another: from links and trackers to
+The engine makes, starts and stops the parts, and passes events from one part to another: from connections and trackers to
 downloads and shares, and from shares and downloads to the trackers. `LocalSession` (`local.py`) starts an engine when a
 command needs one.
 
 `Engine` implements four protocols. Sharing and downloads receive it as their `SharingContext` (`sharing/catalog.py`)
-and `DownloadContext` (`download/download.py`). Links and the tracker agent report to it as `LinkEvents`
-(`swarm/links.py`) and `TrackerEvents` (`tracker/events.py`).
+and `DownloadContext` (`download/download.py`). Connections and the tracker agent report to it as `ConnectionEvents`
+(`swarm/connections.py`) and `TrackerEvents` (`tracker/events.py`).
 
 All parts run in one event loop. Threads do the work that blocks: `piece_threads` read, hash and write single pieces;
 `file_threads` do the long jobs, such as hashing a share, so that these do not delay pieces.
@@ -26,12 +26,11 @@ from msgspec import structs
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.api import Exit, Limits, PeerSettings, TrimaranError
 from peer.bitfield import PieceSet
 from peer.download.driver import DownloadDriver
 from peer.download.manager import DownloadManager
 from peer.download.peer_discovery import PeerDiscovery
-from peer.errors import not_signed_in
+from peer.errors import not_signed_in, sentence
 from peer.follow.follower import GroupFollower
 from peer.guests.links import GuestLinks
 from peer.guests.server import GuestServer
@@ -39,6 +38,7 @@ from peer.home.home import Home
 from peer.home.identity import Identity
 from peer.home.state_db import ShareKey, StateDatabase
 from peer.router.port_mapping import PortMapping
+from peer.settings import PeerSettings
 from peer.sharing.catalog import ShareCatalog
 from peer.sharing.folder_watch import FolderWatch
 from peer.sharing.publisher import Publisher
@@ -51,14 +51,16 @@ from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.cluster_clock import ClusterClock
-from peer.swarm.link import Link
-from peer.swarm.links import Links
+from peer.swarm.connection import SwarmConnection
+from peer.swarm.connections import SwarmConnections
 from peer.swarm.messages import PexPeer
 from peer.swarm.swarm import Swarm, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import Limits
 
 T = TypeVar("T")
 
@@ -94,7 +96,7 @@ class Engine:
         self.download_limiter = RateLimiter()
         tls = None if identity.insecure else identity.client_context
         self.peer_client = PeerClient(tls=tls)
-        self.links = Links(
+        self.connections = SwarmConnections(
             peer_id=self.peer_id,
             swarms=self.swarms,
             authorizer=self.authorizer,
@@ -105,7 +107,7 @@ class Engine:
             tls=tls,
         )
         self.catalog = ShareCatalog(self)
-        self.publisher = Publisher(self, self.catalog, settings.algorithm)
+        self.publisher = Publisher(self, self.catalog)
         self.source_watch = SourceWatch(self, self.catalog)
         self.folder_watch = FolderWatch(self, self.catalog, self.publisher)
         self._trial_fetch = TrialFetch(self, self.catalog, tls)
@@ -118,7 +120,7 @@ class Engine:
             manifest_file=home.manifest_file,
             source_changed=self.source_changed,
             find_damage=self.find_damage,
-            link=self.links.accept,
+            connect=self.connections.accept,
         )
         self.guest_links = GuestLinks(self, settings.guests)
         self.guest_server = GuestServer(self, self.guest_links, self.server.uploads)
@@ -152,7 +154,7 @@ class Engine:
             await self._certify()
         host, port = await self._listen()
         await self._find_addresses(host, port)
-        await self.links.start()
+        await self.connections.start()
         await self.source_watch.restore()
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
@@ -192,7 +194,7 @@ class Engine:
             await self.agent.credentials.certify()
         except TrackerError as error:
             raise TrimaranError(
-                f"This peer has no certificate yet, and the trackers issued none: {error.message}.",
+                f"This peer has no certificate yet, and the trackers issued none: {sentence(error.message)}",
                 exit_code=Exit.CLUSTER_UNAVAILABLE,
                 code=error.code,
                 hint=error.hint or f"Look at the nodes with: {command_line('cluster status')}",
@@ -229,7 +231,7 @@ class Engine:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.guest_server.stop()
         await self.agent.stop(leaving=True)
-        await self.links.stop()
+        await self.connections.stop()
         await self.peer_client.close()
         await self.server.stop()
         if self.port_mapping is not None:
@@ -252,7 +254,7 @@ class Engine:
             return
         for name in swarm.names:
             self.agent.announcer.announce(
-                (swarm.group, name, swarm.manifest_id), swarm.have_count, complete=swarm.is_complete
+                ShareKey(swarm.group, name, swarm.manifest_id), swarm.have_count, complete=swarm.is_complete
             )
 
     def serving_report(self) -> str:
@@ -289,19 +291,19 @@ class Engine:
         self.download_limiter.set_rate(limits.down_bytes_per_second, now)
         self.downloads.update_budgets()
 
-    # --- events of links (LinkEvents) -----------------------------------------------------------
+    # --- events of connections (ConnectionEvents) -----------------------------------------------
 
-    def link_up(self, swarm: Swarm, link: Link) -> None:
+    def on_connected(self, swarm: Swarm, connection: SwarmConnection) -> None:
         if (driver := swarm.driver) is not None:
-            driver.link_up(link.peer_id, link.addresses, link.have, link.user)
+            driver.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
 
-    def link_down(self, swarm: Swarm, peer_id: str, *, reached: bool, leaving: bool) -> None:
-        self._feed(swarm, ev.LinkDown(peer_id, reached, leaving))
+    def on_disconnected(self, swarm: Swarm, peer_id: str, *, reached: bool, leaving: bool) -> None:
+        self._feed(swarm, ev.Disconnected(peer_id, reached, leaving))
 
-    def link_have(self, swarm: Swarm, link: Link, new: PieceSet) -> None:
-        self._feed(swarm, ev.Have(link.peer_id, new))
+    def on_have(self, swarm: Swarm, connection: SwarmConnection, new: PieceSet) -> None:
+        self._feed(swarm, ev.Have(connection.peer_id, new))
 
-    def link_pex(self, swarm: Swarm, link: Link, peers: list[PexPeer]) -> None:
+    def on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None:
         driver = swarm.driver
         if driver is None:
             return
@@ -328,7 +330,7 @@ class Engine:
 
     def rights_changed(self) -> None:
         self.server.recheck()
-        self.links.close_unauthorized()
+        self.connections.close_unauthorized()
         self.downloads.rights_changed()
         self.guest_links.check()
 
@@ -349,7 +351,7 @@ class Engine:
     def token_renewed(self, group: str) -> None:
         self.catalog.stop_earlier_group(group)
         self.downloads.stop_earlier_group(group)
-        self.links.push_token(group)
+        self.connections.push_token(group)
         for driver in self._drivers(group):
             driver.feed(ev.TokenRenewed())
 

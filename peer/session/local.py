@@ -1,15 +1,7 @@
-"""`open_session`, which opens the peer of a home, and `LocalSession`, the session of the process that runs the peer.
+"""`LocalSession`: the session of a home. The `Host` of this process (`peer/verbs/host.py`) opens it.
 
-Commands call `open_session` through `trimaran/connections.py`, or for file links through `by_link.py`:
-
-    session = await open_session(settings)
-    try:
-        report = await session.get("boats", "hull.iso", Path("."), ...)
-    finally:
-        await session.close()
-
-`LocalSession` signs users in and out with `accounts.py`. For sharing and downloads it starts the engine
-(`engine.py`), whose parts do the work.
+It signs users in and out with `accounts.py`. For sharing and downloads it starts the engine (`engine.py`), whose parts do
+the work. `trimaran/client.py` explains the arguments.
 """
 
 from __future__ import annotations
@@ -17,127 +9,90 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.api import (
-    Exit,
-    FolderFile,
-    FollowOptions,
-    FollowReport,
-    GetReport,
-    GuestLinkReport,
-    Limits,
-    LimitsChange,
-    OnProgress,
-    PeerSession,
-    PeerSettings,
-    PsRow,
-    ShareReport,
-    StatusReport,
-    TrimaranError,
-    ignore_progress,
-)
 from peer.download.status import saved_rows
 from peer.errors import translate_tracker_error
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
-from peer.home.home import Home, HomeInUseError
+from peer.home.home import Home
 from peer.home.identity import SignIn
-from peer.page.server import PageServer
-from peer.session import control_socket, verbs
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
-from peer.session.remote import remote_session
-from peer.sharing.connections import raise_descriptor_limit
+from peer.settings import FollowOptions, LimitsChange, PeerSettings
+from peer.sharing.listener import raise_descriptor_limit
 from peer.tracker.saved_rights import forget_saved_rights
 from peer.tracker.trackers import Trackers
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import (
+    FolderFile,
+    FollowReport,
+    GetReport,
+    GuestLinkReport,
+    Limits,
+    OnProgress,
+    PsRow,
+    ShareReport,
+    ignore_progress,
+)
 
-OPEN_SECONDS_MAX: Final = 5.0
-OPEN_RETRY_SECONDS: Final = 0.05
 GC_THRESHOLD: Final = 20_000  # new objects between garbage collections; Python's default is 700
 
-# The one call through the control socket that is no method of `PeerSession`: whether `trimaran peer run` answers.
-_IS_PEER_RUN: Final = "hello"
+
+class SessionEvents:
+    """What a session tells its host."""
+
+    async def engine_started(self) -> None: ...
+
+    def access_ended(self) -> None:
+        """The sign-in has ended or was replaced."""
+
+    async def closing(self) -> None:
+        """The engine stops next."""
 
 
-async def open_session(
-    settings: PeerSettings, make: Callable[[PeerSettings, Home], LocalSession] | None = None
-) -> PeerSession:
-    """Return a `RemoteSession` if another process runs the peer of this home. Otherwise lock the home, and return a
-    `LocalSession`, or what `make` returns. Raises TrimaranError."""
-    home = Home(settings.home)
-    deadline = asyncio.get_running_loop().time() + OPEN_SECONDS_MAX
-    while True:
-        with contextlib.suppress(ConnectionError, TrimaranError):  # no process answers, or it is stopping
-            is_peer_run = await control_socket.call(home.control_socket, _IS_PEER_RUN, {}, bool)
-            return remote_session(home, is_peer_run=is_peer_run, reopen=partial(open_session, settings, make))
-        try:
-            home.lock()
-        except HomeInUseError:
-            # The process that locked the home ends soon, or does not answer calls yet. Try again.
-            if asyncio.get_running_loop().time() >= deadline:
-                raise
-            await asyncio.sleep(OPEN_RETRY_SECONDS)
-            continue
-        try:
-            return await asyncio.to_thread(make or LocalSession, settings, home)
-        except BaseException:
-            home.unlock()
-            raise
+class PeerStatus(NamedTuple):
+    """Only `peer_id` is set while the engine does not run."""
 
-
-async def is_peer_run_alive(home: Path) -> bool:
-    """Whether a `trimaran peer run` answers in this home."""
-    with contextlib.suppress(ConnectionError, TrimaranError):
-        return await control_socket.call(Home(home).control_socket, _IS_PEER_RUN, {}, bool)
-    return False
+    peer_id: str
+    listen: str | None = None  # HOST:PORT
+    reachable: bool | None = None  # directly or by relay; None while that is not known
+    reachability: str = ""  # the same in words, with the reason
 
 
 class LocalSession(AccountSession):
-    """Implements `PeerSession` in the process that runs the peer. The home must be locked."""
+    """The home must be locked; `close` unlocks it. Cancelling a call keeps the finished parts of its work."""
 
-    is_remote = False
-
-    def __init__(self, settings: PeerSettings, home: Home) -> None:
+    def __init__(self, settings: PeerSettings, home: Home, events: SessionEvents) -> None:
         super().__init__(settings, home)
+        self.events = events
         self._user_client: TrackerClient | None = None  # of the running engine
         self.engine: Engine | None = None  # while it runs; see `start_engine`
-        self._control_server = control_socket.ControlServer(home, self._answer_call)
         self._engine_lock = asyncio.Lock()
         self._limits_lock = asyncio.Lock()
-        self._page = PageServer(self, self._answer_call)
-        self.is_peer_run = False
-        self._is_serving = False  # whether `serve_forever` was called
+        self._is_serving = False  # whether `serve_while` was called
         self._is_closing = False
 
     async def close(self) -> None:
         self._is_closing = True
-        await self._control_server.stop()
-        await self._page.stop()
+        await self.events.closing()
         await self._stop_engine()
         if self._client is not None:
             await self._client.close()
         await asyncio.to_thread(self.database.close)
         self._home.unlock()
 
-    async def _answer_call(self, verb: str, arguments: dict[str, Any], on_progress: OnProgress) -> Any:
-        """Answer a call from another process."""
-        if verb == _IS_PEER_RUN:
-            return self.is_peer_run
-        return await verbs.perform(self, verb, arguments, on_progress)
-
     # --- engine ---------------------------------------------------------------------------------
 
     @property
-    def listen_address(self) -> str:
-        return self.engine.listen_address if self.engine is not None else ""
+    def listen_address(self) -> str | None:
+        return self.engine.listen_address if self.engine is not None else None
 
     async def start_engine(self, *, resume: bool = False) -> Engine:
         """Return the running engine; start one if none runs. With `resume`, a new engine also continues unfinished
@@ -146,14 +101,14 @@ class LocalSession(AccountSession):
             if self.engine is None:
                 trackers = self._trackers_for_engine()
                 engine = Engine(self._settings, self._home, self.database, self.identity, trackers)
-                engine.on_session_ended = self._page.end_access
+                engine.on_session_ended = self.events.access_ended
                 try:
                     await engine.start(resume=resume)
                 except BaseException:
                     await engine.stop()
                     raise
                 self.engine = engine
-                await self._control_server.start()
+                await self.events.engine_started()
             return self.engine
 
     async def _stop_engine(self) -> None:
@@ -165,7 +120,7 @@ class LocalSession(AccountSession):
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
         """Restart the engine if it runs, because an engine belongs to one sign-in. So do the page's tokens."""
         was_running = self.engine is not None or self._is_serving
-        self._page.end_access()
+        self.events.access_ended()
         await self._stop_engine()
         await super()._set_sign_in(sign_in)
         if sign_in is None:
@@ -178,7 +133,7 @@ class LocalSession(AccountSession):
     def _trackers_for_engine(self) -> Trackers:
         """Return the client of the signed-in user. Raises TrimaranError if nobody is signed in."""
         session = self._require_sign_in().session
-        self._user_client = self._tracker_client().as_session(session)
+        self._user_client = self.tracker_client().as_session(session)
         return self._user_client
 
     async def account(self) -> Account:
@@ -223,7 +178,7 @@ class LocalSession(AccountSession):
 
     async def forget_group(self, group: str) -> int:
         engine = await self.start_engine()
-        trackers = self._tracker_client().as_session(self._require_sign_in().session)
+        trackers = self.tracker_client().as_session(self._require_sign_in().session)
         try:
             own = (await trackers.list_own_groups()).groups
             is_member = any(each.name == group and each.role for each in own)
@@ -253,8 +208,10 @@ class LocalSession(AccountSession):
         replace: bool = False,
         umask: int | None = None,
         only: tuple[str, ...] = (),
+        gives_up: bool = False,
         on_progress: OnProgress,
     ) -> GetReport:
+        """A session that serves waits for peers for ever, unless it `gives_up`."""
         engine = await self.start_engine()
         try:
             return await engine.downloads.get(
@@ -267,7 +224,7 @@ class LocalSession(AccountSession):
                 umask=umask,
                 only=only,
                 on_progress=on_progress,
-                foreground=not self._is_serving,
+                foreground=gives_up or not self._is_serving,
             )
         except asyncio.CancelledError:
             # The user interrupted the command, so the download is paused. But if the session is closing, the download
@@ -276,9 +233,9 @@ class LocalSession(AccountSession):
                 await engine.downloads.interrupt(group, name)
             raise
 
-    async def list_folder(self, group: str, name: str) -> list[FolderFile]:
+    async def list_folder(self, group: str, name: str, *, gives_up: bool = False) -> list[FolderFile]:
         engine = await self.start_engine()
-        return await engine.downloads.list_folder(group, name, foreground=not self._is_serving)
+        return await engine.downloads.list_folder(group, name, foreground=gives_up or not self._is_serving)
 
     async def pause(self, group: str, name: str) -> None:
         await (await self.start_engine()).downloads.pause(group, name)
@@ -289,7 +246,7 @@ class LocalSession(AccountSession):
     async def cancel(self, group: str, name: str) -> None:
         await (await self.start_engine()).downloads.cancel(group, name)
 
-    async def verify(self, group: str, name: str, on_progress: OnProgress) -> PsRow:
+    async def verify(self, group: str, name: str) -> PsRow:
         return await (await self.start_engine()).downloads.verify(group, name)
 
     async def ps(self) -> list[PsRow]:
@@ -297,16 +254,16 @@ class LocalSession(AccountSession):
             return self.engine.downloads.rows()
         return await asyncio.to_thread(saved_rows, self._home, self.database)
 
-    async def status(self) -> StatusReport:
+    async def status(self) -> PeerStatus:
         if self.engine is None:
-            return StatusReport(peer_id=self.identity.peer_id)
+            return PeerStatus(peer_id=self.identity.peer_id)
         mapping = self.engine.port_mapping
         reports = (
             self.engine.serving_report(),
             mapping.report if mapping else "",
             self.engine.settings.tracker_report(),
         )
-        return StatusReport(
+        return PeerStatus(
             peer_id=self.identity.peer_id,
             listen=self.listen_address,
             reachable=self.engine.agent.reachability.is_reachable,
@@ -372,16 +329,13 @@ class LocalSession(AccountSession):
         engine = await self.start_engine()
         return engine.guest_links.report(await engine.guest_links.end(link))
 
-    # --- the page, and serving ------------------------------------------------------------------
+    # --- serving --------------------------------------------------------------------------------
 
-    async def open_page(self) -> str:
-        await self.start_engine()
-        return await self._page.open()
+    async def serve_forever(self) -> None:
+        await self.serve_while(asyncio.Event().wait)
 
-    async def serve_forever(
-        self, on_ready: Callable[[], None] | None = None, *, is_peer_run: bool = False
-    ) -> None:
-        self.is_peer_run = is_peer_run  # before `start_engine`, which lets other processes ask for it
+    async def serve_while(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Offer all shares, continue unfinished downloads, and follow groups. Then do `work`, and return after it."""
         raise_descriptor_limit()
         engine = await self.start_engine(resume=True)
         self._is_serving = True
@@ -389,9 +343,21 @@ class LocalSession(AccountSession):
         await engine.downloads.resume_all()
         engine.follower.start()
         engine.run_in_background(engine.guest_server.keep_open())
-        if on_ready is not None:
-            on_ready()
-        await asyncio.Event().wait()
+        await work()
+
+    def has_work(self) -> bool:
+        """Whether the user shares, downloads or follows something, or has a guest link. Downloaded copies do not count."""
+        if (engine := self.engine) is None:
+            return False
+        return (
+            any(
+                record.origin == "share" and not record.is_removed
+                for record in engine.catalog.records.values()
+            )
+            or any(True for _ in engine.downloads.drivers())
+            or any(True for _ in engine.guest_links)
+            or engine.follower.is_following
+        )
 
 
 def _collect_garbage_rarely() -> None:

@@ -1,7 +1,7 @@
 """The share catalog: the records of all complete files and folders of this peer, and which of them it offers.
 
 `publisher.py` adds the files that the user shares, and `download/` adds complete downloads. `source_watch.py` reports
-changed files. When a share is offered or not offered any more, the catalog informs the piece server, the links and the
+changed files. When a share is offered or not offered any more, the catalog informs the piece server, the connections and the
 trackers.
 """
 
@@ -21,7 +21,6 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from cluster.api.types import FilesAnswer, FileView
-from peer.api import State, TrimaranError
 from peer.bitfield import PieceSet, full_mask, without
 from peer.home.home import Home
 from peer.home.state_db import ShareKey, ShareRecord, StateDatabase
@@ -30,11 +29,13 @@ from peer.sharing.inspection import Inspection, inspect, signatures_for
 from peer.sharing.server import PieceServer
 from peer.storage.content import Content, SourceChangedError
 from peer.storage.verification import is_piece_wrong
-from peer.swarm.links import Links
+from peer.swarm.connections import SwarmConnections
 from peer.swarm.swarm import Swarm, SwarmKey, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
-from state_machine.hints import command_line
+from trimaran.errors import TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import State
 
 EARLIER_GROUP: Final = (
     "the group was deleted, and another group has its name; share it again to offer it there"
@@ -58,7 +59,7 @@ class SharingContext(Protocol):
     client: Trackers
     agent: TrackerAgent
     swarms: Swarms
-    links: Links
+    connections: SwarmConnections
     server: PieceServer
     file_threads: ThreadPoolExecutor
     piece_threads: ThreadPoolExecutor
@@ -237,7 +238,7 @@ class ShareCatalog:
             swarm = Swarm(context.peer_id, record.group, record.group_id, manifest, content, have)
             context.swarms.add(swarm)
         elif swarm.withdrawn_reason:
-            swarm.content, swarm.withdrawn_reason = content, ""
+            swarm.content, swarm.withdrawn_reason = content, None
             swarm.names.clear()  # these offers were for the changed files
             self._set_pieces(swarm, have)
         elif swarm.content.path == content.path or (have == swarm.all_pieces and not swarm.is_complete):
@@ -248,14 +249,14 @@ class ShareCatalog:
         context.announce(swarm)
 
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
-        """Tell the linked peers which pieces this peer has now."""
-        links = self._context.links
+        """Tell the connected peers which pieces this peer has now."""
+        connections = self._context.connections
         new, lost = swarm.add_pieces(have), without(swarm.have, have)
         if lost:
             swarm.remove_pieces(lost)
-            links.reopen(swarm)
+            connections.reopen(swarm)
         elif new:
-            links.push_have(swarm)
+            connections.push_have(swarm)
 
     def stop_offering(self, record: ShareRecord, reason: str) -> None:
         """Stop offering a share to its group under its name. The same content may still be offered to other groups, or
@@ -267,7 +268,7 @@ class ShareCatalog:
             return
         swarm.names.discard(record.name)
         if not swarm.names:
-            context.links.leave_swarm(swarm, reason)
+            context.connections.leave_swarm(swarm, reason)
             context.swarms.remove(swarm)
         context.server.recheck()
 
@@ -323,7 +324,7 @@ class ShareCatalog:
         if swarm.withdrawn_reason:
             return
         swarm.withdrawn_reason = inspection.reason or "its files are gone"
-        context.links.leave_swarm(swarm, "its source changed")
+        context.connections.leave_swarm(swarm, "its source changed")
         for other in self._records_of(swarm):
             if other.key != record.key:
                 context.run_in_background(self.check(other))

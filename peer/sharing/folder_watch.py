@@ -14,13 +14,14 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from peer.api import State, TrimaranError
 from peer.home.state_db import ShareRecord
 from peer.manifest import Layout, StatSignature
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.sharing.inspection import signatures_for
 from peer.sharing.publisher import Publisher
 from peer.storage.scanner import Scan, scan
+from trimaran.errors import TrimaranError
+from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.sharing")
 

@@ -14,13 +14,13 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from peer.api import State
 from peer.bitfield import PieceSet, full_mask, indices_of, mask_of, without
 from peer.home.home import Home
 from peer.home.state_db import ShareRecord, StateDatabase
 from peer.manifest import Layout, Manifest, StatSignature
 from peer.storage.content import Content
 from peer.storage.verification import ABSENT, present_signatures, wrong_pieces
+from trimaran.reports import State
 
 _NAMED_FILES_MAX: Final = 3
 

@@ -19,8 +19,8 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.api import Exit, OnProgress, Progress, ShareReport, State, TrimaranError
 from peer.errors import is_unanswered, path_as_utf8, translate_tracker_error
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import ShareRecord
@@ -30,7 +30,9 @@ from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.sharing.choices import SavedChoices, changed
 from peer.storage.content import Content
 from peer.storage.scanner import Hasher, Scan, scan
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import OnProgress, Progress, ShareReport, State
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -38,8 +40,7 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 class Publisher:
-    def __init__(self, context: SharingContext, catalog: ShareCatalog, default_algorithm: Algorithm) -> None:
-        self._default_algorithm = default_algorithm
+    def __init__(self, context: SharingContext, catalog: ShareCatalog) -> None:
         self._context = context
         self._catalog = catalog
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
@@ -58,7 +59,7 @@ class Publisher:
         renews: ShareRecord | None = None,
         on_progress: OnProgress,
     ) -> ShareReport:
-        """Publish a file or folder to a group; see `PeerSession.share`. The folder watch names the record that it `renews`.
+        """Publish a file or folder to a group; see `Client.share`. The folder watch names the record that it `renews`.
         If the user has unshared or changed that share meanwhile, or the group has another version, this raises TrimaranError."""
         context = self._context
         await self._ensure_member(group)  # before hashing, which may take long
@@ -79,9 +80,7 @@ class Publisher:
         if name is None and choices.name != own_name:
             kept.append(f"--name={choices.name}")
         name = choices.name
-        chosen: Algorithm = (
-            "blake3" if (choices.algorithm or self._default_algorithm) == "blake3" else "sha256"
-        )
+        chosen: Algorithm = "blake3" if choices.algorithm == "blake3" else "sha256"
         source = await asyncio.get_running_loop().run_in_executor(
             context.file_threads,
             lambda: scan(path, chosen, choices.exclude, takes_secrets=choices.takes_secrets),
@@ -249,9 +248,7 @@ class Publisher:
                 )
             return hashing.result()
         finally:
-            if not hashing.done():
-                hashing.cancel()
-                await asyncio.gather(hashing, return_exceptions=True)
+            await cancel_and_wait(hashing)
 
     async def _with_mode_in_group(self, manifest: Manifest, group: str, name: str) -> Manifest:
         """Return the manifest of the file in the group, if that differs only in the executable bit of a single file.

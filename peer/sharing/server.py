@@ -1,9 +1,9 @@
-"""The piece server: the requests of other peers for manifests, pieces and links (`docs/reference/peer-protocol.md`).
+"""The piece server: the requests of other peers for manifests, pieces and swarm connections (`docs/reference/peer-protocol.md`).
 
 The engine (`session/engine.py`) starts it. It owns the routes and the order of the checks. The token is checked first,
 and only then whether this peer has the content, so that peers outside the group learn nothing. A request for a piece
 waits for an upload slot (`strategy/upload_slots.py`). `swarm/authorization.py` checks the token,
-`strategy/seed_picker.py` picks pieces, `uploads.py` sends the bytes, and `connections.py` limits the connections.
+`strategy/seed_picker.py` picks pieces, `uploads.py` sends the bytes, and `listener.py` limits the connections.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from cluster.api.network.abort import abort
 from cluster.api.network.addresses import HELLO_PATH
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire
-from peer.sharing.connections import LimitedServer
+from peer.sharing.listener import LimitedServer
 from peer.sharing.uploads import Uploads
 from peer.storage.content import SourceChangedError
 from peer.strategy.upload_slots import Busy, UploadSlots
@@ -64,7 +64,7 @@ class _Refusal(Exception):
 
 class PieceServer:
     """Serves the swarms of this peer. `source_changed` is called when a file of a swarm has changed since it was shared.
-    `find_damage` hashes a piece on the disk, and returns whether it is wrong. `link` answers a request to open a link."""
+    `find_damage` hashes a piece on the disk, and returns whether it is wrong. `connect` opens a swarm connection."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class PieceServer:
         manifest_file: Callable[[str], Path],
         source_changed: Callable[[Swarm, SourceChangedError], None],
         find_damage: Callable[[Swarm, int], Awaitable[bool]],
-        link: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
+        connect: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
     ) -> None:
         self.slots = UploadSlots()
         self.uploads = Uploads(
@@ -89,7 +89,7 @@ class PieceServer:
         self._swarms = swarms
         self._authorizer = authorizer
         self._manifest_file = manifest_file
-        self._link = link
+        self._connect = connect
         self._find_damage = find_damage
         self._doubts: Counter[str] = Counter()  # pieces to hash, by the user who received them wrong
         self._doubt_turns = asyncio.Semaphore(DOUBTS_MAX)
@@ -102,7 +102,7 @@ class PieceServer:
             ("GET", "manifest", False): self._send_manifest,
             ("GET", "pieces", True): self._send_piece,
             ("POST", "next", False): self._send_next,
-            ("GET", "link", False): self._open_link,
+            ("GET", "link", False): self._open_connection,
             ("POST", "wrong", True): self._hear_of_wrong_piece,
         }
         self._runner: web.ServerRunner | None = None
@@ -264,9 +264,11 @@ class PieceServer:
             length = swarm.manifest.layout.piece_length(index)
             return await self.uploads.send_piece(request, claims, swarm, index, (0, length), 200)
 
-    async def _open_link(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
+    async def _open_connection(
+        self, request: web.BaseRequest, manifest_id: str, _: int
+    ) -> web.StreamResponse:
         claims, swarm = self._admit(request, manifest_id)
-        return await self._link(request, swarm, claims)
+        return await self._connect(request, swarm, claims)
 
     async def _hear_of_wrong_piece(
         self, request: web.BaseRequest, manifest_id: str, index: int
@@ -370,8 +372,8 @@ def _range(request: web.BaseRequest, piece_length: int) -> tuple[int, int, int]:
     match = _RANGE.fullmatch(request.headers.get("Range", ""))
     if match is None:
         return 0, piece_length, 200
-    start = int(match[1])
-    end = min(int(match[2]) + 1 if match[2] else piece_length, piece_length)
+    first, last = match.groups()
+    start, end = int(first), min(int(last) + 1 if last else piece_length, piece_length)
     if start >= end:
         raise _Refusal(416, "bad-range", f"The piece has {piece_length} bytes.")
     return start, end - start, 206

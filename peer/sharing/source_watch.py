@@ -12,12 +12,12 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
-from peer.api import State
 from peer.home.state_db import ShareRecord
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.sharing.inspection import Inspection, inspect
 from peer.storage.content import Content
 from peer.storage.verification import present_signatures
+from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.sharing")
 

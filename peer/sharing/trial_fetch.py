@@ -18,13 +18,13 @@ from typing import Final, NamedTuple
 
 import orjson
 
-from peer.api import State
 from peer.home.state_db import ShareKey
 from peer.manifest import piece_digest
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
 from peer.swarm.messages import swarm_path
 from peer.swarm.swarm import Swarm
+from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -38,9 +38,8 @@ class _Trial(NamedTuple):
     fault: str  # "" after a success
 
     def __str__(self) -> str:
-        group, name, _ = self.key
         result = f"failed: {self.fault}" if self.fault else "succeeded"
-        return f"The last trial fetch of one piece of {group}/{name} {result}."
+        return f"This peer has tested itself: sending one piece of {self.key.group}/{self.key.name} {result}."
 
 
 class TrialFetch:
@@ -78,11 +77,11 @@ class TrialFetch:
         offered = list(filter(self._is_offered, self._catalog.records))
         if not offered:
             return False
-        group, _, _ = key = secrets.choice(offered)
+        key = secrets.choice(offered)
         swarm = self._context.swarms.get(self._catalog.records[key].swarm_key)
         assert swarm is not None
         index = secrets.randbelow(swarm.manifest.pieces)
-        fault = await self._fetch(url, swarm, index, self._context.agent.credentials.token(group) or "")
+        fault = await self._fetch(url, swarm, index, self._context.agent.credentials.token(key.group) or "")
         if fault is None:
             return False
         if (trial := _Trial(key, fault)) != self._last:

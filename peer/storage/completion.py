@@ -21,15 +21,15 @@ from functools import partial
 from pathlib import Path
 
 from cluster.api.durable_files import sync_folder
-from peer.api import Exit, TrimaranError
 from peer.manifest import Layout, Manifest, StatSignature
-from peer.ownership import make_own_folder
 from peer.paths import MARK, VERSION_DATE, kept_path, replaced_path, versions_path
 from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import PartStore
 from peer.storage.verification import looks_unchanged, same_content
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.ownership import make_own_folder
 
 
 def conflict(target: Path) -> TrimaranError:

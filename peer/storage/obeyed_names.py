@@ -15,8 +15,8 @@ from typing import Final
 
 from platformdirs import user_data_path
 
-from peer.api import Exit, TrimaranError
 from peer.paths import fold
+from trimaran.errors import Exit, TrimaranError
 
 _OBEYED: Final = re.compile(
     r"""

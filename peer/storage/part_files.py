@@ -30,10 +30,10 @@ from typing import Final, TypeAlias
 from cluster.api.durable_files import sync_data, sync_open_folder
 from peer.bitfield import PieceSet, indices_of
 from peer.manifest import FileEntry, Layout
-from peer.ownership import is_own
 from peer.paths import replaced_path
 from peer.storage.content import RootFolder
 from peer.storage.piece_map import PieceMap
+from trimaran.ownership import is_own
 
 RESERVE_BYTES_MIN: Final = 1 << 20  # the room of smaller files is not reserved
 # With more files and empty folders, one sync of the complete file system is faster.

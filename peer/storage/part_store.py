@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Final
 
 from cluster.api.durable_files import drop_cache, sync_folder
-from peer.api import Exit, TrimaranError
 from peer.bitfield import PieceSet, indices_of, mask_of
 from peer.errors import is_disk_full
 from peer.manifest import Manifest, Span, StatSignature, piece_digest
@@ -30,16 +29,18 @@ from peer.storage.content import Content, SourceChangedError
 from peer.storage.part_files import PROCESS_UMASK, find_doubtful, make_part, open_part, remove_part
 from peer.storage.piece_map import PieceMap, PieceMapDamagedError, file_system_of
 from peer.storage.verification import signatures_of, wrong_pieces
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.formatting import format_size
+from trimaran.hints import command_line
 
 _CANNOT_COPY: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
 
 
 def no_space(target: Path, needed_bytes: int, free_bytes: int | None = None) -> TrimaranError:
     """Return the error for a disk that has no room for a download."""
-    free = f" {free_bytes} bytes are free." if free_bytes is not None else ""
+    free = f" {format_size(free_bytes)} are free." if free_bytes is not None else ""
     return TrimaranError(
-        f"There is no room for {needed_bytes} bytes beside {target}.{free}",
+        f"There is no room for {format_size(needed_bytes)} beside {target}.{free}",
         exit_code=Exit.NO_SPACE,
         code="no-space",
         hint="Make room, or choose another folder with -o. To continue a download, get it again.",
@@ -132,7 +133,7 @@ class PartStore:
                 raise no_space(target, needed_bytes) from error
             if error.errno == errno.EFBIG:
                 raise TrimaranError(
-                    f"A file of {layout.size_bytes} bytes is too large for the file system of {target.parent}.",
+                    f"A file of {format_size(layout.size_bytes)} is too large for the file system of {target.parent}.",
                     exit_code=Exit.DENIED,
                     code="file-too-large",
                     hint="Choose a folder on another disk with -o. FAT takes files of less than 4 GiB.",
@@ -208,7 +209,7 @@ class PartStore:
             raise
         # The kernel's cache may have the right bytes, although the disk does not have them.
         layout = self.manifest.layout
-        for file_index in {span[0] for index in indices_of(doubtful) for span in layout.spans(index)}:
+        for file_index in {span.file_index for index in indices_of(doubtful) for span in layout.spans(index)}:
             with suppress(SourceChangedError):
                 descriptor = self.content.open(file_index)
                 drop_cache(descriptor)
@@ -249,10 +250,10 @@ class PartStore:
                     while length:
                         source_file, source_offset, available = remaining[0]
                         count = min(length, available)
-                        _copy(source, (source_file, source_offset, count), descriptor, offset)
+                        _copy(source, Span(source_file, source_offset, count), descriptor, offset)
                         offset += count
                         length -= count
-                        remaining[0] = (source_file, source_offset + count, available - count)
+                        remaining[0] = Span(source_file, source_offset + count, available - count)
                         if available == count:
                             remaining.pop(0)
                 finally:

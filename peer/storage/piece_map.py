@@ -64,7 +64,6 @@ class PieceMap:
         self._synced = synced
         self._mutex = threading.Lock()
         self._written_at = _HEADER.size + 8 * len(self.inodes)
-        self._synced_at = self._written_at + len(written)
         self._descriptor = -1
 
     @classmethod

@@ -23,7 +23,6 @@ from typing import Final
 import blake3
 from msgspec import Struct
 
-from peer.api import Exit, TrimaranError
 from peer.manifest import (
     DIGEST_BYTES,
     Algorithm,
@@ -35,9 +34,11 @@ from peer.manifest import (
     StatSignature,
 )
 from peer.paths import is_unfinished, path_errors
-from peer.patterns import LEFT_BEHIND, Patterns, pattern_of
+from peer.patterns import LEFT_BEHIND, Patterns
 from peer.storage.secret_files import is_private, looks_secret, secret_file, secret_folder
-from state_machine.hints import shell_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import shell_line
+from trimaran.values import pattern_of
 
 _READ_BYTES: Final = 1 << 20
 _DETAILS_MAX: Final = 50  # names listed in an error

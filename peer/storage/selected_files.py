@@ -18,17 +18,17 @@ from pathlib import Path
 from typing import Final
 
 from cluster.api.durable_files import sync_all, sync_folder
-from peer.api import Exit, TrimaranError
 from peer.bitfield import PieceSet, indices_of
 from peer.errors import is_disk_full
 from peer.manifest import Manifest, Span, piece_digest
-from peer.ownership import is_own, make_own_folder
 from peer.paths import unfinished_name
 from peer.storage.atomic import rename_new
 from peer.storage.content import Content, RootFolder, SourceChangedError
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import DiskError, no_space
 from peer.storage.verification import names_below
+from trimaran.errors import Exit, TrimaranError
+from trimaran.ownership import is_own, make_own_folder
 
 _SPARE_BYTES: Final = 8 << 20  # left free on the disk
 
@@ -104,7 +104,7 @@ class SelectedFiles:
     def _is_right(self, index: int, spans: list[Span], from_target: set[int]) -> bool:
         """Hash a piece, reading the files `from_target` in the target folder, and the others in the hidden folder."""
         try:
-            data = b"".join(self._read(span, in_target=span[0] in from_target) for span in spans)
+            data = b"".join(self._read(span, in_target=span.file_index in from_target) for span in spans)
         except (OSError, SourceChangedError):
             return False
         return self._digest(data) == self.manifest.digest(index)
@@ -214,7 +214,7 @@ class SelectedFiles:
         return all(
             self._read(span, in_target=True) == self._read(span, in_target=False)
             for span in self.manifest.layout.spans(index)
-            if span[0] == number
+            if span.file_index == number
         )
 
 

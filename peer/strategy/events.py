@@ -71,7 +71,7 @@ class PeerJoined(Struct, frozen=True, gc=False):
 
     peer_id: str
     addresses: tuple[str, ...]
-    complete: bool = False  # whether it is a seeder; a later link tells this more reliably
+    complete: bool = False  # whether it is a seeder; a later connection tells this more reliably
     unverified: bool = False  # only another peer named it: it may not exist, or have other addresses
 
 
@@ -81,16 +81,16 @@ class PeerLeft(Struct, frozen=True, gc=False):
     peer_id: str
 
 
-class LinkUp(Struct, frozen=True, gc=False):
-    """A link to a peer is open, whichever side opened it, and the peer said which pieces it has."""
+class Connected(Struct, frozen=True, gc=False):
+    """A connection to a peer is open, whichever side opened it, and the peer said which pieces it has."""
 
     peer_id: str
     have: PieceSet
     addresses: tuple[str, ...] = ()  # as the peer itself named them
 
 
-class LinkDown(Struct, frozen=True, gc=False):
-    """A link closed, or could not be opened after `Connect`."""
+class Disconnected(Struct, frozen=True, gc=False):
+    """A connection closed, or could not be opened after `Connect`."""
 
     peer_id: str
     reached: bool = True  # False: no connection to the peer could be made
@@ -98,7 +98,7 @@ class LinkDown(Struct, frozen=True, gc=False):
 
 
 class Have(Struct, frozen=True, gc=False):
-    """A linked peer announced new pieces."""
+    """A connected peer announced new pieces."""
 
     peer_id: str
     pieces: PieceSet
@@ -171,8 +171,8 @@ class TokenRenewed(Struct, frozen=True, gc=False):
 Event: TypeAlias = (
     PeerJoined
     | PeerLeft
-    | LinkUp
-    | LinkDown
+    | Connected
+    | Disconnected
     | Have
     | PieceStarted
     | BytesArrived
@@ -192,18 +192,20 @@ Event: TypeAlias = (
 
 
 class Connect(Struct, frozen=True, gc=False):
-    """Open a link to a peer. The result is reported as `LinkUp` or `LinkDown`."""
+    """Open a connection to a peer. The result is reported as `Connected` or `Disconnected`."""
 
     peer_id: str
     addresses: tuple[str, ...]
 
 
 class DropPeer(Struct, frozen=True, gc=False):
-    """Close the link to a peer."""
+    """Close the connection to a peer."""
 
     peer_id: str
     reason: str
-    banned: bool = False  # it sent a wrong piece: accept no link from it in this swarm, and send it nothing
+    banned: bool = (
+        False  # it sent a wrong piece: accept no connection from it in this swarm, and send it nothing
+    )
 
 
 class RequestPiece(Struct, frozen=True, gc=False):
@@ -230,7 +232,7 @@ class CancelRequest(Struct, frozen=True, gc=False):
 
 
 class PushHave(Struct, frozen=True, gc=False):
-    """Announce new pieces to every linked peer."""
+    """Announce new pieces to every connected peer."""
 
     pieces: PieceSet
 

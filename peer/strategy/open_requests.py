@@ -58,7 +58,7 @@ class OpenRequests:
 
     def request_next(self, source: SourcePeer, wanted: PieceSet, now: float) -> None:
         """Request a piece that the peer chooses from `wanted`."""
-        request = self._add(source, -1, self._piece_bytes, wanted, now)
+        request = self._add(source, None, self._piece_bytes, wanted, now)
         self._actions.append(ev.RequestNext(request.number, source.peer_id, wanted))
 
     def peer_chose(self, request: Request, index: int) -> None:
@@ -111,12 +111,12 @@ class OpenRequests:
         if request.stage is not Stage.CHECKING:
             self._remove_from_flight(source, request, now)
         self._peers.candidates.add(request.peer_id)
-        if request.index >= 0:
-            self._unassign_piece(request)
+        if request.index is not None:
+            self._unassign_piece(request, request.index)
         return True
 
     def _add(
-        self, source: SourcePeer, index: int, length_bytes: int, wanted: PieceSet, now: float
+        self, source: SourcePeer, index: int | None, length_bytes: int, wanted: PieceSet, now: float
     ) -> Request:
         is_first = not source.in_flight
         request = Request(
@@ -128,8 +128,8 @@ class OpenRequests:
             last_received_at=now,
             wanted=wanted,
             peer_bytes_before=source.delivery.total_bytes,
-            is_latency_probe=is_first
-            and source.has_sent_piece,  # the very first request waits for a handshake
+            # Not the very first request, which waits for a handshake.
+            is_latency_probe=is_first and source.has_sent_piece,
         )
         self._next_number += 1
         self._by_number[request.number] = request
@@ -150,11 +150,11 @@ class OpenRequests:
         self._by_piece.setdefault(index, []).append(request)
         self._picker.mark_requested(index)
 
-    def _unassign_piece(self, request: Request) -> None:
-        others = self._by_piece[request.index]
+    def _unassign_piece(self, request: Request, index: int) -> None:
+        others = self._by_piece[index]
         others.remove(request)
         if not others:
-            del self._by_piece[request.index]
-            if not self._picker.has(request.index):
-                self._picker.release(request.index)
+            del self._by_piece[index]
+            if not self._picker.has(index):
+                self._picker.release(index)
                 self._peers.add_all_candidates()

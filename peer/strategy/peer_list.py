@@ -1,7 +1,7 @@
-"""The peers of the swarm that one download knows: which are linked, which are banned, and which links to open next.
+"""The peers of the swarm that one download knows: which are connected, which are banned, and which to try next.
 
 The scheduler (`scheduler.py`) passes it the events about peers. The list also keeps the piece picker's count of copies
-in step with the links.
+in step with the connections.
 """
 
 from __future__ import annotations
@@ -13,29 +13,29 @@ from typing import Final
 from peer.bitfield import PieceSet, without
 from peer.strategy import events as ev
 from peer.strategy.events import Action, Fault
-from peer.strategy.peer_stats import SourcePeer
+from peer.strategy.peer_stats import Contact, SourcePeer
 from peer.strategy.piece_picker import PiecePicker
 
-LINKS_MAX: Final = 48  # a download opens no more; other peers may open further links to it
-# Of these, links to leechers. The news about pieces grows with the square of the links in a crowd. In the simulation, a
-# crowd of 32 finishes as soon with 6 as with 10, and sends a quarter less news.
-LEECHER_LINKS_MAX: Final = 6
-# A leecher with this many links to leechers refuses more. A newcomer knows only the peers that came earlier. Without this
-# limit all newcomers would link to the first few peers, which would then do all the uploading.
-LEECHER_LINKS_ACCEPTED_MAX: Final = 12
-# A download with so many links opens further ones one at a time: it may end before it needs them.
-FIRST_LINKS: Final = 8
-FURTHER_LINK_SECONDS: Final = 0.25
+CONNECTIONS_MAX: Final = 48  # a download opens no more; other peers may open further connections to it
+# Of these, to leechers. The news about pieces grows with the square of the connections in a crowd. In the simulation,
+# a crowd of 32 finishes as soon with 6 as with 10, and sends a quarter less news.
+LEECHER_CONNECTIONS_MAX: Final = 6
+# A leecher with this many connections to leechers refuses more. A newcomer knows only the peers that came earlier.
+# Without this limit all newcomers would connect to the first few peers, which would then do all the uploading.
+LEECHER_CONNECTIONS_ACCEPTED_MAX: Final = 12
+# A download with so many connections opens further ones one at a time: it may end before it needs them.
+FIRST_CONNECTIONS: Final = 8
+FURTHER_CONNECTION_SECONDS: Final = 0.25
 CONNECTING_MAX: Final = 16
-REPORT_AFTER_LINK_FAILURES: Final = 2
-DROPPED_PEER_FAILURES: Final = 4  # a dropped peer is treated like one with this many link failures
-REPLACED_LINK_SECONDS: Final = 30.0  # before a link that was given up is opened again
+REPORT_AFTER_FAILURES: Final = 2
+DROPPED_PEER_FAILURES: Final = 4  # a dropped peer is treated like one with this many connection failures
+REPLACED_CONNECTION_SECONDS: Final = 30.0  # before a connection that was given up is opened again
 UNVERIFIED_PEERS_MAX: Final = 1024  # limits the memory that a peer can fill with invented peers
 
 
-def accepts_link(*, complete: bool, leechers: int) -> bool:
-    """Return whether a peer accepts one more link. Seeders always do; leechers while few leechers are linked to them."""
-    return complete or leechers < LEECHER_LINKS_ACCEPTED_MAX
+def accepts_connection(*, complete: bool, leechers: int) -> bool:
+    """Return whether a peer accepts one more connection. Seeders always do; leechers while they serve few leechers."""
+    return complete or leechers < LEECHER_CONNECTIONS_ACCEPTED_MAX
 
 
 class PeerList:
@@ -50,12 +50,12 @@ class PeerList:
         self._actions = actions
         self.sources: dict[str, SourcePeer] = {}
         self.candidates: set[str] = set()  # peers that may take another request
-        self.link_count = 0
-        self.open_links_at: float | None = 0.0  # when to call `open_links`; None: not before the next event
+        self.connection_count = 0
+        self.connect_at: float | None = 0.0  # when to call `open_connections`; None: after the next event
         self._connecting = 0
-        self._further_link_at = 0.0
+        self._further_connection_at = 0.0
         self._banned: set[str] = set()
-        # Peers that only other peers named: no tracker did, and no link reached them.
+        # Peers that only other peers named: no tracker did, and no connection reached them.
         self._unverified: set[str] = set()
 
     def __getitem__(self, peer_id: str) -> SourcePeer:
@@ -64,16 +64,8 @@ class PeerList:
     def get(self, peer_id: str) -> SourcePeer | None:
         return self.sources.get(peer_id)
 
-    def linked(self) -> Iterator[SourcePeer]:
-        return (source for source in self.sources.values() if source.is_linked)
-
-    def known(self) -> list[tuple[str, tuple[str, ...], bool]]:
-        """Return (peer_id, addresses, is_complete) of every peer that other peers should hear of."""
-        return [
-            (source.peer_id, source.all_addresses, source.is_complete)
-            for source in self.sources.values()
-            if source.all_addresses and (source.is_linked or (source.is_listed and not source.link_failures))
-        ]
+    def connected(self) -> Iterator[SourcePeer]:
+        return (source for source in self.sources.values() if source.is_connected)
 
     def is_banned(self, peer_id: str) -> bool:
         return peer_id in self._banned
@@ -81,7 +73,7 @@ class PeerList:
     def has_leechers(self) -> bool:
         """Return whether other peers of the swarm are still downloading."""
         return any(
-            (source.is_linked or source.is_listed) and not source.is_complete
+            (source.is_connected or source.is_listed) and not source.is_complete
             for source in self.sources.values()
         )
 
@@ -112,22 +104,22 @@ class PeerList:
             source.addresses = event.addresses
             source.connect_at = min(source.connect_at, now)
         source.is_listed = True
-        if not source.is_linked:
+        if not source.is_connected:
             source.is_leaving = False
             if not event.unverified or event.peer_id in self._unverified:
                 source.is_complete = event.complete
-            if not source.is_connecting:
-                self._open_links_by(source.connect_at)
+            if source.contact is Contact.NONE:
+                self._connect_by(source.connect_at)
 
     def peer_left(self, event: ev.PeerLeft, now: float) -> None:
-        """Open no new link to a peer that the trackers no longer list. An existing link stays in use."""
+        """Open no new connection to a peer that the trackers no longer list. An existing connection stays in use."""
         source = self.sources.get(event.peer_id)
         if source is not None:
             source.is_listed = False
             self._remove_if_unused(source)
 
-    def link_up(self, event: ev.LinkUp, now: float) -> None:
-        """Use a new link, or replace what an earlier link said."""
+    def on_connected(self, event: ev.Connected, now: float) -> None:
+        """Use a new connection, or replace what an earlier connection said."""
         if event.peer_id == self._own_peer_id:
             return
         if event.peer_id in self._banned:
@@ -136,13 +128,13 @@ class PeerList:
         self._unverified.discard(event.peer_id)
         source = self._get_or_add(event.peer_id)
         self._stop_connecting(source)
-        if source.is_linked:
+        if source.is_connected:
             self._picker.remove_copies(source.have)
         else:
-            source.is_linked = True
-            self.link_count += 1
+            source.contact = Contact.CONNECTED
+            self.connection_count += 1
         source.addresses = event.addresses or source.addresses
-        source.link_failures = 0
+        source.connect_failures = 0
         source.is_leaving = False
         source.have = event.have
         source.is_complete = self._picker.is_full(event.have)
@@ -150,30 +142,30 @@ class PeerList:
         self._picker.add_copies(event.have)
         self.candidates.add(event.peer_id)
 
-    def link_down(self, event: ev.LinkDown, now: float) -> None:
+    def on_disconnected(self, event: ev.Disconnected, now: float) -> None:
         """Plan when to try the peer again, unless it left the swarm."""
         source = self.sources.get(event.peer_id)
         if source is None:
             return
         self._stop_connecting(source)
-        self._unlink(source)
+        self._disconnect(source)
         if event.leaving:
             source.is_leaving = True
             source.is_listed = False
         else:
-            source.link_failed(now, self._rng)
-            is_unreachable = not event.reached and source.link_failures == REPORT_AFTER_LINK_FAILURES
+            source.connection_failed(now, self._rng)
+            is_unreachable = not event.reached and source.connect_failures == REPORT_AFTER_FAILURES
             if is_unreachable and source.peer_id not in self._unverified:
                 self.report(source, Fault.UNREACHABLE)
-        self._open_links_by(now)
+        self._connect_by(now)
         self._remove_if_unused(source)
 
     # ---- changes that follow from requests and news ----------------------------------------------------------
 
     def add_pieces(self, source: SourcePeer, pieces: PieceSet) -> bool:
-        """Note new pieces of a linked peer. Return whether one of them could be requested."""
+        """Note new pieces of a connected peer. Return whether one of them could be requested."""
         new = without(pieces, source.have)
-        if not new or not source.is_linked:
+        if not new or not source.is_connected:
             return False
         source.have |= new
         self._picker.add_copies(new)
@@ -191,15 +183,15 @@ class PeerList:
             source.is_complete = False
 
     def drop(self, source: SourcePeer, now: float, reason: str, *, banned: bool = False) -> None:
-        """Close the link to a peer: for ever if `banned`, otherwise until the peer is named again."""
-        self._unlink(source)
+        """Close the connection to a peer: for ever if `banned`, otherwise until the peer is named again."""
+        self._disconnect(source)
         self._stop_connecting(source)
         source.is_listed = False
-        source.link_failures = max(source.link_failures, DROPPED_PEER_FAILURES)
-        source.link_failed(now, self._rng)
+        source.connect_failures = max(source.connect_failures, DROPPED_PEER_FAILURES)
+        source.connection_failed(now, self._rng)
         if banned:
             self._banned.add(source.peer_id)
-        self._open_links_by(now)
+        self._connect_by(now)
         self._actions.append(ev.DropPeer(source.peer_id, reason, banned))
 
     def report(self, source: SourcePeer, fault: Fault) -> None:
@@ -208,78 +200,77 @@ class PeerList:
             source.reported.add(fault)
             self._actions.append(ev.ReportPeer(source.peer_id, fault))
 
-    # ---- links -----------------------------------------------------------------------------------------------
+    # ---- connections -----------------------------------------------------------------------------------------
 
-    def open_links(self, now: float) -> None:
-        """Open links to random known peers, to both seeders and leechers. Unverified peers come last."""
-        self.open_links_at = None
-        room = min(LINKS_MAX - self.link_count, CONNECTING_MAX) - self._connecting
+    def open_connections(self, now: float) -> None:
+        """Open connections to random known peers, to both seeders and leechers. Unverified peers come last."""
+        self.connect_at = None
+        room = min(CONNECTIONS_MAX - self.connection_count, CONNECTING_MAX) - self._connecting
         if room <= 0:
-            return  # the end of any link or attempt sets `open_links_at` again
-        if self.link_count >= FIRST_LINKS:
-            if now < self._further_link_at:
-                self._open_links_by(self._further_link_at)
+            return  # the end of any connection or attempt sets `connect_at` again
+        if self.connection_count >= FIRST_CONNECTIONS:
+            if now < self._further_connection_at:
+                self._connect_by(self._further_connection_at)
                 return
-            room, self._further_link_at = 1, now + FURTHER_LINK_SECONDS
+            room, self._further_connection_at = 1, now + FURTHER_CONNECTION_SECONDS
         seeders: list[SourcePeer] = []
         leechers: list[SourcePeer] = []
         for source in self.sources.values():
-            if source.is_linked or source.is_connecting or not (source.is_listed and source.all_addresses):
+            if source.contact is not Contact.NONE or not (source.is_listed and source.all_addresses):
                 continue
             if source.connect_at <= now:
                 (seeders if source.is_complete else leechers).append(source)
             else:
-                self._open_links_by(source.connect_at)
+                self._connect_by(source.connect_at)
         for sources in (seeders, leechers):
             self._rng.shuffle(sources)
             sources.sort(key=lambda source: source.peer_id in self._unverified)
-        leechers = leechers[: max(0, LEECHER_LINKS_MAX - self._leecher_link_count())]
+        leechers = leechers[: max(0, LEECHER_CONNECTIONS_MAX - self._leecher_count())]
         if len(seeders) + len(leechers) > room:
-            self._open_links_by(now)
+            self._connect_by(now)
             if len(seeders) > room // 2:  # leave room for leechers: they have more free upload slots
                 seeders = seeders[: max(room // 2, room - len(leechers))]
         for source in (seeders + leechers)[:room]:
-            source.is_connecting = True
+            source.contact = Contact.CONNECTING
             self._connecting += 1
             self._actions.append(ev.Connect(source.peer_id, source.all_addresses))
 
-    def replace_useless_link(self, now: float) -> None:
-        """Give up a link to a peer without missing pieces, if all links are taken and another peer could be tried."""
-        is_full = self.link_count >= LINKS_MAX or self._leecher_link_count() >= LEECHER_LINKS_MAX
+    def replace_useless_connection(self, now: float) -> None:
+        """Give up a peer without missing pieces, if all connections are taken and another peer could be tried."""
+        is_full = self.connection_count >= CONNECTIONS_MAX or self._leecher_count() >= LEECHER_CONNECTIONS_MAX
         if not is_full or not any(
-            source.is_listed and not source.is_linked and source.connect_at <= now
+            source.is_listed and not source.is_connected and source.connect_at <= now
             for source in self.sources.values()
         ):
             return
-        for source in self.linked():
+        for source in self.connected():
             if not source.requests and not source.have & self._picker.free:
-                self._unlink(source)
-                source.connect_at = now + REPLACED_LINK_SECONDS
+                self._disconnect(source)
+                source.connect_at = now + REPLACED_CONNECTION_SECONDS
                 self._actions.append(ev.DropPeer(source.peer_id, "it has none of the missing pieces"))
-                self._open_links_by(now)
+                self._connect_by(now)
                 return
 
-    def _leecher_link_count(self) -> int:
-        """Count the links to leechers, including those that are being opened."""
+    def _leecher_count(self) -> int:
+        """Count the connections to leechers, including those that are being opened."""
         return sum(
-            (source.is_linked or source.is_connecting) and not source.is_complete
-            for source in self.sources.values()
+            source.contact is not Contact.NONE and not source.is_complete for source in self.sources.values()
         )
 
-    def _open_links_by(self, at: float) -> None:
-        if self.open_links_at is None or at < self.open_links_at:
-            self.open_links_at = at
+    def _connect_by(self, at: float) -> None:
+        if self.connect_at is None or at < self.connect_at:
+            self.connect_at = at
 
     def _stop_connecting(self, source: SourcePeer) -> None:
-        if source.is_connecting:
-            source.is_connecting = False
+        if source.contact is Contact.CONNECTING:
+            source.contact = Contact.NONE
             self._connecting -= 1
-            self._open_links_by(0.0)
+            self._connect_by(0.0)
 
-    def _unlink(self, source: SourcePeer) -> None:
-        if source.is_linked:
-            source.is_linked = False
-            self.link_count -= 1
+    def _disconnect(self, source: SourcePeer) -> None:
+        if source.is_connected:
+            source.contact = Contact.NONE
+            self.connection_count -= 1
             self._picker.remove_copies(source.have)
             source.have = 0
 
@@ -291,7 +282,7 @@ class PeerList:
 
     def _remove_if_unused(self, source: SourcePeer) -> None:
         """Forget a peer that is gone, unless it sent pieces: its measurements help if it returns."""
-        is_in_use = source.is_linked or source.is_listed or source.is_connecting or source.requests
+        is_in_use = source.contact is not Contact.NONE or source.is_listed or source.requests
         if not is_in_use and not source.received_bytes:
             del self.sources[source.peer_id]
             self._unverified.discard(source.peer_id)

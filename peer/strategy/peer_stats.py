@@ -7,6 +7,8 @@ a piece from it would arrive, and how long the scheduler waits after a failure.
 from __future__ import annotations
 
 import random
+from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Final
 
 from peer.bitfield import PieceSet
@@ -15,77 +17,59 @@ from peer.strategy.events import Fault
 from peer.strategy.request import Request
 
 PIPELINE_DEPTH_MAX: Final = 64
-MANY_LINKS: Final = 6  # with this many links, a leecher always has other downloaders to send to
+MANY_CONNECTIONS: Final = 6  # with this many connections, a leecher always has other downloaders to send to
 BYTES_PER_CONNECTION_MIN: Final = 4 << 20  # in a crowd, a peer must send so much for each further connection
 ASSUMED_BYTES_PER_SECOND: Final = 64 * 1024.0  # of a peer that has not sent anything yet
 STALL_SECONDS_MIN: Final = 3.0
 QUEUED_SECONDS_MIN: Final = 12.0  # before the first byte: the request may wait for an upload slot
 STALL_READ_BYTES: Final = 256 * 1024
-LINK_RETRY_SECONDS: Final = 0.5
-LINK_RETRY_SECONDS_MAX: Final = 30.0
+CONNECTION_RETRY_SECONDS: Final = 0.5
+CONNECTION_RETRY_SECONDS_MAX: Final = 30.0
 REQUEST_RETRY_SECONDS: Final = 0.5
 REQUEST_RETRY_SECONDS_MAX: Final = 30.0
 
 
+class Contact(Enum):
+    """The state of the swarm connection to a peer."""
+
+    NONE = auto()
+    CONNECTING = auto()
+    CONNECTED = auto()
+
+
+@dataclass(slots=True, eq=False)
 class SourcePeer:
     """A peer that has pieces, or may have some later."""
 
-    __slots__ = (
-        "addresses",
-        "available_at",
-        "can_choose",
-        "connect_at",
-        "damaged_bytes",
-        "delivery",
-        "failures",
-        "has_sent_piece",
-        "have",
-        "in_flight",
-        "in_flight_bytes",
-        "is_complete",
-        "is_connecting",
-        "is_leaving",
-        "is_linked",
-        "is_listed",
-        "is_refusing",
-        "latency",
-        "link_failures",
-        "peer_id",
-        "pipeline_depth_max",
-        "rate",
-        "received_bytes",
-        "reported",
-        "requests",
-        "unverified_addresses",
-    )
+    peer_id: str
+    addresses: tuple[str, ...] = ()  # as the trackers or the peer itself named them
+    unverified_addresses: tuple[str, ...] = ()  # as another peer named them last
+    is_listed: bool = False  # a tracker or another peer says that it is in the swarm
+    contact: Contact = Contact.NONE
+    connect_failures: int = 0  # in a row
+    connect_at: float = 0.0  # no connection is opened before
+    is_leaving: bool = False
+    have: PieceSet = 0
+    is_complete: bool = False
+    can_choose: bool = True  # it may still answer `RequestNext` with a piece
+    rate: RateMeter = field(default_factory=RateMeter)
+    delivery: Delivery = field(default_factory=Delivery)
+    latency: Latency = field(default_factory=Latency)
+    requests: dict[int, Request] = field(default_factory=dict)  # all open requests, by number
+    in_flight: int = 0  # open requests whose piece has not arrived completely
+    in_flight_bytes: int = 0
+    pipeline_depth_max: int = PIPELINE_DEPTH_MAX  # lowered by failures, raised by each verified piece
+    has_sent_piece: bool = False
+    failures: int = 0  # of requests, since the last verified piece
+    is_refusing: bool = False  # it did not accept our token
+    available_at: float = 0.0  # nothing is requested before
+    reported: set[Fault] = field(default_factory=set)
+    received_bytes: int = 0  # in verified pieces
+    damaged_bytes: int = 0  # in pieces that were damaged on its disk
 
-    def __init__(self, peer_id: str) -> None:
-        self.peer_id = peer_id
-        self.addresses: tuple[str, ...] = ()  # as the trackers or the peer itself named them
-        self.unverified_addresses: tuple[str, ...] = ()  # as another peer named them last
-        self.is_listed = False  # a tracker or another peer says that it is in the swarm
-        self.is_linked = False
-        self.is_connecting = False
-        self.link_failures = 0  # in a row
-        self.connect_at = 0.0  # no link is opened before
-        self.is_leaving = False
-        self.have: PieceSet = 0
-        self.is_complete = False
-        self.can_choose = True  # it may still answer `RequestNext` with a piece
-        self.rate = RateMeter()
-        self.delivery = Delivery()
-        self.latency = Latency()
-        self.requests: dict[int, Request] = {}  # all open requests, by number
-        self.in_flight = 0  # open requests whose piece has not arrived completely
-        self.in_flight_bytes = 0
-        self.pipeline_depth_max = PIPELINE_DEPTH_MAX  # lowered by failures, raised by each verified piece
-        self.has_sent_piece = False
-        self.failures = 0  # of requests, since the last verified piece
-        self.is_refusing = False  # it did not accept our token
-        self.available_at = 0.0  # nothing is requested before
-        self.reported: set[Fault] = set()
-        self.received_bytes = 0  # in verified pieces
-        self.damaged_bytes = 0  # in pieces that were damaged on its disk
+    @property
+    def is_connected(self) -> bool:
+        return self.contact is Contact.CONNECTED
 
     @property
     def all_addresses(self) -> tuple[str, ...]:
@@ -94,13 +78,13 @@ class SourcePeer:
 
     def is_available(self, now: float) -> bool:
         """Return whether pieces may be requested from the peer now."""
-        return self.is_linked and not self.is_leaving and now >= self.available_at
+        return self.is_connected and not self.is_leaving and now >= self.available_at
 
-    def has_room(self, piece_bytes: int, link_count: int) -> bool:
+    def has_room(self, piece_bytes: int, connection_count: int) -> bool:
         """Return whether one more request would make the download from this peer faster."""
-        return self.in_flight < self._pipeline_depth(piece_bytes, link_count)
+        return self.in_flight < self._pipeline_depth(piece_bytes, connection_count)
 
-    def _pipeline_depth(self, piece_bytes: int, link_count: int) -> int:
+    def _pipeline_depth(self, piece_bytes: int, connection_count: int) -> int:
         """Return how many requests keep the connection busy: twice the product of bandwidth and delay, plus one or two.
 
         The second extra request waits while the peer sends the first one. A leecher in a crowd does not get it: it sends
@@ -113,7 +97,7 @@ class SourcePeer:
         if not self.has_sent_piece:
             return 1
         on_path = int(2.0 * self.latency.seconds * self.delivery.bytes_per_second / piece_bytes)
-        is_crowd = link_count >= MANY_LINKS
+        is_crowd = connection_count >= MANY_CONNECTIONS
         if is_crowd:
             on_path = min(on_path, self.received_bytes // BYTES_PER_CONNECTION_MIN)
         extra = 1 if is_crowd and not self.is_complete else 2
@@ -166,8 +150,10 @@ class SourcePeer:
         self.pipeline_depth_max = min(self.pipeline_depth_max + 1, PIPELINE_DEPTH_MAX)
         self.received_bytes += length_bytes
 
-    def link_failed(self, now: float, rng: random.Random) -> None:
+    def connection_failed(self, now: float, rng: random.Random) -> None:
         """Set the time of the next attempt. It is random, so that the peers of a swarm do not all return at once."""
-        self.link_failures += 1
-        pause = min(LINK_RETRY_SECONDS * 2 ** min(self.link_failures - 1, 8), LINK_RETRY_SECONDS_MAX)
+        self.connect_failures += 1
+        pause = min(
+            CONNECTION_RETRY_SECONDS * 2 ** min(self.connect_failures - 1, 8), CONNECTION_RETRY_SECONDS_MAX
+        )
         self.connect_at = now + pause * (0.5 + rng.random())

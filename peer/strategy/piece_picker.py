@@ -4,7 +4,7 @@ The scheduler (`scheduler.py`) owns it, and its parts keep it up to date. The re
 it for each piece to request. The picker applies these rules in this order:
 
 1. Pick only pieces that are missing, that the peer in question has, and that are not requested from any peer yet.
-2. Prefer the piece with the fewest copies among the linked peers. A rare piece is lost most easily, and other
+2. Prefer the piece with the fewest copies among the connected peers. A rare piece is lost most easily, and other
    downloaders need it most.
 3. Pick at random among equally rare pieces, so that downloaders do not all request the same one.
 
@@ -15,26 +15,20 @@ from __future__ import annotations
 
 import random
 
-from peer.bitfield import PieceCounts, PieceSet, any_of, full_mask
+from peer.bitfield import PieceCounts, PieceSet, any_of, full_mask, without
 
 
 class PiecePicker:
-    """The state of each piece of one download, and the number of its copies among the linked peers."""
+    """The state of each piece of one download, and the number of its copies among the connected peers."""
 
     def __init__(self, pieces: int, have: PieceSet, rng: random.Random) -> None:
         self.pieces = pieces
         self._all = full_mask(pieces)
         self.have: PieceSet = have & self._all
-        self._free: PieceSet = self._all ^ self.have
+        self.free: PieceSet = self._all ^ self.have  # missing, and not requested from any peer
         self.missing = pieces - self.have.bit_count()
-        self.free_count = self.missing
         self._copies = PieceCounts()
         self._rng = rng
-
-    @property
-    def free(self) -> PieceSet:
-        """The missing pieces that are not requested from any peer."""
-        return self._free
 
     @property
     def is_complete(self) -> bool:
@@ -48,37 +42,34 @@ class PiecePicker:
         return bool(self.have >> index & 1)
 
     def add_copies(self, pieces: PieceSet) -> None:
-        """Count pieces that a linked peer has. Call this once for each peer and piece."""
+        """Count pieces that a connected peer has. Call this once for each peer and piece."""
         self._copies.add(pieces & self._all)
 
     def remove_copies(self, pieces: PieceSet) -> None:
-        """Stop counting pieces of a peer that is no longer linked, or never had them."""
+        """Stop counting pieces of a peer that is no longer connected, or never had them."""
         self._copies.remove(pieces & self._all)
 
     def copies(self, index: int) -> int:
-        """Return the number of linked peers that have a piece."""
+        """Return the number of connected peers that have a piece."""
         return self._copies.of(index)
 
     def pick(self, among: PieceSet) -> int | None:
         """Return the rarest free piece of `among`, or None if none of them is free."""
-        candidates = among & self._free
+        candidates = among & self.free
         if not candidates:
             return None
-        return any_of(self._copies.fewest(candidates)[1], self._rng)
+        _, rarest = self._copies.fewest(candidates)
+        return any_of(rarest, self._rng)
 
     def mark_requested(self, index: int) -> None:
         """Note that a piece is requested from a peer: it is no longer free."""
-        bit = 1 << index
-        if self._free & bit:
-            self._free ^= bit
-            self.free_count -= 1
+        self.free = without(self.free, 1 << index)
 
     def release(self, index: int) -> None:
         """Note that a piece is no longer requested from any peer: it is free again if it is still missing."""
         bit = 1 << index
-        if not (self.have | self._free) & bit:
-            self._free ^= bit
-            self.free_count += 1
+        if not (self.have | self.free) & bit:
+            self.free ^= bit
 
     def add_piece(self, index: int) -> bool:
         """Note that a piece is verified and written. Return False if it was already."""
@@ -87,7 +78,5 @@ class PiecePicker:
             return False
         self.have |= bit
         self.missing -= 1
-        if self._free & bit:
-            self._free ^= bit
-            self.free_count -= 1
+        self.free = without(self.free, bit)
         return True

@@ -25,11 +25,11 @@ class Stage(Enum):
 
 
 class Request(Struct, gc=False, eq=False):
-    """One request that has not ended. `index` is -1 until the peer has chosen a piece."""
+    """One request that has not ended. `index` is None until the peer has chosen a piece."""
 
     number: int
     peer_id: str
-    index: int
+    index: int | None
     length_bytes: int
     requested_at: float
     last_received_at: float  # the time of the request, until something arrives

@@ -62,7 +62,7 @@ class RequestPlanner:
 
     def measure(self, now: float) -> None:
         """Measure how many requests keep the connections to all peers busy."""
-        latency = max((source.latency.seconds for source in self._peers.linked()), default=0.0)
+        latency = max((source.latency.seconds for source in self._peers.connected()), default=0.0)
         ahead_bytes = self._peers.bytes_per_second(now) * (REQUEST_AHEAD_SECONDS + 2 * latency)
         self._ahead_pieces = int(ahead_bytes / self._piece_bytes)
 
@@ -86,10 +86,10 @@ class RequestPlanner:
         sources = self._sources_with_room(now)
         if not self._budget_pieces:
             return
-        if sources and self._picker.free_count:
+        if sources and self._picker.free:
             sources.sort(key=lambda source: (source.finish_seconds(now, self._piece_bytes), source.peer_id))
             self._request_free_pieces(sources, now)
-        if not self._picker.free_count and not self._limit_bytes_per_second:
+        if not self._picker.free and not self._limit_bytes_per_second:
             self._request_second_copies(now)
 
     def _sources_with_room(self, now: float) -> list[SourcePeer]:
@@ -97,11 +97,11 @@ class RequestPlanner:
         sources = []
         for peer_id in candidates:
             source = self._peers.get(peer_id)
-            if source is None or not source.is_linked:
+            if source is None or not source.is_connected:
                 continue
             if source.available_at > now:
                 self._peers.candidates.add(peer_id)  # until it is available
-            elif source.has_room(self._piece_bytes, self._peers.link_count):
+            elif source.has_room(self._piece_bytes, self._peers.connection_count):
                 sources.append(source)
         return sources
 
@@ -116,13 +116,13 @@ class RequestPlanner:
                     self._peers.candidates.update(each.peer_id for each in sources)
                     return
                 is_requested = self._request_from(source, has_leechers, now)
-                if is_requested and source.has_room(self._piece_bytes, self._peers.link_count):
+                if is_requested and source.has_room(self._piece_bytes, self._peers.connection_count):
                     with_room.append(source)
             sources = with_room
 
     def _requests_max(self) -> int:
         """Return how many requests may be open. More would wait at the peers, and take memory without any gain."""
-        useful = max(2 * self._peers.link_count, REQUEST_AHEAD_PIECES_MIN, self._ahead_pieces)
+        useful = max(2 * self._peers.connection_count, REQUEST_AHEAD_PIECES_MIN, self._ahead_pieces)
         limit = min(self._budget_pieces, useful)
         if self._limit_bytes_per_second:
             ahead = max(2, int(LIMITED_AHEAD_SECONDS * self._limit_bytes_per_second / self._piece_bytes))
@@ -136,7 +136,7 @@ class RequestPlanner:
         if not useful:
             return False
         if source.is_complete and source.can_choose and has_leechers:
-            undecided = sum(request.index < 0 for request in source.requests.values())
+            undecided = sum(request.index is None for request in source.requests.values())
             if undecided >= useful.bit_count():
                 return False
             self._requests.request_next(source, useful, now)
@@ -155,7 +155,7 @@ class RequestPlanner:
             for request in self._requests:  # the oldest first
                 if request.requested_at > now - seconds:
                     break
-                if request.index >= 0 and self._may_send_copy(source, request.index, now - seconds):
+                if request.index is not None and self._may_send_copy(source, request.index, now - seconds):
                     self._requests.request_piece(source, request.index, now)
                     break
 

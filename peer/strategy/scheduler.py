@@ -11,7 +11,7 @@ This module handles the events, and decides what follows from a failure:
 - The download continues with the known peers while no tracker answers.
 
 The rest has modules of its own: `request_planner.py` decides which piece to request from which peer, `open_requests.py` keeps
-the requests, `peer_list.py` the peers and their links, `piece_picker.py` the state of the pieces.
+the requests, `peer_list.py` the peers and their connections, `piece_picker.py` the state of the pieces.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ DROP_AFTER_MALFORMED_ANSWERS: Final = 3
 DAMAGED_PIECES_MAX: Final = 8  # more than right ones, from a peer that admits each of them
 REFUSED_SECONDS_MIN: Final = 1.0  # before a peer that refused, or answered nonsense, gets another request
 LOCAL_FAILURE_SECONDS: Final = 0.5
-# A download that ends sooner opens no links. In a crowd, each peer that completes the file would otherwise get many links
+# A download that ends sooner opens no connections. In a crowd, each peer that completes the file would get many
 # from downloads that are about to end.
-LINK_SECONDS_MIN: Final = 2.0
-# Linked peers may have no missing piece for so long before other peers replace them. In a new crowd, all have none.
+CONNECTION_SECONDS_MIN: Final = 2.0
+# Connected peers may have no missing piece for so long before other peers replace them. In a new crowd, all have none.
 USELESS_SECONDS_MAX: Final = 2.0
 # These events alone rarely allow a new request. The driver need not call `actions` after each of them.
 MINOR_EVENTS: Final = frozenset({ev.BytesArrived, ev.PieceStarted, ev.Have})
@@ -81,10 +81,10 @@ class PieceScheduler:
         self._paused_until = 0.0  # after a failure of our own disk or memory
         self._progress = RateMeter()  # of verified pieces
         self._progress_at = 0.0  # when the latest piece was verified
-        self._replace_links_at: float | None = None  # while no linked peer has a missing piece
+        self._replace_connections_at: float | None = None  # while no connected peer has a missing piece
         self._has_valid_token = True
         self._has_tracker = True
-        self._wait_reason: WaitReason | None = None
+        self.wait_reason: WaitReason | None = None  # why no request is open
         self._is_done_reported = False
         self.wake_at: float | None = 0.0  # when to call `actions` even if nothing happens; None: no need
         self.received_bytes = 0  # in verified pieces
@@ -92,8 +92,8 @@ class PieceScheduler:
         self._handlers: dict[type[Any], Callable[[Any, float], None]] = {
             ev.PeerJoined: self.peers.peer_joined,
             ev.PeerLeft: self.peers.peer_left,
-            ev.LinkUp: self._on_link_up,
-            ev.LinkDown: self._on_link_down,
+            ev.Connected: self._on_connected,
+            ev.Disconnected: self._on_disconnected,
             ev.Have: self._on_have,
             ev.PieceStarted: self._on_piece_started,
             ev.BytesArrived: self._on_bytes_arrived,
@@ -125,7 +125,7 @@ class PieceScheduler:
             if self._has_valid_token:
                 if now >= self._paused_until:
                     self._planner.make_requests(now)
-                self._open_links(now)
+                self._open_connections(now)
         if self._unannounced:
             self._actions.append(ev.PushHave(self._unannounced))
             self._unannounced = 0
@@ -148,55 +148,42 @@ class PieceScheduler:
         return self.picker.is_complete
 
     @property
-    def wait_reason(self) -> WaitReason | None:
-        """Why no request is open; None while one is."""
-        return self._wait_reason
-
-    @property
-    def linked_peers(self) -> list[str]:
-        return [source.peer_id for source in self.peers.linked()]
+    def connected_peers(self) -> list[str]:
+        return [source.peer_id for source in self.peers.connected()]
 
     @property
     def has_listed_peers(self) -> bool:
         """Whether the trackers or other peers have named a peer of the swarm that has not left it."""
         return any(source.is_listed for source in self.peers.sources.values())
 
-    def known_peers(self) -> list[tuple[str, tuple[str, ...], bool]]:
-        """Return (peer_id, addresses, is_complete) of every peer that other peers should hear of."""
-        return self.peers.known()
-
     def addresses_of(self, peer_id: str) -> tuple[str, ...]:
         """Return the addresses at which a peer may answer, the most reliable first; none for an unknown peer."""
         source = self.peers.get(peer_id)
         return source.all_addresses if source is not None else ()
 
-    def is_banned(self, peer_id: str) -> bool:
-        """Return whether the peer sent a wrong piece of this file."""
-        return self.peers.is_banned(peer_id)
-
     def bytes_per_second(self, now: float) -> float:
         """Return the rate at which all peers together send to us."""
         return self.peers.bytes_per_second(now)
 
-    # ---- events: links ---------------------------------------------------------------------------------------
+    # ---- events: connections ---------------------------------------------------------------------------------
 
-    def _on_link_up(self, event: ev.LinkUp, now: float) -> None:
-        self.peers.link_up(event, now)
+    def _on_connected(self, event: ev.Connected, now: float) -> None:
+        self.peers.on_connected(event, now)
         self._find_peers_seconds = FIND_PEERS_SECONDS
 
-    def _on_link_down(self, event: ev.LinkDown, now: float) -> None:
+    def _on_disconnected(self, event: ev.Disconnected, now: float) -> None:
         source = self.peers.get(event.peer_id)
         if source is not None and event.leaving:
             for request in list(source.requests.values()):
                 if request.stage is Stage.REQUESTED:  # answers that have begun may still arrive completely
                     self.requests.cancel(request, now)
-        self.peers.link_down(event, now)
+        self.peers.on_disconnected(event, now)
 
     def _on_have(self, event: ev.Have, now: float) -> None:
         source = self.peers.get(event.peer_id)
         if source is None or not self.peers.add_pieces(source, event.pieces):
             return
-        if source.has_room(self._piece_bytes, self.peers.link_count):
+        if source.has_room(self._piece_bytes, self.peers.connection_count):
             self.peers.candidates.add(source.peer_id)
 
     # ---- events: requests ------------------------------------------------------------------------------------
@@ -212,7 +199,7 @@ class PieceScheduler:
         request.mark_received(now)
         if request.index == event.index:
             return
-        if request.index >= 0 or event.index < 0 or not request.wanted >> event.index & 1:
+        if request.index is not None or event.index < 0 or not request.wanted >> event.index & 1:
             self.requests.cancel(request, now)
             self._malformed_answer(source, now)
         elif self._is_duplicate(event.index):
@@ -281,7 +268,7 @@ class PieceScheduler:
             case Failure.NOTHING_TO_CHOOSE:
                 source.can_choose = False
             case Failure.NOT_HELD:
-                if request.index >= 0:
+                if request.index is not None:
                     self.peers.remove_piece(source, request.index)
                 source.can_choose = False
                 source.request_failed(now, self._rng)
@@ -305,7 +292,7 @@ class PieceScheduler:
 
     def _piece_damaged(self, source: SourcePeer, request: Request, now: float) -> None:
         """Take other pieces from the peer, unless it sends more damaged pieces than right ones."""
-        if request.index >= 0:
+        if request.index is not None:
             self.peers.remove_piece(source, request.index)
         source.damaged_bytes += request.length_bytes
         if source.damaged_bytes > source.received_bytes + DAMAGED_PIECES_MAX * self._piece_bytes:
@@ -349,7 +336,7 @@ class PieceScheduler:
                 source.is_refusing = False
                 source.failures = 0
                 source.available_at = now
-        self.peers.open_links_at = now
+        self.peers.connect_at = now
         self.peers.add_all_candidates()
 
     # ---- parts of `actions` ----------------------------------------------------------------------------------
@@ -364,32 +351,32 @@ class PieceScheduler:
             self.requests.cancel(request, now)
             self._request_stalled(self.peers[request.peer_id], now)
 
-    def _open_links(self, now: float) -> None:
-        if self.peers.open_links_at is None or self.peers.open_links_at > now:
+    def _open_connections(self, now: float) -> None:
+        if self.peers.connect_at is None or self.peers.connect_at > now:
             return
-        is_moving = self.peers.link_count and now - self._progress_at < LINK_SECONDS_MIN
+        is_moving = self.peers.connection_count and now - self._progress_at < CONNECTION_SECONDS_MIN
         missing_bytes = self.picker.missing * self._piece_bytes
-        if is_moving and missing_bytes < self._progress.bytes_per_second(now) * LINK_SECONDS_MIN:
-            self.peers.open_links_at = now + CHECK_SECONDS  # the download may become slower
+        if is_moving and missing_bytes < self._progress.bytes_per_second(now) * CONNECTION_SECONDS_MIN:
+            self.peers.connect_at = now + CHECK_SECONDS  # the download may become slower
         else:
-            self.peers.open_links(now)
+            self.peers.open_connections(now)
 
     def _report_done(self) -> None:
         if not self._is_done_reported:
             self._is_done_reported = True
-            self._wait_reason = None
+            self.wait_reason = None
             self._actions.append(ev.Done())
 
     def _find_peers_if_needed(self, now: float) -> None:
-        """Find out why no request is open. Look for more peers while there is a reason, or while only one peer is linked."""
-        self._wait_reason = None if len(self.requests) else self._find_wait_reason()
-        if self._wait_reason is not WaitReason.PIECES_MISSING:
-            self._replace_links_at = None
-        elif self._replace_links_at is None:
-            self._replace_links_at = now + USELESS_SECONDS_MAX
-        elif now >= self._replace_links_at:
-            self.peers.replace_useless_link(now)
-        needs_peers = self._wait_reason is not None or self.peers.link_count < 2
+        """Find out why no request is open. Look for more peers while there is a reason, or only one is connected."""
+        self.wait_reason = None if len(self.requests) else self._find_wait_reason()
+        if self.wait_reason is not WaitReason.PIECES_MISSING:
+            self._replace_connections_at = None
+        elif self._replace_connections_at is None:
+            self._replace_connections_at = now + USELESS_SECONDS_MAX
+        elif now >= self._replace_connections_at:
+            self.peers.replace_useless_connection(now)
+        needs_peers = self.wait_reason is not None or self.peers.connection_count < 2
         if needs_peers and now >= self._find_peers_at and self._has_valid_token:
             self._find_peers_at = now + self._find_peers_seconds * (0.75 + 0.5 * self._rng.random())
             self._find_peers_seconds = min(self._find_peers_seconds * 1.5, FIND_PEERS_SECONDS_MAX)
@@ -398,9 +385,9 @@ class PieceScheduler:
     def _find_wait_reason(self) -> WaitReason:
         if not self._has_valid_token:
             return WaitReason.TOKEN_EXPIRED
-        if not self.peers.link_count:
+        if not self.peers.connection_count:
             return WaitReason.NO_PEERS if self._has_tracker else WaitReason.NO_PEERS_NO_TRACKER
-        useful = [source for source in self.peers.linked() if source.have & self.picker.free]
+        useful = [source for source in self.peers.connected() if source.have & self.picker.free]
         if not useful:
             return WaitReason.PIECES_MISSING
         if all(source.is_refusing for source in useful):
@@ -414,14 +401,14 @@ class PieceScheduler:
         if self._has_valid_token:
             if self._paused_until > now:
                 times.append(self._paused_until)
-            if self._replace_links_at is not None and self._replace_links_at > now:
-                times.append(self._replace_links_at)
-            if self.peers.open_links_at is not None:
-                times.append(self.peers.open_links_at)
-            if not len(self.requests) or self.peers.link_count < 2:
+            if self._replace_connections_at is not None and self._replace_connections_at > now:
+                times.append(self._replace_connections_at)
+            if self.peers.connect_at is not None:
+                times.append(self.peers.connect_at)
+            if not len(self.requests) or self.peers.connection_count < 2:
                 times.append(self._find_peers_at)
             for peer_id in self.peers.candidates:
                 source = self.peers.get(peer_id)
-                if source is not None and source.is_linked and source.available_at > now:
+                if source is not None and source.is_connected and source.available_at > now:
                     times.append(source.available_at)
         return max(min(times), now) if times else None

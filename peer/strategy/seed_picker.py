@@ -36,15 +36,15 @@ class _Send(Struct):
 class SeedPicker:
     """The choices for one swarm. Downloaders are named by their `peer_id`.
 
-    The links report what other peers have (`peer_linked`, `peer_has`, `peer_unlinked`), and the piece server reports its sends
-    (`send_started`, `send_failed`). A choice among 4,096 pieces takes about 10 µs, for any number of downloaders.
+    The swarm connections report what other peers have (`peer_*`), and the piece server reports its sends (`send_*`).
+    A choice among 4,096 pieces takes about 10 µs, for any number of downloaders.
     """
 
     def __init__(self, peer_id: str, manifest_id: str, pieces: int, have: PieceSet) -> None:
         self._all = full_mask(pieces)
         self._have = have
-        self._known: dict[str, PieceSet] = {}  # the pieces of each linked peer
-        self._counted: dict[str, PieceSet] = {}  # the same, without peers that linked as seeders
+        self._known: dict[str, PieceSet] = {}  # the pieces of each connected peer
+        self._counted: dict[str, PieceSet] = {}  # the same, without peers that connected as seeders
         self._copies = PieceCounts()  # of `_counted` and `_sends`
         self._sends: dict[str, dict[int, _Send]] = {}  # by downloader and piece
         self._deadlines: list[tuple[float, int, _Send]] = []
@@ -60,16 +60,16 @@ class SeedPicker:
         """Remove pieces that cannot be sent any more."""
         self._have = without(self._have, pieces)
 
-    def peer_linked(self, peer_id: str, have: PieceSet) -> None:
-        """Set the pieces of a linked peer. This replaces what an earlier link said."""
-        self.peer_unlinked(peer_id)
+    def peer_connected(self, peer_id: str, have: PieceSet) -> None:
+        """Set the pieces of a connected peer. This replaces what an earlier connection said."""
+        self.peer_disconnected(peer_id)
         self._known[peer_id] = have
         counted = 0 if have == self._all else have
         self._counted[peer_id] = counted
         self._copies.add(counted)
 
     def peer_has(self, peer_id: str, pieces: PieceSet) -> None:
-        """Add new pieces of a linked peer. This confirms sends of these pieces."""
+        """Add new pieces of a connected peer. This confirms sends of these pieces."""
         known = self._known.get(peer_id)
         if known is None:
             return
@@ -82,8 +82,8 @@ class SeedPicker:
         for send in [send for index, send in self._sends.get(peer_id, {}).items() if new >> index & 1]:
             self._remove(send)
 
-    def peer_unlinked(self, peer_id: str) -> None:
-        """Forget the pieces of a peer whose link ended."""
+    def peer_disconnected(self, peer_id: str) -> None:
+        """Forget the pieces of a peer whose connection ended."""
         self._known.pop(peer_id, None)
         counted = self._counted.pop(peer_id, 0)
         if counted:
@@ -124,8 +124,10 @@ class SeedPicker:
         self._copies.remove(1 << send.index)
 
     def _remove_expired(self, now: float) -> None:
-        deadlines = self._deadlines
-        while deadlines and (deadlines[0][0] <= now or not deadlines[0][2].is_unconfirmed):
-            send = heapq.heappop(deadlines)[2]
+        while self._deadlines:
+            _, _, send = self._deadlines[0]
+            if send.is_unconfirmed and send.deadline > now:
+                return
+            heapq.heappop(self._deadlines)
             if send.is_unconfirmed:
                 self._remove(send)

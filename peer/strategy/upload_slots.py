@@ -58,7 +58,7 @@ class UploadSlots:
         self._seconds_per_send = 0.0
         self._rate = RateMeter()
 
-    def request(self, downloader: str, ticket: int, now: float, *, user: str = "") -> bool | Busy:
+    def request(self, downloader: str, ticket: int, now: float, *, user: str | None = None) -> bool | Busy:
         """Return True if the slot is granted, False if the ticket waits for one, or `Busy` if the queue is full.
 
         `user` is the downloader's user; without it, the downloader counts as one.
@@ -118,7 +118,8 @@ class UploadSlots:
         """Estimate when the downloader could get a slot."""
         expected = (self.queued + 1) * self._seconds_per_send / self._slots
         if downloader in self._sending:
-            expected = max(expected, self._seconds_per_send - (now - self._sending[downloader][1]))
+            _, since = self._sending[downloader]
+            expected = max(expected, self._seconds_per_send - (now - since))
         return min(max(expected, RETRY_AFTER_SECONDS_MIN), RETRY_AFTER_SECONDS_MAX)
 
     def _may_start(self, user: str, downloader: str) -> bool:
@@ -129,7 +130,8 @@ class UploadSlots:
 
     def _start(self, downloader: str, ticket: int, now: float) -> None:
         self._sending[downloader] = ticket, now
-        self._granted_to[self._tickets[ticket][0]] += 1
+        user, _ = self._tickets[ticket]
+        self._granted_to[user] += 1
         self._rate.busy(now)
 
     def _grant_free_slots(self, now: float) -> list[int]:

@@ -1,4 +1,4 @@
-"""The order in which to try the addresses of a peer. `client.py` and `links.py` ask for it before they connect.
+"""The order in which to try the addresses of a peer. `client.py` and `connections.py` ask for it before they connect.
 
 A peer behind a router names its private address first, and its relay last. From outside, the private address never
 answers, and waiting for it would take seconds. So the addresses are probed by TCP, each a little after the one before

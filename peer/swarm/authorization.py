@@ -1,6 +1,6 @@
 """The authorizer: it decides whether another peer's token gives it the right to a file, without asking a tracker.
 
-The piece server and the links call `check` with each token that they receive. The authorizer uses the keys, revocations
+The piece server and the swarm connections call `check` with each token. The authorizer uses the keys, revocations
 and quarantines that this peer knows. `tracker/group_watch.py` keeps them up to date. A token is valid until it expires,
 whether or not a tracker answers.
 """
@@ -93,7 +93,7 @@ class Authorizer:
             raise AccessRefusedError(403, "withdrawn", "The right was withdrawn.")
         return claims
 
-    def allows(self, claims: Claims, manifest_id: str = "") -> bool:
+    def allows(self, claims: Claims, manifest_id: str | None = None) -> bool:
         """Return whether claims that `check` returned are still valid, for this version of a file if one is given."""
         return (
             claims.expires_at_ms > self._wall_ms()

@@ -47,11 +47,11 @@ class Endpoint(Struct, frozen=True):
 
 
 class Response(Struct):
-    """The answer of a peer. `piece` is the index of the piece in the body, or -1."""
+    """The answer of a peer. `piece` is the index of the piece in the body, if the peer names one."""
 
     status: int
     length: int
-    piece: int
+    piece: int | None
     body: memoryview = memoryview(b"")
 
 
@@ -77,7 +77,7 @@ class Request(Struct, frozen=True):
         return f"POST {head}Content-Length: {len(self.body)}\r\n\r\n".encode() + self.body
 
 
-class Connection(asyncio.BufferedProtocol):
+class PieceConnection(asyncio.BufferedProtocol):
     """A connection to one peer, for one request at a time.
 
     asyncio writes arriving bytes into the buffer that `get_buffer` returns: first the buffer for heads, then the caller's buffer
@@ -86,7 +86,7 @@ class Connection(asyncio.BufferedProtocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, idle: list[Connection]) -> None:
+    def __init__(self, idle: list[PieceConnection]) -> None:
         self._loop = asyncio.get_running_loop()
         self._idle = idle  # the peer's connections without a request; this one adds and removes itself
         self._head = memoryview(bytearray(HEAD_BYTES_MAX))
@@ -200,10 +200,10 @@ def _parse_head(head: bytes) -> Response:
     headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
     try:
         version, status, *_ = first.split(" ")
-        length, piece = headers.get("content-length", "0"), headers.get("trimaran-piece", "-1")
+        length, piece = headers.get("content-length", "0"), headers.get("trimaran-piece")
         if version != "HTTP/1.1" or "transfer-encoding" in headers or not length.isdecimal():
             raise ValueError(first)
-        return Response(int(status), int(length), int(piece))
+        return Response(int(status), int(length), None if piece is None else int(piece))
     except ValueError as error:
         raise FetchError(Failure.MALFORMED, str(error)) from error
 
@@ -214,7 +214,7 @@ class PeerClient:
     def __init__(self, *, tls: Callable[[], ssl.SSLContext] | None = None) -> None:
         self._tls = tls
         self._last_address: dict[str, tuple[str, float]] = {}  # by peer_id: where it answers, and since when
-        self._idle: defaultdict[str, list[Connection]] = defaultdict(list)  # by peer_id
+        self._idle: defaultdict[str, list[PieceConnection]] = defaultdict(list)  # by peer_id
 
     async def request(self, endpoint: Endpoint, request: Request) -> Response:
         """Send a request to a peer, and return its answer. Raises FetchError."""
@@ -222,7 +222,7 @@ class PeerClient:
         connection = idle.pop() if idle else await self._connect(endpoint)
         return await connection.request(request)
 
-    async def _connect(self, endpoint: Endpoint) -> Connection:
+    async def _connect(self, endpoint: Endpoint) -> PieceConnection:
         """Connect to the first address at which the right peer answers. Try the last good address first."""
         failures: list[str] = []
         now = asyncio.get_running_loop().time()
@@ -237,7 +237,7 @@ class PeerClient:
                 host, port = host_and_port(address, is_encrypted=self._tls is not None)
                 async with asyncio.timeout(CONNECT_SECONDS):
                     _, connection = await asyncio.get_running_loop().create_connection(
-                        lambda: Connection(self._idle[endpoint.peer_id]),
+                        lambda: PieceConnection(self._idle[endpoint.peer_id]),
                         host,
                         port,
                         ssl=self._tls() if self._tls else None,

@@ -12,13 +12,14 @@ from collections.abc import Callable
 from typing import Final
 
 from cluster.api.tokens import SKEW_MS
+from trimaran.formatting import format_count
 
 log = logging.getLogger("trimaran.peer.clock")
 
 _UNITS: Final = (
-    (2 * 86_400_000, 86_400_000, "days"),
-    (2 * 3_600_000, 3_600_000, "hours"),
-    (0, 60_000, "minutes"),
+    (2 * 86_400_000, 86_400_000, "day"),
+    (2 * 3_600_000, 3_600_000, "hour"),
+    (0, 60_000, "minute"),
 )
 
 
@@ -55,4 +56,5 @@ class ClusterClock:
         difference_ms = abs(self.ahead_ms)
         unit_ms, unit = next((ms, name) for least_ms, ms, name in _UNITS if difference_ms >= least_ms)
         direction = "ahead of" if self.ahead_ms > 0 else "behind"
-        return f"this machine's clock is {max(1, round(difference_ms / unit_ms))} {unit} {direction} the trackers' clock"
+        difference = format_count(max(1, round(difference_ms / unit_ms)), unit)
+        return f"this machine's clock is {difference} {direction} the trackers' clock"

@@ -1,6 +1,6 @@
 """The reasons why a connection to another peer failed, in words for the user.
 
-`client.py` and `links.py` connect to peers. Downloads show the reasons while they wait.
+`client.py` and `connections.py` connect to peers. Downloads show the reasons while they wait.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from typing import Final
 
 import aiohttp
 
-_DATE_ERRORS: Final = (9, 10)  # of OpenSSL: a certificate is not valid yet, or has expired
+from cluster.api.certificates import DATE_ERRORS
+
 WRONG_CLOCK: Final = "its certificate is not valid by this machine's clock, so one of the two clocks is wrong"
 
 
@@ -22,7 +23,7 @@ def connection_failure(error: Exception) -> str:
         code = getattr(cause, "verify_code", 0)  # 0: the certificate is valid, but belongs to another peer
         if not code:
             return "another peer answers there"
-        return WRONG_CLOCK if code in _DATE_ERRORS else f"its certificate is refused ({cause.verify_message})"
+        return WRONG_CLOCK if code in DATE_ERRORS else f"its certificate is refused ({cause.verify_message})"
     if isinstance(cause, ssl.SSLError):
         if "EXPIRED" in (cause.reason or ""):
             return "it takes this peer's certificate for expired, so one of the two clocks is wrong"

@@ -1,7 +1,7 @@
-"""The messages between two peers: the paths of requests, and the frames of a link (`docs/reference/peer-protocol.md`).
+"""The messages between two peers: the paths of requests, and the frames of a connection (`docs/reference/peer-protocol.md`).
 
-`links.py` sends and receives the frames; `download/` and the piece server use the paths. A frame is a msgpack array
-that begins with the frame's name. The types below also limit the size of each field. A peer closes the link when it
+`connections.py` sends and receives the frames; `download/` and the piece server use the paths. A frame is a msgpack array
+that begins with the frame's name. The types below also limit the size of each field. A peer closes the connection when it
 receives a frame that does not match them.
 """
 
@@ -60,7 +60,7 @@ class PexPeer(Struct, frozen=True, array_like=True):
 
 
 class PexFrame(Struct, frozen=True, tag="pex", array_like=True):
-    """Peer exchange: other peers of the same swarm and group that the sender has links to."""
+    """Peer exchange: other peers of the same swarm and group that the sender has connections to."""
 
     peers: Annotated[list[PexPeer], Meta(max_length=PEX_PEERS_MAX)]
 

@@ -1,6 +1,6 @@
-"""Peer exchange: linked peers tell each other of further peers of the same swarm and group.
+"""Peer exchange: connected peers tell each other of further peers of the same swarm and group.
 
-`links.py` calls it for each new link, and regularly for newcomers. A downloader can so find other peers while no
+`connections.py` calls it for each new connection, and regularly for newcomers. A downloader can so find other peers while no
 tracker answers.
 """
 
@@ -11,7 +11,7 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
-from peer.swarm.link import Link
+from peer.swarm.connection import SwarmConnection
 from peer.swarm.messages import PEX_PEERS_MAX, PexFrame, PexPeer, encode
 from peer.swarm.swarm import Swarm
 
@@ -20,49 +20,46 @@ INTRODUCTIONS_MAX: Final = 8  # how many peers are told of the newcomers
 
 
 class PeerExchange:
-    """Sends `pex` frames on the links of this peer."""
+    """Sends `pex` frames on the connections of this peer."""
 
     def __init__(self) -> None:
-        self._newcomers: dict[Swarm, list[Link]] = {}
+        self._newcomers: dict[Swarm, list[SwarmConnection]] = {}
 
-    def welcome(self, swarm: Swarm, link: Link) -> None:
-        """Tell a newcomer soon which peers are linked."""
+    def welcome(self, swarm: Swarm, connection: SwarmConnection) -> None:
+        """Tell a newcomer soon which peers are connected."""
         newcomers = self._newcomers.setdefault(swarm, [])
-        newcomers.append(link)
+        newcomers.append(connection)
         if len(newcomers) == 1:
             asyncio.get_running_loop().call_later(WELCOME_SECONDS, self._welcome_all, swarm)
 
     def _welcome_all(self, swarm: Swarm) -> None:
         for newcomer in self._newcomers.pop(swarm):
-            others = [link for link in swarm.links.values() if link is not newcomer]
+            others = [connection for connection in swarm.connections.values() if connection is not newcomer]
             if others:
                 newcomer.send(_pex_frame(swarm, others))
 
-    def introduce_second_seeder(self, swarm: Swarm, seeder: Link) -> None:
+    def introduce_second_seeder(self, swarm: Swarm, seeder: SwarmConnection) -> None:
         """Tell all leechers at once of the first complete copy besides this peer's, because this peer may now leave."""
-        others = [link for link in swarm.links.values() if link is not seeder]
-        if swarm.is_complete and all(link.have != swarm.all_pieces for link in others):
+        others = [connection for connection in swarm.connections.values() if connection is not seeder]
+        if swarm.is_complete and all(connection.have != swarm.all_pieces for connection in others):
             frame = _pex_frame(swarm, [seeder])
-            for link in others:
-                link.send(frame)
+            for connection in others:
+                connection.send(frame)
 
     def introduce_newcomers(self, swarm: Swarm) -> None:
-        """Tell some of the other peers of those that linked since the last call. Newcomers look for peers themselves, so
+        """Tell some of the other peers of those that connected since the last call. Newcomers look for peers themselves, so
         this need not happen at once."""
-        links = list(swarm.links.values())
-        if newcomers := [link for link in links if not link.is_introduced]:
-            others = [link for link in links if link.is_introduced]
+        connections = list(swarm.connections.values())
+        if newcomers := [connection for connection in connections if not connection.is_introduced]:
+            others = [connection for connection in connections if connection.is_introduced]
             frame = _pex_frame(swarm, newcomers)
-            for link in random.sample(others, min(len(others), INTRODUCTIONS_MAX)):
-                link.send(frame)
-            for link in newcomers:
-                link.is_introduced = True
+            for connection in random.sample(others, min(len(others), INTRODUCTIONS_MAX)):
+                connection.send(frame)
+            for connection in newcomers:
+                connection.is_introduced = True
 
 
-def _pex_frame(swarm: Swarm, links: Sequence[Link]) -> bytes:
-    chosen = random.sample(links, min(len(links), PEX_PEERS_MAX))
-    return encode(
-        PexFrame(
-            [PexPeer(link.peer_id, list(link.addresses), link.have == swarm.all_pieces) for link in chosen]
-        )
-    )
+def _pex_frame(swarm: Swarm, connections: Sequence[SwarmConnection]) -> bytes:
+    chosen = random.sample(connections, min(len(connections), PEX_PEERS_MAX))
+    peers = [PexPeer(each.peer_id, list(each.addresses), each.have == swarm.all_pieces) for each in chosen]
+    return encode(PexFrame(peers))

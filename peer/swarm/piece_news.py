@@ -1,6 +1,6 @@
-"""The news about pieces: when a peer tells a linked peer of its new pieces.
+"""The news about pieces: when a peer tells a connected peer of its new pieces.
 
-`links.py` sends the news by this rule. In a crowd, a message on each link for each piece would take a fifth of
+`connections.py` sends the news by this rule. In a crowd, a message on each connection for each piece would take a fifth of
 the processor time. So only a peer that can use the news gets it at once. All others get it later, in one message.
 """
 
@@ -16,8 +16,8 @@ LATER_SECONDS: Final = 0.25  # the last pieces of a download may wait this long
 CHOICE_PIECES: Final = 2  # a peer that can request so many pieces here does not need more yet
 
 
-class LinkedPeer(Protocol):
-    """The other end of a link."""
+class ConnectedPeer(Protocol):
+    """The other end of a connection."""
 
     @property
     def have(self) -> PieceSet:
@@ -28,11 +28,11 @@ class LinkedPeer(Protocol):
         """Those of our pieces that it has been told of."""
 
 
-_Peer = TypeVar("_Peer", bound=LinkedPeer)
+_Peer = TypeVar("_Peer", bound=ConnectedPeer)
 
 
 def urgent_peers(ours: PieceSet, all_pieces: PieceSet, peers: Sequence[_Peer]) -> list[_Peer]:
-    """Return the linked peers that need the news of our new pieces now.
+    """Return the connected peers that need the news of our new pieces now.
 
     - A leecher needs it if it lacks a new piece, and knows of few others to request here.
     - A seeder needs it if there is another seeder. Otherwise both would send the same pieces into the swarm.
@@ -40,7 +40,7 @@ def urgent_peers(ours: PieceSet, all_pieces: PieceSet, peers: Sequence[_Peer]) -
     """
     several_seeders = sum(peer.have == all_pieces for peer in peers) > 1
 
-    def is_urgent(peer: LinkedPeer) -> bool:
+    def is_urgent(peer: ConnectedPeer) -> bool:
         if peer.have == all_pieces:
             return several_seeders
         lacking = without(ours, peer.have)

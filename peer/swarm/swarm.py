@@ -1,8 +1,8 @@
-"""A swarm as this peer knows it: its group, the manifest, the verified pieces and the links.
+"""A swarm as this peer knows it: its group, the manifest, the verified pieces and the connections.
 
 A swarm belongs to one group. Any member can publish any manifest id, so the id alone never finds a swarm.
 
-The piece server, the links and the download of a file share this state. Use it only on the event loop.
+The piece server, the connections and the download of a file share this state. Use it only on the event loop.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from peer.manifest import Manifest
 from peer.storage.content import Content
 from peer.strategy.bandwidth import ShownRate
 from peer.strategy.events import Event
-from peer.strategy.peer_list import accepts_link
+from peer.strategy.peer_list import accepts_connection
 from peer.strategy.seed_picker import SeedPicker
-from peer.swarm.link import Link
+from peer.swarm.connection import SwarmConnection
 
-LINKS_PER_SWARM_MAX: Final = 256
+CONNECTIONS_PER_SWARM_MAX: Final = 256
 
 SwarmKey: TypeAlias = tuple[str, int | None, str]  # group, its id (None finds nothing), manifest id
 
@@ -31,7 +31,7 @@ class SwarmDownload(Protocol):
     group: str
 
     def feed(self, event: Event) -> None: ...
-    def link_up(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None: ...
+    def on_connected(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None: ...
 
 
 class Swarm:
@@ -49,12 +49,12 @@ class Swarm:
         self.have = have
         self.all_pieces = full_mask(manifest.pieces)
         self.names: set[str] = set()
-        self.withdrawn_reason = ""  # why this peer no longer offers the file
+        self.withdrawn_reason: str | None = None  # why this peer no longer offers the file
         self.seed_picker = SeedPicker(peer_id, manifest.id, manifest.pieces, have)
-        self.links: dict[str, Link] = {}  # by peer_id
-        self.link_failures: dict[str, str] = {}  # by peer_id: why the latest attempt to open a link failed
-        self.accepting: set[str] = set()  # peers whose links are being accepted
-        # Peers that sent wrong pieces or a flood of messages. They get no link and no pieces.
+        self.connections: dict[str, SwarmConnection] = {}  # by peer_id
+        self.connect_failures: dict[str, str] = {}  # by peer_id: why the latest attempt failed
+        self.accepting: set[str] = set()  # peers whose connections are being accepted
+        # Peers that sent wrong pieces or a flood of messages. They get no connection and no pieces.
         self.banned: set[str] = set()
         self.uploaded_bytes = 0
         self.upload_rate = ShownRate()
@@ -75,13 +75,13 @@ class Swarm:
     def have_count(self) -> int:
         return self.have.bit_count()
 
-    def accepts_link(self, peer_id: str) -> bool:
-        """Return whether to accept a link from a peer. Links that are being accepted count, as many peers may come at once."""
-        if peer_id in self.links:
+    def accepts_connection(self, peer_id: str) -> bool:
+        """Return whether to accept a connection from a peer. Those being accepted count, as many may come at once."""
+        if peer_id in self.connections:
             return True
-        leechers = sum(link.have != self.all_pieces for link in self.links.values()) + len(self.accepting)
-        is_full = len(self.links) + len(self.accepting) >= LINKS_PER_SWARM_MAX
-        return not is_full and accepts_link(complete=self.is_complete, leechers=leechers)
+        leechers = len(self.accepting) + sum(c.have != self.all_pieces for c in self.connections.values())
+        is_full = len(self.connections) + len(self.accepting) >= CONNECTIONS_PER_SWARM_MAX
+        return not is_full and accepts_connection(complete=self.is_complete, leechers=leechers)
 
     def add_pieces(self, pieces: PieceSet) -> PieceSet:
         """Add verified pieces. Return those that are new."""
@@ -92,7 +92,7 @@ class Swarm:
         return new
 
     def remove_pieces(self, pieces: PieceSet) -> None:
-        """Remove pieces that this peer does not have any more. Linked peers learn this only from a new link."""
+        """Remove pieces that this peer does not have any more. Connected peers learn this only from a new connection."""
         self.have = without(self.have, pieces)
         self.seed_picker.remove_own_pieces(pieces)
 

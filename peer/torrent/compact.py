@@ -12,7 +12,8 @@ Address: TypeAlias = tuple[str, int]
 
 
 def pack_address(address: Address) -> bytes:
-    return ip_address(address[0]).packed + address[1].to_bytes(2)
+    host, port = address
+    return ip_address(host).packed + port.to_bytes(2)
 
 
 def unpack_address(packed: bytes) -> Address | None:

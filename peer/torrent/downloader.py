@@ -28,14 +28,15 @@ import libtorrent
 import msgspec
 
 from cluster.api.durable_files import sync_data, sync_folder
-from peer.api import Exit, State, TrimaranError
 from peer.errors import translate_system_error
-from peer.ownership import is_own, make_own_folder
 from peer.paths import unfinished_name
 from peer.storage.atomic import rename_new
 from peer.storage.obeyed_names import refuse_homes
 from peer.storage.part_files import remove_part
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
+from trimaran.errors import Exit, TrimaranError
+from trimaran.ownership import is_own, make_own_folder
+from trimaran.reports import State
 
 REPORT_SECONDS: Final = 0.25
 # The DHT tells many strangers who downloads what. It is asked only when trackers and named peers bring nobody.

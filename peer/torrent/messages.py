@@ -9,7 +9,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from peer.api import Exit, State, TrimaranError
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import State
 
 LINE_BYTES_MAX: Final = 1 << 20
 

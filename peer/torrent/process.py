@@ -14,10 +14,10 @@ from typing import Final
 
 import msgspec
 
-from cluster.api.child_processes import child_options, module_command
-from peer.api import Exit, TrimaranError
 from peer.extras import install_command
 from peer.torrent.messages import LINE_BYTES_MAX, Answer, Complete, Download, Failed, Running
+from trimaran.child_processes import child_options, module_command
+from trimaran.errors import Exit, TrimaranError
 
 END_SECONDS_MAX: Final = 10.0  # for writing what has arrived, after an interruption
 

@@ -13,6 +13,7 @@ import time
 from collections.abc import Coroutine
 from typing import Any, Final
 
+from cluster.api.tasks import cancel_and_wait
 from peer.home.identity import Identity
 from peer.home.state_db import StateDatabase
 from peer.swarm.authorization import Authorizer
@@ -88,9 +89,7 @@ class TrackerAgent:
 
     async def stop(self, *, leaving: bool) -> None:
         """Stop all parts. With `leaving`, tell the trackers that this peer offers nothing any more."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         await self._relayed_address.stop()
         for setting in self._saved_settings:
             await setting.save()

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_refusal
 from peer.home.state_db import ShareKey
@@ -60,7 +61,7 @@ class Announcer:
         self._events = events
         self._on_answer = on_answer
         self.own_addresses: list[str] = []  # URLs from the settings, or of this machine
-        self._mapped_address = ""  # URL of the port that the router forwards to this peer
+        self._mapped_address: str | None = None  # URL of the port that the router forwards to this peer
         self.relayed_addresses: list[str] = []  # URLs of the tracker that passes connections on to this peer
         self._local_addresses: LocalAddresses | None = None  # None if the settings name the addresses
         self.revision = 0  # of the last announcement
@@ -80,9 +81,7 @@ class Announcer:
 
     async def stop(self, *, leaving: bool) -> None:
         """Stop announcing. With `leaving`, tell the trackers that this peer offers nothing any more."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
         if leaving and self._may_be_listed:
             goodbye = t.AnnounceBody(addresses=[], facts=[], whole=True, leaving=True)
             with contextlib.suppress(TrackerError, TimeoutError):
@@ -95,22 +94,19 @@ class Announcer:
     def addresses(self) -> list[str]:
         """The URLs under which other peers reach this one. They try them in this order."""
         room = limits.ADDRESSES_PER_PEER_MAX - len(self.relayed_addresses)
-        return (
-            [*self.direct_addresses[:room], *self.relayed_addresses]
-            if self.relayed_addresses
-            else self.direct_addresses
-        )
+        if not self.relayed_addresses:
+            return self.direct_addresses
+        return [*self.direct_addresses[:room], *self.relayed_addresses]
 
     @property
     def direct_addresses(self) -> list[str]:
         """The URLs that need no relay."""
         if not self._mapped_address:
             return self.own_addresses
-        return list(dict.fromkeys([self._mapped_address, *self.own_addresses]))[
-            : limits.ADDRESSES_PER_PEER_MAX
-        ]
+        addresses = list(dict.fromkeys([self._mapped_address, *self.own_addresses]))
+        return addresses[: limits.ADDRESSES_PER_PEER_MAX]
 
-    def set_mapped_address(self, address: str) -> None:
+    def set_mapped_address(self, address: str | None) -> None:
         if address != self._mapped_address:
             self._mapped_address = address
             self._due.set()
@@ -154,7 +150,7 @@ class Announcer:
 
     def forget_group(self, group: str) -> None:
         """Stop announcing the shares of a group. The trackers have removed them already."""
-        for key in [key for key in self._offered if key[0] == group]:
+        for key in [key for key in self._offered if key.group == group]:
             self._forget(key)
 
     def _forget(self, key: ShareKey) -> None:

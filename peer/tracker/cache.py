@@ -91,8 +91,9 @@ class TrackerCache:
     def set_files(self, group: str, files: Iterable[t.FileView]) -> None:
         """Replace all files of a group."""
         by_name = {file.name: file for file in files}
-        for key in [key for key in self._files if key[0] == group and key[1] not in by_name]:
-            self._remove_file(key)
+        for file in self.files(group):
+            if file.name not in by_name:
+                self.remove_file(group, file.name)
         for file in list(by_name.values())[-FILES_MAX:]:
             self.put_file(file)
 
@@ -100,19 +101,15 @@ class TrackerCache:
         self._files[file.group, file.name] = file
         self._files.move_to_end((file.group, file.name))
         while len(self._files) > FILES_MAX:
-            self._remove_file(next(iter(self._files)))
+            self._files.popitem(last=False)
         self.setting.mark_changed()
 
     def remove_file(self, group: str, name: str) -> None:
-        self._remove_file((group, name))
+        self._files.pop((group, name), None)
+        self.setting.mark_changed()
 
     def remove_group(self, group: str) -> None:
-        for key in [key for key in self._files if key[0] == group]:
-            self._remove_file(key)
-
-    def _remove_file(self, key: tuple[str, str]) -> None:
-        self._files.pop(key, None)
-        self.setting.mark_changed()
+        self.set_files(group, [])
 
     # --- peers ----------------------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """The credentials of this peer: a token for each of its groups, its certificate, and the session of its user.
 
-Downloads and links show the tokens to other peers, to prove that this peer may have a group's pieces. All credentials
+Downloads and swarm connections show the tokens to other peers, to prove that this peer may have a group's pieces. All credentials
 are renewed after half of their life: `agent.py` calls `renew_due` about once a second.
 """
 
@@ -16,14 +16,14 @@ from typing import Any, Final
 from cluster.api.certificates import CertificateError
 from cluster.api.tokens import epoch_of_own_token
 from cluster.client.errors import TrackerError
-from peer.api import Exit, TrimaranError
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.identity import Identity
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_rights import SavedRights, SavedToken
 from peer.tracker.trackers import Trackers
-from state_machine.hints import command_line
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.trackers")
 

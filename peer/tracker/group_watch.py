@@ -20,9 +20,11 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import HistoryGone, TrackerError
 from cluster.client.watch_stream import Heartbeat
 from peer.errors import is_unanswered
+from peer.home.state_db import ShareKey
 from peer.swarm.authorization import Authorizer
 from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
@@ -54,6 +56,11 @@ class GroupEvent(Struct, frozen=True):
     @property
     def file_name(self) -> str:
         return self.path[1]
+
+    @property
+    def subject(self) -> str:
+        """The user or the peer that the event is about."""
+        return self.path[-1]
 
     @property
     def epoch(self) -> int:
@@ -187,9 +194,7 @@ class GroupWatch:
             if following.done():
                 following.result()
         finally:
-            for task in (following, changed):
-                task.cancel()
-            await asyncio.gather(following, changed, return_exceptions=True)
+            await cancel_and_wait(following, changed)
 
     async def _follow(self, groups: list[str], revision: int) -> None:
         watched = frozenset(groups)
@@ -225,26 +230,26 @@ class GroupWatch:
         self._events.peer_joined(event.group, manifest_id, peer)
 
     def _peer_left(self, event: GroupEvent) -> None:
-        peer_id, manifest_id = event.path[-1], str(event.value.get("manifest_id", ""))
+        peer_id, manifest_id = event.subject, str(event.value.get("manifest_id", ""))
         if peer_id == self._peer_id:
-            self._announcer.confirm((event.group, event.file_name, manifest_id))
+            self._announcer.confirm(ShareKey(event.group, event.file_name, manifest_id))
         self._cache.remove_peer(manifest_id, peer_id)
         self._events.peer_left(event.group, manifest_id, peer_id)
 
     def _member_added(self, event: GroupEvent) -> None:
-        if event.path[-1] == self._user:
+        if event.subject == self._user:
             self._groups_changed.set()  # the groups are then listed again, which shows whether one was regained
 
     def _member_removed(self, event: GroupEvent) -> None:
-        user = event.path[-1]
-        self._revoke(event, user=user)
-        if user == self._user:
+        self._revoke(event, user=event.subject)
+        if event.subject == self._user:
             self._events.group_lost(event.group, NOT_A_MEMBER)
 
     def _tokens_revoked(self, event: GroupEvent) -> None:
-        user = event.path[-1]
-        self._revoke(event, user=user)
-        if user == self._user:  # on another peer; this one still has its session, and gets a new token
+        self._revoke(event, user=event.subject)
+        if (
+            event.subject == self._user
+        ):  # on another peer; this one still has its session, and gets a new token
             self._credentials.replace_token(event.group)
 
     def _group_deleted(self, event: GroupEvent) -> None:
@@ -284,10 +289,10 @@ class GroupWatch:
                 self._rights.set_fallback_secret(group, secret)
 
     def _peer_quarantined(self, event: GroupEvent) -> None:
-        self._set_quarantined(event.group, self._quarantined(event.group) | {event.path[-1]})
+        self._set_quarantined(event.group, self._quarantined(event.group) | {event.subject})
 
     def _quarantine_lifted(self, event: GroupEvent) -> None:
-        self._set_quarantined(event.group, self._quarantined(event.group) - {event.path[-1]})
+        self._set_quarantined(event.group, self._quarantined(event.group) - {event.subject})
 
     def _quarantined(self, group: str) -> frozenset[str]:
         return self._authorizer.quarantined.get(group, frozenset())

@@ -66,7 +66,7 @@ class LocalAddresses:
                 answers = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
             except OSError:
                 return []
-            self._resolved[host] = [ipaddress.ip_address(answer[4][0]) for answer in answers]
+            self._resolved[host] = [ipaddress.ip_address(ip) for *_, (ip, *_) in answers]
         return self._resolved[host]
 
 

@@ -50,7 +50,7 @@ class Reachability:
         self._clock = clock
         self._relayed_address = relayed_address
         self._checks: list[t.AddressCheck] | None = None  # the latest ones
-        self._error = ""  # why no tracker has checked
+        self._error: str | None = None  # why no tracker has checked
 
     @property
     def is_reachable(self) -> bool | None:
@@ -76,7 +76,7 @@ class Reachability:
     @property
     def _result(self) -> str:
         if self._error:
-            return f"It is not known whether other peers can reach this one: {self._error}."
+            return f"It is not known whether other peers can reach this one: {self._error.removesuffix('.')}."
         return "" if self._checks is None else _describe(self._checks, self._relayed_address)
 
     async def keep_checking(self) -> None:
@@ -100,7 +100,7 @@ class Reachability:
                 self._error = error.message
             return False
         self._clock.compare(answer.now_ms)
-        before, self._checks, self._error = self._result, answer.addresses, ""
+        before, self._checks, self._error = self._result, answer.addresses, None
         is_reached = any(check.result == "reached" for check in answer.addresses)
         self._relayed_address.want(not is_reached)
         if self._result != before:

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 from cluster.api import types as t
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.tracker.announcer import Announcer
 from peer.tracker.events import TrackerEvents
@@ -42,12 +43,11 @@ class RelayedAddress:
         self._keeping: asyncio.Task[None] | None = None
         self._answering: set[asyncio.Task[None]] = set()
         self._retry_seconds_max = RETRY_SECONDS_MAX
-        self.error = ""  # why no tracker passes connections on, and what to do
+        self.error: str | None = None  # why no tracker passes connections on, and what to do
 
     @property
-    def url(self) -> str:
-        """The address, or "" while there is none."""
-        return next(iter(self._announcer.relayed_addresses), "")
+    def url(self) -> str | None:
+        return next(iter(self._announcer.relayed_addresses), None)
 
     def want(self, is_wanted: bool) -> None:
         """Get an address and keep it, or give it up."""
@@ -60,15 +60,12 @@ class RelayedAddress:
             self._events.relay_ended()
 
     async def stop(self) -> None:
-        tasks = [*self._answering, *([self._keeping] if self._keeping is not None else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._answering, self._keeping)
 
     async def _keep(self) -> None:
         """Use one tracker after the other, each for as long as it answers."""
         failures = 0
-        last = ""  # the tracker that failed last is asked last
+        last = None  # the tracker that failed last is asked last
         while True:
             trackers = self._client.trackers
             random.shuffle(trackers)
@@ -87,7 +84,7 @@ class RelayedAddress:
         try:
             async for message in self._client.relay_peer(tracker, self._peer_id):
                 if message.address:
-                    is_used, self.error = True, ""
+                    is_used, self.error = True, None
                     log.info("%s passes the connections of other peers on to this one", message.address)
                     # A tracker behind a router has one address outside, and another in its own network.
                     dialled = [] if is_loopback(urlsplit(tracker).hostname or "") else [tracker]

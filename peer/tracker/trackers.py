@@ -1,7 +1,7 @@
 """`Trackers`: what a running peer asks the trackers.
 
 The engine (`peer/session/engine.py`) and its parts know the trackers only by this interface. `TrackerClient` implements
-it for a cluster. Without a cluster, `LinkTrackers` (`peer/trackerless/link_trackers.py`) answers from a file link.
+it for a cluster. Without a cluster, `FileLinkTrackers` (`peer/trackerless/file_link_trackers.py`) answers from a file link.
 """
 
 from __future__ import annotations

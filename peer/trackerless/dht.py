@@ -1,6 +1,6 @@
 """`Dht`: the BitTorrent DHT as a meeting place (BEP 5, over IPv4 and IPv6 by BEP 32). `--dht` switches it on.
 
-`LinkTrackers` (`link_trackers.py`) visits it. This peer only asks, and stores nothing for others (BEP 43). The DHT learns
+`peer_search.py` visits it. This peer only asks, and stores nothing for others (BEP 43). The DHT learns
 this peer's address and the meeting place of the day (`keys.py`), never the name or a hash of the file.
 """
 
@@ -21,7 +21,7 @@ from fastbencode import bdecode, bencode
 from cluster.api.network.addresses import host_and_port
 from peer.torrent.compact import Address, unpack_address
 from peer.tracker.local_addresses import url_of
-from peer.trackerless.keys import LinkKeys
+from peer.trackerless.keys import FileLinkKeys
 
 log = logging.getLogger("trimaran.peer.dht")
 
@@ -48,7 +48,7 @@ class Dht:
     def __init__(self, first_nodes: Sequence[Address]) -> None:
         self._first_nodes = first_nodes
 
-    async def visit(self, keys: LinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+    async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         pause_seconds = PAUSE_SECONDS
         while True:
             port = next((host_and_port(url)[1] for url in own_addresses()), 0)
@@ -72,7 +72,7 @@ class Dht:
         for host, node_port in self._first_nodes:
             with suppress(OSError, UnicodeError):
                 resolved = await loop.getaddrinfo(host, node_port, family=family, type=socket.SOCK_DGRAM)
-                first += [(str(each[4][0]), node_port) for each in resolved]
+                first += [(str(ip), node_port) for *_, (ip, *_) in resolved]
         try:
             transport, queries = await loop.create_datagram_endpoint(_Queries, family=family)
         except OSError:  # this machine lacks that version of IP
@@ -128,7 +128,8 @@ async def _look_up(
 
 def _may_name(node: Address, named: Address) -> bool:
     """A node on the internet must not send this peer to addresses in the local network."""
-    return ip_address(named[0]).is_global or not ip_address(node[0]).is_global
+    (host, _), (named_host, _) = node, named
+    return ip_address(named_host).is_global or not ip_address(host).is_global
 
 
 class _Answer(msgspec.Struct):

@@ -12,18 +12,19 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from peer.api import Exit, State, TrimaranError
 from peer.home.home import Home
 from peer.home.state_db import StateDatabase
 from peer.swarm.authorization import Authorizer
 from peer.tracker.cache import TrackerCache
 from peer.tracker.saved_rights import SavedRights
-from peer.trackerless.link_homes import LinkHome, home_for_group
-from peer.trackerless.link_trackers import KnownSwarms
-from state_machine.hints import command_line
+from peer.trackerless.file_link_homes import FileLinkHome, home_for_group
+from peer.trackerless.file_link_trackers import KnownSwarms
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import State
 
 
-def load_fallback(home: Path, user: str, group: str) -> tuple[LinkHome, KnownSwarms]:
+def load_fallback(home: Path, user: str, group: str) -> tuple[FileLinkHome, KnownSwarms]:
     """Return what the user's home heard last from the trackers about a group. Blocks. Raises TrimaranError."""
     with closing(StateDatabase(Home(home).state_file)) as database:
         rights = SavedRights(database, user, Authorizer())

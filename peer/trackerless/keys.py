@@ -1,6 +1,6 @@
 """The keys that follow from the secret of a file link: all who have the link derive the same.
 
-`LinkTrackers` (`link_trackers.py`) certifies this peer and signs its tokens with them. A peer that does not have the link
+`file_link_trackers.py` certifies this peer and signs its tokens with them. A peer that does not have the link
 has no such certificate, and fails in the TLS handshake.
 """
 
@@ -23,7 +23,7 @@ _BEGIN: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _END: Final = datetime(2999, 1, 1, tzinfo=UTC)
 
 
-class LinkKeys:
+class FileLinkKeys:
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
         # 16 bytes more than the order has, so that all keys are equally probable (FIPS 186-5, A.2.1).

@@ -1,6 +1,6 @@
 """`Lan`: the local network as a meeting place, by multicast DNS (RFC 6762, RFC 6763). `--lan` switches it on.
 
-`LinkTrackers` (`link_trackers.py`) visits it. The network learns this peer's address, that it runs Trimaran, and the
+`peer_search.py` visits it. The network learns this peer's address, that it runs Trimaran, and the
 meeting place of the day (`keys.py`). This module needs the extra `lan`.
 """
 
@@ -17,7 +17,7 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 
 from cluster.api.network.addresses import host_and_port
 from peer.tracker.local_addresses import LocalAddresses, url_of
-from peer.trackerless.keys import LinkKeys
+from peer.trackerless.keys import FileLinkKeys
 
 log = logging.getLogger("trimaran.peer.lan")
 
@@ -32,7 +32,10 @@ class Lan:
     """Implements `MeetingPlace`."""
 
     async def visit(
-        self, keys: LinkKeys, own_addresses: Callable[[], list[str]], found: Callable[[Iterable[str]], None]
+        self,
+        keys: FileLinkKeys,
+        own_addresses: Callable[[], list[str]],
+        found: Callable[[Iterable[str]], None],
     ) -> None:
         while True:
             try:
@@ -45,7 +48,7 @@ class Lan:
 
 async def _visit_until_change(
     mdns: AsyncZeroconf,
-    keys: LinkKeys,
+    keys: FileLinkKeys,
     own_addresses: Callable[[], list[str]],
     found: Callable[[Iterable[str]], None],
 ) -> None:
@@ -77,8 +80,9 @@ async def _visit_until_change(
 
 def _service(prefix: str, own_url: str) -> AsyncServiceInfo:
     """Describe this peer with the machine's own addresses, because `own_url` may be that of a router."""
-    name, port = f"{prefix}-{secrets.token_hex(6)}", host_and_port(own_url)[1]
-    hosts = [host_and_port(url)[0] for url in LocalAddresses("https", "", port, list).urls()]
+    name = f"{prefix}-{secrets.token_hex(6)}"
+    _, port = host_and_port(own_url)
+    hosts = [host for host, _ in map(host_and_port, LocalAddresses("https", "", port, list).urls())]
     return AsyncServiceInfo(
         SERVICE, f"{name}.{SERVICE}", port=port, parsed_addresses=hosts, server=f"{name}.local."
     )

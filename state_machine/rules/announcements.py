@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Set
 from typing import Any, Final
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from state_machine import limits
@@ -24,18 +25,15 @@ from .swarms import emit_swarm_changed, end_lease, remove_from_swarm
 _NO_SWARMS: Final[dict[str, None]] = {}
 
 
-class Plan:
+class Plan(Struct):
     """The changes that one announcement makes. False when there are none."""
 
-    __slots__ = ("addresses", "begins_lease", "ends_lease", "holdings", "left_swarms", "whole")
-
-    def __init__(self) -> None:
-        self.begins_lease = False
-        self.ends_lease = False  # the peer leaves every swarm; nothing else changes
-        self.addresses: tuple[str, ...] | None = None  # None: unchanged
-        self.whole: bool | None = None  # None: unchanged
-        self.holdings: dict[str, Holding] = {}  # new and changed ones, by swarm key
-        self.left_swarms: list[str] = []  # swarm keys
+    begins_lease: bool = False
+    ends_lease: bool = False  # the peer leaves every swarm; nothing else changes
+    addresses: tuple[str, ...] | None = None  # None: unchanged
+    whole: bool | None = None  # None: unchanged
+    holdings: dict[str, Holding] = field(default_factory=dict)  # new and changed ones, by swarm key
+    left_swarms: list[str] = field(default_factory=list)  # swarm keys
 
     def __bool__(self) -> bool:
         return bool(
@@ -127,19 +125,20 @@ def _announced_holdings(
         piece_count = state.piece_count(fact.group, fact.name, fact.manifest_id)
         is_new = not fact.gone and key not in joined and announced.get(key) is None
         fault = _fact_fault(state, announcement.user, fact, number, piece_count)
-        if not fault and is_new:
+        if fault is None and is_new:
             fault = _join_fault(state, key, swarm_count)
-        if fault or piece_count is None:
+        if fault is not None:
             dropped.append(FactDropped(fact.group, fact.name, fact.manifest_id, fault))
             continue
+        assert piece_count is not None
         swarm_count += is_new
         pieces = piece_count if fact.complete else fact.pieces
         announced[key] = None if fact.gone else Holding(pieces, fact.complete)
     return announced
 
 
-def _fact_fault(state: State, user: str, fact: Fact, number: int, piece_count: int | None) -> str:
-    """Return why a fact is not accepted, or "". `number` is its place in the announcement."""
+def _fact_fault(state: State, user: str, fact: Fact, number: int, piece_count: int | None) -> str | None:
+    """Return why a fact is not accepted, or None. `number` is its place in the announcement."""
     if number >= limits.FACTS_PER_ANNOUNCE_MAX:
         return "too many facts in one announcement"
     if state.members.get(fact.group, user) is None:
@@ -148,16 +147,16 @@ def _fact_fault(state: State, user: str, fact: Fact, number: int, piece_count: i
         return "the group shares no such version"
     if not 0 <= fact.pieces <= piece_count:
         return f"the version has {piece_count} pieces"
-    return ""
+    return None
 
 
-def _join_fault(state: State, key: str, swarm_count: int) -> str:
-    """Return why a peer that is in `swarm_count` swarms cannot join another one, or ""."""
+def _join_fault(state: State, key: str, swarm_count: int) -> str | None:
+    """Return why a peer that is in `swarm_count` swarms cannot join another one, or None."""
     if len(state.holdings.rows(key)) >= limits.SEEDERS_PER_SWARM_MAX:
         return "the swarm is full"
     if swarm_count >= limits.FACTS_PER_ANNOUNCE_MAX:
         return "the peer is in too many swarms"
-    return ""
+    return None
 
 
 def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:

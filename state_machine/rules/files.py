@@ -12,13 +12,13 @@ from typing import Any
 from state_machine import limits
 from state_machine.commands import PublishFile, RemoveFile
 from state_machine.draft import Draft
-from state_machine.hints import command_line
 from state_machine.levels import GUEST_GRANTS_LEVEL
 from state_machine.names import file_name_bytes, is_sha256, name_fault, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import File, Member, OldVersion, file_key, revocation_key, swarm_key
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 from .groups.members import log_action
 from .permissions import require_member, revoke_tokens

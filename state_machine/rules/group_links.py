@@ -20,12 +20,12 @@ from state_machine.commands import (
     RevokeGroupLinks,
 )
 from state_machine.draft import Draft
-from state_machine.hints import command_line
 from state_machine.levels import VOID_LINKS_LEVEL
 from state_machine.names import is_sha256, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import GroupLink, group_link_id
 from state_machine.state.state import State
+from trimaran.hints import command_line
 
 from .groups.join_requests import add_request, drop_request
 from .groups.members import add_member, log_action
@@ -81,7 +81,7 @@ def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) ->
             "link_id",
             f"See the links: {command_line('invite', 'GROUP', list=True)}",
         )
-    ended = end_group_links(state, draft, group, link_id=link_id)
+    ended = end_group_links(state, draft, group, link_id=link_id or None)
     if ended:
         log_action(state, draft, group, command.at_ms, command.actor, "revoke", f"link {link_id or 'all'}")
     return {"links_ended": ended}

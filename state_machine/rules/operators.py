@@ -13,12 +13,12 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
 from state_machine.draft import Draft
-from state_machine.hints import command_line
 from state_machine.levels import STOLEN_LINKS_LEVEL
 from state_machine.names import is_sha256, quoted
 from state_machine.outcomes import Code
 from state_machine.state.rows import Operator, OperatorAct
 from state_machine.state.state import State
+from trimaran.hints import command_line
 
 
 def put_operator(state: State, command: PutOperator, draft: Draft) -> Any:
@@ -42,8 +42,8 @@ def put_operator(state: State, command: PutOperator, draft: Draft) -> Any:
             draft.touch()
         return None
     if len(state.operators) >= limits.OPERATORS_MAX:
-        first_to_end, row = min(state.operators.items(), key=lambda item: (item[1].expires_ms, item[0]))
-        if row.expires_ms >= command.at_ms:
+        expires_ms, first_to_end = min((row.expires_ms, key) for key, row in state.operators.items())
+        if expires_ms >= command.at_ms:
             return draft.refuse(Code.OVER_LIMIT, f"the cluster has {limits.OPERATORS_MAX} operators already")
         state.operators.drop(first_to_end)
     operator = Operator(command.name, command.node_id, command.at_ms, command.expires_ms)

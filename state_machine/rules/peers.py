@@ -17,12 +17,12 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import ExpirePeers, PutPeer, RemovePeer, RenewPeers
 from state_machine.draft import Draft
-from state_machine.hints import command_line
 from state_machine.levels import USER_TOKENS_LEVEL
 from state_machine.names import is_peer_id, quoted
 from state_machine.outcomes import Code
 from state_machine.state.rows import Peer
 from state_machine.state.state import State
+from trimaran.hints import command_line
 
 from .permissions import revoke_tokens_of_user
 from .swarms import end_lease

@@ -104,12 +104,14 @@ def revoke_tokens_of_user(
                 end_group_links(state, draft, group, made_by=user)
 
 
-def end_group_links(state: State, draft: Draft, group: str, *, made_by: str = "", link_id: str = "") -> int:
+def end_group_links(
+    state: State, draft: Draft, group: str, *, made_by: str | None = None, link_id: str | None = None
+) -> int:
     """End the links of a group that can still be used: all, those of one member, or a single one. Return how many."""
     ended = [
         secret_hash
         for secret_hash, link in sorted(state.group_links.rows(group).items())
-        if made_by in ("", link.made_by) and link_id in ("", group_link_id(secret_hash))
+        if made_by in (None, link.made_by) and link_id in (None, group_link_id(secret_hash))
     ]
     for secret_hash in ended:
         state.group_links.drop(group, secret_hash)

@@ -23,12 +23,12 @@ from state_machine.commands import (
     SetQuota,
 )
 from state_machine.draft import Draft
-from state_machine.hints import command_line
 from state_machine.levels import LASTING_LINKS_LEVEL, WRONG_CLOCK_LEVEL
 from state_machine.names import is_sha256, name_fault, quoted
 from state_machine.outcomes import Code, Refused
 from state_machine.state.rows import Invitation, RevokedSession, User
 from state_machine.state.state import State
+from trimaran.hints import command_line
 
 from .groups.join_requests import drop_request
 from .groups.members import take_leave

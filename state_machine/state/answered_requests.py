@@ -12,8 +12,9 @@ for each caller, because the fast clock of one user must not make the requests o
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -24,6 +25,8 @@ from state_machine.outcomes import Applied, Code, Outcome, Refused
 from .tables import Table
 
 HASH_BYTES: Final = 32
+_ID_BYTES: Final = 16
+_ID_TIME_BYTES: Final = 6  # at the start of a UUIDv7 (RFC 9562, section 5.7)
 _CHUNK_ROWS: Final = 512
 _ROW_BYTES: Final = 256  # memory that a row takes in addition to its two byte strings
 
@@ -34,60 +37,24 @@ _decoder: Final = msgspec.msgpack.Decoder(Applied | Refused)
 class AnsweredRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A request and its answer, packed into two byte strings to save memory."""
 
-    key: bytes  # the 16 bytes of the request id, then the caller in UTF-8
+    key: bytes  # the request id, then the caller in UTF-8
     answer: bytes  # SHA-256 of the request, then the encoded outcome
 
     @property
     def caller(self) -> str:
-        return self.key[16:].decode()
+        return self.key[_ID_BYTES:].decode()
 
     @property
     def minted_ms(self) -> int:
-        return int.from_bytes(self.key[:6], "big")  # RFC 9562, section 5.7
-
-
-def request_key(caller: str, request_id: str) -> bytes:
-    """Return the key of a request whose id is a UUID in canonical form."""
-    return bytes.fromhex(request_id.replace("-", "")) + caller.encode()
-
-
-class FrozenRequests:
-    """The answered requests at one moment. Chunks only grow at their end, so a start and an end freeze them."""
-
-    def __init__(self, chunks: tuple[list[AnsweredRequest], ...], start: int, end: int) -> None:
-        self._chunks, self._start, self._end = chunks, start, end
-
-    def __iter__(self) -> Iterator[AnsweredRequest]:
-        last = len(self._chunks) - 1
-        for number, chunk in enumerate(self._chunks):
-            yield from islice(chunk, self._start if number == 0 else 0, self._end if number == last else None)
-
-
-class AnsweredRequests:
-    def __init__(self) -> None:
-        self.forgotten: Table[int] = Table(64)  # caller: latest `minted_ms` of its forgotten requests
-        self.floor_ms = 0  # the same for all callers that `prune` removed from `forgotten`
-        self._by_key: dict[bytes, AnsweredRequest] = {}
-        self._chunks: list[list[AnsweredRequest]] = [[]]  # oldest first
-        self._start = 0  # in the first chunk: the requests before it are forgotten
-        self._bytes = 0
-
-    def __len__(self) -> int:
-        return len(self._by_key)
-
-    def __iter__(self) -> Iterator[AnsweredRequest]:
-        return iter(FrozenRequests(tuple(self._chunks), self._start, len(self._chunks[-1])))
+        return int.from_bytes(self.key[:_ID_TIME_BYTES], "big")
 
     @property
-    def kept_bytes(self) -> int:
-        return self._bytes
+    def memory_bytes(self) -> int:
+        return _ROW_BYTES + len(self.key) + len(self.answer)
 
-    def find(self, key: bytes) -> AnsweredRequest | None:
-        return self._by_key.get(key)
-
-    def replay(self, request: AnsweredRequest, request_hash: bytes, revision: int) -> Outcome:
+    def replay(self, request_hash: bytes, revision: int) -> Outcome:
         """Return the first answer again, or refuse when the id was used with another request."""
-        if request.answer[:HASH_BYTES] != request_hash:
+        if self.answer[:HASH_BYTES] != request_hash:
             return Refused(
                 Code.REQUEST_MISMATCH,
                 "this request id was already used with another request",
@@ -95,8 +62,61 @@ class AnsweredRequests:
                 hint="Use a new id for a new request; repeat a request unchanged.",
                 revision=revision,
             )
-        first: Outcome = _decoder.decode(memoryview(request.answer)[HASH_BYTES:])
+        first: Outcome = _decoder.decode(memoryview(self.answer)[HASH_BYTES:])
         return msgspec.structs.replace(first, replayed=True)
+
+
+def request_key(caller: str, request_id: str) -> bytes:
+    """Return the key of a request whose id is a UUID in canonical form."""
+    return bytes.fromhex(request_id.replace("-", "")) + caller.encode()
+
+
+class _Queue(msgspec.Struct):
+    """Requests, the oldest first. A snapshot copies it quickly, because the chunks in its middle never change."""
+
+    oldest: deque[AnsweredRequest]
+    middle: deque[list[AnsweredRequest]]
+    newest: list[AnsweredRequest]
+
+    def __iter__(self) -> Iterator[AnsweredRequest]:
+        return chain(self.oldest, *self.middle, self.newest)
+
+    def copy(self) -> _Queue:
+        return _Queue(self.oldest.copy(), self.middle.copy(), self.newest.copy())
+
+    def append(self, request: AnsweredRequest) -> None:
+        self.newest.append(request)
+        if len(self.newest) == _CHUNK_ROWS:
+            self._end_chunk()
+
+    def pop_oldest(self) -> AnsweredRequest:
+        if not self.oldest:
+            if not self.middle:
+                self._end_chunk()
+            self.oldest = deque(self.middle.popleft())
+        return self.oldest.popleft()
+
+    def _end_chunk(self) -> None:
+        self.middle.append(self.newest)
+        self.newest = []
+
+
+class AnsweredRequests:
+    def __init__(self) -> None:
+        self.forgotten: Table[int] = Table(64)  # caller: latest `minted_ms` of its forgotten requests
+        self.floor_ms = 0  # the same for all callers that `prune` removed from `forgotten`
+        self.kept_bytes = 0
+        self._by_key: dict[bytes, AnsweredRequest] = {}
+        self._queue = _Queue(deque(), deque(), [])
+
+    def __len__(self) -> int:
+        return len(self._by_key)
+
+    def __iter__(self) -> Iterator[AnsweredRequest]:
+        return iter(self._queue)
+
+    def find(self, key: bytes) -> AnsweredRequest | None:
+        return self._by_key.get(key)
 
     def is_too_old(self, caller: str, minted_ms: int) -> bool:
         """Whether a request with this time may have been executed and forgotten."""
@@ -105,17 +125,15 @@ class AnsweredRequests:
 
     def remember(self, key: bytes, request_hash: bytes, outcome: Outcome) -> None:
         self.append(AnsweredRequest(key, request_hash + _encoder.encode(outcome)))
-        while len(self._by_key) > limits.REQUESTS_KEPT_MAX or self._bytes > limits.REQUESTS_KEPT_BYTES_MAX:
+        while len(self) > limits.REQUESTS_KEPT_MAX or self.kept_bytes > limits.REQUESTS_KEPT_BYTES_MAX:
             self._forget_oldest()
 
     def append(self, request: AnsweredRequest) -> None:
         """Add the newest request, without regard to the limits. Snapshots are loaded with it."""
         assert request.key not in self._by_key, "a request is answered once"
         self._by_key[request.key] = request
-        if len(self._chunks[-1]) == _CHUNK_ROWS:
-            self._chunks.append([])
-        self._chunks[-1].append(request)
-        self._bytes += _memory_bytes(request)
+        self._queue.append(request)
+        self.kept_bytes += request.memory_bytes
 
     def prune(self, before_ms: int) -> int:
         """Replace the times of callers that were silent for long by one floor for all. Return their number.
@@ -129,33 +147,22 @@ class AnsweredRequests:
             self.floor_ms = max(self.floor_ms, ms)
         return len(old)
 
-    def freeze(self) -> tuple[FrozenRequests, tuple[dict[str, int], ...]]:
+    def freeze(self) -> tuple[Iterable[AnsweredRequest], tuple[dict[str, int], ...]]:
         """Return the requests and the shards of `forgotten` as they are now, in constant time."""
-        frozen = FrozenRequests(tuple(self._chunks), self._start, len(self._chunks[-1]))
-        return frozen, self.forgotten.freeze()
+        return self._queue.copy(), self.forgotten.freeze()
 
     def free_rows(self, rows_max: int) -> bool:
         """Free some requests of a state that is no longer used. Return False once there are none."""
         for _ in range(min(rows_max, len(self._by_key))):
             self._by_key.popitem()
-        if self._chunks:
-            self._chunks.pop()
-        return bool(self._by_key or self._chunks)
+        if self._queue.middle:
+            self._queue.middle.pop()
+        return bool(self._by_key or self._queue.middle)
 
     def _forget_oldest(self) -> None:
-        request = self._chunks[0][self._start]
-        self._start += 1
-        if self._start == len(self._chunks[0]):
-            if len(self._chunks) == 1:
-                self._chunks.append([])
-            self._chunks.pop(0)
-            self._start = 0
+        request = self._queue.pop_oldest()
         del self._by_key[request.key]
-        self._bytes -= _memory_bytes(request)
+        self.kept_bytes -= request.memory_bytes
         forgotten_ms = self.forgotten.get(request.caller)
         if forgotten_ms is None or request.minted_ms > forgotten_ms:
             self.forgotten.put(request.caller, request.minted_ms)
-
-
-def _memory_bytes(request: AnsweredRequest) -> int:
-    return _ROW_BYTES + len(request.key) + len(request.answer)

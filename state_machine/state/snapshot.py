@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterator, Mapping
+from enum import Enum, auto
 from functools import partial
 from itertools import islice
 from struct import Struct
@@ -163,6 +164,15 @@ def _nested_table_bodies(shards: _Shards, rows_max: int) -> Iterator[_Body]:
 # --- loading ------------------------------------------------------------------------------------
 
 
+class _Part(Enum):
+    """What a loader awaits next."""
+
+    MAGIC = auto()
+    SCALARS = auto()
+    ROWS = auto()  # or the end
+    NOTHING = auto()
+
+
 class SnapshotLoader:
     """Builds a new state from the bytes of a snapshot, then passes the state to `on_loaded`.
 
@@ -174,28 +184,26 @@ class SnapshotLoader:
         self._on_loaded = on_loaded
         self._state = State()
         self._buffer = bytearray()
-        self._has_magic = False
-        self._has_scalars = False
-        self._has_end = False
+        self._awaited = _Part.MAGIC
         self._row_count = 0
         self._inner_keys: dict[str, str] = {}  # one copy in memory of each key that occurs often
 
     def feed(self, data: bytes) -> None:
         """Add the next bytes. `work` decodes them."""
-        if self._has_end and not self._buffer and data:
+        if self._awaited is _Part.NOTHING and not self._buffer and data:
             raise ValueError("bytes follow the end of the state")
         self._buffer += data
-        if not self._has_magic and not MAGIC.startswith(self._buffer[: len(MAGIC)]):
+        if self._awaited is _Part.MAGIC and not MAGIC.startswith(self._buffer[: len(MAGIC)]):
             raise ValueError("this is no state of Trimaran, or one of a newer version")
 
     def work(self) -> bool:
         """Load one frame. Return False when more bytes are needed first."""
         buffer = self._buffer
-        if not self._has_magic:
+        if self._awaited is _Part.MAGIC:
             if len(buffer) < len(MAGIC):
                 return False
             del buffer[: len(MAGIC)]
-            self._has_magic = True
+            self._awaited = _Part.SCALARS
         payload = self._next_payload()
         if payload is None:
             return False
@@ -218,7 +226,7 @@ class SnapshotLoader:
         """Load the remaining frames and pass on the state. Raise `ValueError` if the end is missing."""
         while self.work():
             pass
-        if not self._has_end or self._buffer:
+        if self._awaited is not _Part.NOTHING or self._buffer:
             raise ValueError("the state is cut off: its end is missing")
         self._on_loaded(self._state)
 
@@ -232,7 +240,7 @@ class SnapshotLoader:
             raise ValueError(f"a frame of {length} bytes is impossible")
         if len(buffer) < _HEADER.size + length:
             return None
-        if self._has_end:
+        if self._awaited is _Part.NOTHING:
             raise ValueError("a frame follows the end of the state")
         payload = bytes(buffer[_HEADER.size : _HEADER.size + length])
         del buffer[: _HEADER.size + length]
@@ -242,10 +250,10 @@ class SnapshotLoader:
 
     def _load(self, section: str, body: Any) -> None:
         state = self._state
-        if not self._has_scalars and section != "state":
+        if self._awaited is _Part.SCALARS and section != "state":
             raise ValueError(f"section {section!r} comes before the state's beginning")
         if section == "state":
-            self._has_scalars = True
+            self._awaited = _Part.ROWS
             state.revision = body.revision
             if body.level > LEVEL:
                 raise NewerLogError(body.level)
@@ -254,7 +262,7 @@ class SnapshotLoader:
         elif section == "end":
             if body != self._row_count:
                 raise ValueError(f"the state has {self._row_count} rows, but {body} were written")
-            self._has_end = True
+            self._awaited = _Part.NOTHING
             self._inner_keys.clear()
         elif section == "requests":
             self._row_count += len(body)
@@ -321,10 +329,10 @@ def digest(state: State) -> bytes:
         table: Table[Any] | NestedTable[Any] = getattr(state, name)
         sha.update(name.encode() + b"\n")
         if isinstance(table, NestedTable):
-            for outer, rows in sorted(table.items(), key=lambda item: item[0]):
+            for outer, rows in sorted(table.items()):
                 sha.update(_encoder.encode((outer, sorted(rows.items()))))
         else:
-            for item in sorted(table.items(), key=lambda item: item[0]):
+            for item in sorted(table.items()):
                 sha.update(_encoder.encode(item))
     sha.update(b"requests\n")
     for item in sorted(state.requests.forgotten.items()):

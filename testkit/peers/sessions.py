@@ -2,18 +2,55 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable
 from pathlib import Path
 
-from peer.api import GetReport, PeerSession, PeerSettings, Progress, ShareReport
 from peer.home.state_db import StateDatabase
-from peer.session.local import LocalSession, open_session
+from peer.process.serving import ServingHost
+from peer.session.local import LocalSession
+from peer.settings import PeerSettings
 from testkit.trackers.in_memory import PASSWORD, Trackers
+from trimaran.reports import GetReport, Progress, ShareReport
+from trimaran.settings import HomeOptions
 
 
 def ignore(progress: Progress) -> None:
     """Nobody looks."""
+
+
+def options_of(settings: PeerSettings) -> HomeOptions:
+    ca, trackers = str(settings.ca or ""), ",".join(settings.trackers)
+    return HomeOptions(home=str(settings.home), trackers=trackers, ca=ca, insecure=settings.insecure)
+
+
+async def open_session(settings: PeerSettings) -> LocalSession:
+    """Lock a home in this process. While its engine runs, the session answers clients. The caller closes it."""
+    host = ServingHost(options_of(settings))
+    host.settings = settings
+    return await host.session()
+
+
+def host_of(session: LocalSession) -> ServingHost:
+    assert isinstance(session.events, ServingHost)
+    return session.events
+
+
+async def serve(session: LocalSession, *, is_peer_run: bool = False) -> asyncio.Task[None]:
+    """Let a session serve, and wait until it does. The caller cancels the task."""
+    host_of(session).is_peer_run, ready = is_peer_run, asyncio.Event()
+
+    async def tell_and_wait() -> None:
+        ready.set()
+        await asyncio.Event().wait()
+
+    serving = asyncio.create_task(session.serve_while(tell_and_wait))
+    serving.add_done_callback(lambda _: ready.set())
+    await ready.wait()
+    if serving.done():
+        serving.result()
+    return serving
 
 
 class Peers:
@@ -58,7 +95,6 @@ class Peers:
         """The same for a user that has an account already, of whatever groups."""
         known = (self.folder / user / "session.json").exists()
         session = await open_session(self.settings(user, **changes))
-        assert isinstance(session, LocalSession)
         self._open.append(session)
         if not known:
             await session.login(user, PASSWORD)
@@ -73,14 +109,14 @@ class Peers:
             await session.close()
 
 
-async def share(session: PeerSession, path: Path, name: str | None = None, **options: object) -> ShareReport:
+async def share(session: LocalSession, path: Path, name: str | None = None, **options: object) -> ShareReport:
     return await session.share(
         path, "boats", name, replace=bool(options.get("replace")), algorithm=None, on_progress=ignore
     )
 
 
 async def get(
-    session: PeerSession,
+    session: LocalSession,
     name: str,
     folder: Path,
     *,

@@ -18,12 +18,13 @@ from cluster.api.group_links import hash_of, new_secret
 from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from peer.api import TrimaranError
-from peer.session.local import open_session
 from peer.trackerless.fallback import load_fallback
 from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
+from testkit.peers.sessions import host_of, options_of
 from testkit.waiting import until
+from trimaran.errors import TrimaranError
+from trimaran_cli.client import CommandClient
 
 # Whether the access works now; None if the answer is "try again later".
 Probe = Callable[[], Awaitable[bool | None]]
@@ -123,10 +124,10 @@ async def guest_link(world: World) -> Probe:
     link = await world.ben.session.make_guest_link(GROUP, FILE, 3600)
 
     async def unlink() -> None:
-        command = await open_session(world.ben.settings)
-        with suppress(TrimaranError):  # signing out has ended it already
-            await command.end_guest_link(link.link_id)
-        await command.close()
+        with suppress(TrimaranError), CommandClient(options_of(world.ben.settings)) as command:
+            await asyncio.to_thread(
+                command.guest_links.end, link.link_id
+            )  # signing out may have ended it already
 
     async def probe() -> bool | None:
         try:
@@ -140,13 +141,13 @@ async def guest_link(world: World) -> Probe:
 
 
 async def pages_token(world: World) -> Probe:
-    site, code = (await world.ben.session.open_page()).split("#")
+    site, code = (await host_of(world.ben.session).open_page()).split("#")
     async with world.http.post(f"{site}api/enter", json={"code": code}) as answer:
         headers = {"Authorization": f"Bearer {(await answer.json())['token']}", "Connection": "close"}
 
     async def probe() -> bool:
-        site, _ = (await world.ben.session.open_page()).split("#")
-        async with world.http.post(f"{site}api/do/limits", json={"change": None}, headers=headers) as answer:
+        site, _ = (await host_of(world.ben.session).open_page()).split("#")
+        async with world.http.post(f"{site}api/do/client.limits", json={}, headers=headers) as answer:
             return {200: True, 401: False}[answer.status]
 
     return probe

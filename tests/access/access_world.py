@@ -6,7 +6,6 @@ what he uses. ben also has a laptop, which goes on asking after its rights have 
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 from collections.abc import Awaitable, Callable
@@ -23,13 +22,13 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
-from peer.api import GuestAddress, PeerSettings
 from peer.home.identity import load_sign_in
-from peer.session.local import LocalSession, open_session
+from peer.session.local import LocalSession
+from peer.settings import GuestAddress, PeerSettings
 from state_machine.levels import LEVEL
 from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
-from testkit.peers.sessions import share
+from testkit.peers.sessions import open_session, serve, share
 from testkit.ports import free_ports
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
@@ -72,9 +71,7 @@ class ServingPeer:
         self._running.push_async_callback(session.close)
         if signs_in:
             await session.login(self.user, self.password)
-        ready = asyncio.Event()
-        self._running.callback(asyncio.create_task(session.serve_forever(ready.set, is_peer_run=True)).cancel)
-        await asyncio.wait_for(ready.wait(), WAIT_SECONDS)
+        self._running.callback((await serve(session, is_peer_run=True)).cancel)
 
     async def stop(self) -> None:
         await self._running.aclose()

@@ -20,13 +20,14 @@ from access_table import ACTS, STATES, TABLE, markdown
 from access_world import FILE, GROUP, WAIT_SECONDS, World, is_accepted
 from fastbencode import bdecode
 
-from peer.api import LimitsChange
 from peer.home.identity import load_sign_in
+from peer.settings import LimitsChange
 from testkit.peers.piece_requester import PieceRequester
 from testkit.peers.sessions import share
 from testkit.waiting import until
-from trimaran.commands.first_steps.status import read_status
-from trimaran.common_options import CommonOptions
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.first_steps.status import status_lines
+from trimaran_cli.common_options import CommonOptions
 
 ALL = list(itertools.product(ACTS, STATES))
 SAMPLE = list(zip(ACTS, itertools.cycle(("off", "signed out", "off", "running", "running"))))
@@ -157,9 +158,10 @@ async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world
     for peer in world.peers:
         await peer.start()
     options = CommonOptions(home=str(world.ben.home), trackers=world.url, ca=str(world.ca))
-    document, lines = await read_status(options)
-    assert not document["signed_in"]
-    assert "shares and gets nothing" in " ".join(lines)
+    with CommandClient(options) as client:
+        status = await asyncio.to_thread(client.status)
+        assert not status.signed_in
+        assert "shares and gets nothing" in " ".join(status_lines(status, client))
     await expect(probes, {"serving", "guest link"}, "without trackers", at_once=True)
 
 

@@ -27,7 +27,7 @@ class Liar:
         app.router.add_get(f"{swarm}/manifest", self._manifest)
         app.router.add_get(swarm + r"/pieces/{index:\d+}", self._piece)
         app.router.add_post(f"{swarm}/next", self._next)
-        app.router.add_get(f"{swarm}/link", self._link)
+        app.router.add_get(f"{swarm}/link", self._connection)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.2)
         await self._runner.setup()
         folder = self.member.folder
@@ -62,7 +62,7 @@ class Liar:
         length = self.manifest.layout.piece_length(index)
         return web.Response(body=os.urandom(length), headers={"Trimaran-Piece": str(index)})
 
-    async def _link(self, request: web.Request) -> web.WebSocketResponse:
+    async def _connection(self, request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse(compress=False)
         await socket.prepare(request)
         pieces = self.manifest.pieces

@@ -20,10 +20,10 @@ from cluster.api import types as t
 from cluster.api.types import WatchMessage
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.api import PeerSettings
 from peer.manifest import Manifest
-from peer.session.local import open_session
+from peer.settings import PeerSettings
 from testkit.peers.processes import PASSWORD
+from testkit.peers.sessions import open_session
 from testkit.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]

@@ -27,6 +27,6 @@ def test_the_wheel_holds_exactly_the_four_packages(tmp_path: Path) -> None:
         "peer",
         "trimaran",
     }
-    assert {"trimaran/cli/main.py", "trimaran/menu/main.py", "cluster/client/client.py"} <= set(names)
+    assert {"trimaran/py.typed", "trimaran_cli/menu/main.py", "cluster/client/client.py"} <= set(names)
     assert {"peer/page/static/index.html", "peer/page/static/preact.js"} <= set(names)
     assert not [name for name in names if "test" in name or name.endswith(".pyc")]

@@ -7,8 +7,8 @@ import pytest
 from cluster.api import problems
 from cluster.api.types import Problem
 from cluster.client.errors import ApiProblem, TrackerError, UnknownOutcome
-from peer.api import Exit
 from peer.errors import translate_tracker_error
+from trimaran.errors import Exit
 
 
 def problem(kind: problems.Kind, hint: str = "", retry_after_seconds: float | None = None) -> ApiProblem:

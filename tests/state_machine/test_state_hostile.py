@@ -217,7 +217,11 @@ FORBIDDEN = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("path", sorted(ROOT.rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
+@pytest.mark.parametrize(
+    "path",
+    [*sorted(ROOT.rglob("*.py")), ROOT.parent / "trimaran/hints.py"],
+    ids=lambda path: str(path.relative_to(ROOT.parent)),
+)
 def test_pure(path: Path) -> None:
     """No clocks, no chance, no input or output, no order that depends on a hash."""
     tree = ast.parse(path.read_text())
@@ -226,7 +230,7 @@ def test_pure(path: Path) -> None:
         if isinstance(node, ast.Import):
             imported |= {alias.name.split(".")[0] for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.level == 0:
-            imported.add((node.module or "").split(".")[0])
+            imported.add("hints" if node.module == "trimaran.hints" else (node.module or "").split(".")[0])
         elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
             assert node.func.id not in {"open", "print", "input", "id", "hash", "exec", "eval", "__import__"}
         elif isinstance(node, ast.Attribute):

@@ -214,8 +214,10 @@ from state_machine.machine import StateMachine
 import hashlib
 total = hashlib.sha256()
 events = hashlib.sha256()
+def described(change):  # a set has no order of its own
+    return repr((change.revision, [(e.type, e.path, e.value, sorted(e.former_members)) for e in change.events]))
 for name in {names!r}:
-    machine = StateMachine(lambda change: events.update(repr([(e.type, e.path, e.value, sorted(e.former_members)) for e in change.events]).encode()))
+    machine = StateMachine(lambda change: events.update(described(change).encode()))
     for command in HISTORY:
         run(machine, command)
     for data in open(name, "rb").read().split(b"<>"):

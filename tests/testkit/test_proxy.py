@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from testkit.tcp_proxy import Link
+from testkit.tcp_proxy import NetworkLink
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -23,9 +23,9 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 
 @pytest.fixture
-async def link() -> AsyncIterator[tuple[Link, int]]:
+async def link() -> AsyncIterator[tuple[NetworkLink, int]]:
     server = await asyncio.start_server(echo, "127.0.0.1", 0)
-    it = Link("a-b", server.sockets[0].getsockname()[:2], seed=1)
+    it = NetworkLink("a-b", server.sockets[0].getsockname()[:2], seed=1)
     port = await it.start()
     yield it, port
     await it.stop()
@@ -41,13 +41,15 @@ async def say(port: int, data: bytes, within: float = 5.0) -> bytes:
         writer.close()
 
 
-async def test_bytes_pass_unchanged(link: tuple[Link, int]) -> None:
+async def test_bytes_pass_unchanged(link: tuple[NetworkLink, int]) -> None:
     data = bytes(range(256)) * 4096
     assert await say(link[1], data) == data
 
 
 @pytest.mark.parametrize("direction", ["forward", "backward"])
-async def test_a_cut_holds_one_way_and_heals_without_loss(link: tuple[Link, int], direction: str) -> None:
+async def test_a_cut_holds_one_way_and_heals_without_loss(
+    link: tuple[NetworkLink, int], direction: str
+) -> None:
     it, port = link
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"before")
@@ -62,7 +64,7 @@ async def test_a_cut_holds_one_way_and_heals_without_loss(link: tuple[Link, int]
     writer.close()
 
 
-async def test_a_delay_is_not_a_bandwidth_limit(link: tuple[Link, int]) -> None:
+async def test_a_delay_is_not_a_bandwidth_limit(link: tuple[NetworkLink, int]) -> None:
     it, port = link
     it.forward.set(delay_seconds=0.2)
     begun = time.monotonic()
@@ -71,7 +73,7 @@ async def test_a_delay_is_not_a_bandwidth_limit(link: tuple[Link, int]) -> None:
     assert time.monotonic() - begun >= 0.2
 
 
-async def test_a_throttle(link: tuple[Link, int]) -> None:
+async def test_a_throttle(link: tuple[NetworkLink, int]) -> None:
     it, port = link
     it.backward.set(bytes_per_second=1 << 20)
     begun = time.monotonic()
@@ -79,7 +81,7 @@ async def test_a_throttle(link: tuple[Link, int]) -> None:
     assert time.monotonic() - begun > 0.35
 
 
-async def test_a_reset_ends_the_connection(link: tuple[Link, int]) -> None:
+async def test_a_reset_ends_the_connection(link: tuple[NetworkLink, int]) -> None:
     it, port = link
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"hello")
@@ -89,7 +91,7 @@ async def test_a_reset_ends_the_connection(link: tuple[Link, int]) -> None:
         await asyncio.wait_for(reader.readexactly(1), 5)
 
 
-async def test_garbling_and_duplicating_change_the_bytes(link: tuple[Link, int]) -> None:
+async def test_garbling_and_duplicating_change_the_bytes(link: tuple[NetworkLink, int]) -> None:
     it, port = link
     it.forward.set(garble_chance=1.0)
     assert await say(port, b"x" * 1000) != b"x" * 1000

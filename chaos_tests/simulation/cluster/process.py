@@ -15,7 +15,7 @@ from typing import Protocol
 from chaos_tests.simulation.clock import Clock, Event, ProcessRuntime
 from chaos_tests.simulation.corrections import Corrections
 from chaos_tests.simulation.disk import ProcessEnds, SimulatedDisk, SimulatedSyncer
-from chaos_tests.simulation.network import Network, SimulatedLinks
+from chaos_tests.simulation.network import Network, SimulatedConnections
 from chaos_tests.simulation.replica import SimulatedReplica
 from chaos_tests.simulation.result import ViolationError
 from cluster.consensus import ConsensusStartError, NodeInfo
@@ -23,7 +23,7 @@ from cluster.raft.core import RaftCore
 from cluster.raft.entries import CONFIGURATION
 from cluster.raft.messages import Message
 from cluster.raft.settings import RaftSettings
-from cluster.raft.transport.links import LinkEvents
+from cluster.raft.transport.interface import ConnectionEvents
 
 
 class CallerGoneError(Exception):
@@ -59,7 +59,7 @@ class Process:
         self.syncer: SimulatedSyncer | None = None
         self.core: RaftCore | None = None
         self.replica: SimulatedReplica | None = None
-        self.links: SimulatedLinks | None = None
+        self.connections: SimulatedConnections | None = None
         self.started_once = False
         self.damaged = False
         self.safe_index = 0  # what it held when the process ended
@@ -103,7 +103,7 @@ class Process:
                 settings,
                 self.disk,
                 runtime,
-                self._make_links,
+                self._make_connections,
                 replica,
                 world.corrections.open_journal,
             )
@@ -140,16 +140,16 @@ class Process:
                 "a change in the log is forgotten by a restart", f"{self.node_id} at index {changes[-1]}"
             )
 
-    def _make_links(self, events: LinkEvents) -> SimulatedLinks:
-        self.links = SimulatedLinks(self.world.network, self.node_id)
-        return self.links
+    def _make_connections(self, events: ConnectionEvents) -> SimulatedConnections:
+        self.connections = SimulatedConnections(self.world.network, self.node_id)
+        return self.connections
 
     def _gone(self) -> None:
         if self.runtime is not None:
             self.runtime.alive = False
         if self.syncer is not None:
             self.syncer.alive = False
-        self.core = self.runtime = self.syncer = self.links = None
+        self.core = self.runtime = self.syncer = self.connections = None
 
     def stop(self) -> None:
         """End the process as `kill -9` does. The kernel keeps what was written."""
@@ -182,7 +182,7 @@ class Process:
     # -- Endpoint
 
     def wants(self, node_id: str) -> bool:
-        return self.links is not None and node_id in self.links.wanted
+        return self.connections is not None and node_id in self.connections.wanted
 
     def knows(self, node_id: str) -> bool:
         return self.core is not None and self.core.membership.knows(node_id)

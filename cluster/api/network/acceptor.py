@@ -17,6 +17,8 @@ import traceback
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
+from cluster.api.tasks import cancel_and_wait
+
 T = TypeVar("T")
 
 # Of the event loop, so that other tasks run while many connections arrive.
@@ -133,13 +135,9 @@ class Acceptor:
 
     async def stop(self) -> None:
         """Accept nothing more, and cancel what is pending. The caller closes the listener."""
-        if self._accepting is not None:
-            self._accepting.cancel()
-            await asyncio.gather(self._accepting, return_exceptions=True)
+        await cancel_and_wait(self._accepting)
         await asyncio.sleep(0)  # lets each `receive` begin, and so close its socket
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     async def _accept(self, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()

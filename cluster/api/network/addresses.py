@@ -13,7 +13,7 @@ from typing import Final
 HELLO_PATH: Final = "/v1/hello"  # where a peer tells its id, without a token
 
 _ADDRESS: Final = re.compile(
-    r"(https?)://(?:([A-Za-z0-9._-]{1,253})|\[([0-9A-Fa-f:.]{2,45})\])(?::([0-9]{1,5}))?"
+    r"(?P<scheme>https?)://(?:(?P<host>[A-Za-z0-9._-]{1,253})|\[(?P<ipv6>[0-9A-Fa-f:.]{2,45})\])(?::(?P<port>[0-9]{1,5}))?"
 )
 
 
@@ -24,9 +24,9 @@ def host_and_port(address: str, *, is_encrypted: bool = True) -> tuple[str, int]
     """
     match = _ADDRESS.fullmatch(address)
     scheme, port = ("https", 443) if is_encrypted else ("http", 80)
-    if match is None or match[1] != scheme:
+    if match is None or match["scheme"] != scheme:
         raise ValueError(f"not an address like {scheme}://host:7300: {address[:300]!a}")
-    port = int(match[4] or port)
+    port = int(match["port"] or port)
     if not 0 < port < 1 << 16:
         raise ValueError(f"no port between 1 and 65535: {address[:300]!a}")
-    return match[2] or match[3], port
+    return match["host"] or match["ipv6"], port

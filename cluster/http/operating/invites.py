@@ -21,22 +21,23 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from cluster.service.sessions import secret_hash
 from state_machine.commands import CreateNodeInvite, EndNodeInvites, UseNodeInvite
-from state_machine.hints import command_line
 from state_machine.invites import InvitedNode, NodeInvite
 from state_machine.rules.node_invites import ASK_AGAIN, ENDED
 from state_machine.state.rows import group_link_id
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 
 async def invite_node(service: Service, request: Request) -> t.InviteAnswer:
     body: t.InviteBody = request.body
     secret, expires_ms = new_secret(), service.wall_ms() + body.valid_seconds * 1000
     with _authority(service) as authority:
-        text, raft = authority.invite_file(body, secret, expires_ms)
+        link = authority.tracker_link(body, secret)
+    assert link.raft is not None
     await service.write_idempotent(
-        await _creation(service, request, secret_hash(secret), expires_ms, (body.id, raft))
+        await _creation(service, request, secret_hash(secret), expires_ms, (body.id, link.raft))
     )
-    return t.InviteAnswer(invite=text)
+    return t.InviteAnswer(invite=str(link))
 
 
 async def create_tracker_link(service: Service, request: Request) -> t.TrackerLinkAnswer:

@@ -27,9 +27,9 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
-from state_machine.hints import command_line
 from state_machine.levels import OPERATORS_LEVEL
 from state_machine.state.rows import group_link_id
+from trimaran.hints import command_line
 
 log = logging.getLogger("cluster.operators")
 
@@ -171,7 +171,6 @@ async def create_operator(service: Service, request: Request) -> t.OperatorAnswe
 
 
 async def list_operators(service: Service, request: Request) -> t.OperatorsAnswer:
-    del request
     return t.OperatorsAnswer(
         operators=[
             t.OperatorView(

@@ -14,9 +14,9 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import AssignGroup, ChangePassword, DeleteUser, DisableUser, EnableUser, SetQuota
-from state_machine.hints import command_line
 from state_machine.limits import Quota
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 _USERS_PER_PAGE: Final = 1000
 

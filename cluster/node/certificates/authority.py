@@ -101,9 +101,6 @@ class ClusterAuthority(CertificateAuthority):
         except OSError as error:
             raise CertificateError(f"cannot read the private key {key}: {error.strerror}") from error
 
-    def _with_chain(self, issued: x509.Certificate) -> str:
-        return pem_of(issued) + self.chain_pem
-
     def save(self, certificate: Path, key: Path) -> None:
         write_durably(key, self.key_pem, mode=0o600)
         write_durably(certificate, self.pem.encode())
@@ -114,42 +111,39 @@ class ClusterAuthority(CertificateAuthority):
         """`hosts`: host names and IP addresses at which users and nodes dial this node."""
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(NODE_URI + node_id)]
         names.extend(_host_name(host) for host in dict.fromkeys(hosts))
-        return self._with_chain(
-            self.issue(
-                certificates.request_key(request_pem),
-                f"Trimaran node {node_id}",
-                names=names,
-                usages=(SERVER, CLIENT),
-                days=NODE_DAYS,
-                now=now or utc_now(),
-            )
+        issued = self.issue(
+            certificates.request_key(request_pem),
+            f"Trimaran node {node_id}",
+            names=names,
+            usages=(SERVER, CLIENT),
+            days=NODE_DAYS,
+            now=now or utc_now(),
         )
+        return pem_of(issued) + self.chain_pem
 
     def issue_operator(self, request_pem: str, name: str, *, now: datetime | None = None) -> str:
-        return self._with_chain(
-            self.issue(
-                certificates.request_key(request_pem),
-                f"Trimaran operator {name}",
-                names=[x509.UniformResourceIdentifier(OPERATOR_URI + name)],
-                usages=(CLIENT,),
-                days=OPERATOR_DAYS,
-                now=now or utc_now(),
-            )
+        issued = self.issue(
+            certificates.request_key(request_pem),
+            f"Trimaran operator {name}",
+            names=[x509.UniformResourceIdentifier(OPERATOR_URI + name)],
+            usages=(CLIENT,),
+            days=OPERATOR_DAYS,
+            now=now or utc_now(),
         )
+        return pem_of(issued) + self.chain_pem
 
     def issue_peer_authority(self, request_pem: str, node_id: str, *, now: datetime | None = None) -> str:
-        return self._with_chain(
-            self.issue(
-                certificates.request_key(request_pem),
-                f"Trimaran peers at {node_id}",
-                names=[],
-                usages=(SERVER, CLIENT),
-                days=PEER_AUTHORITY_DAYS,
-                now=now or utc_now(),
-                constraints=x509.BasicConstraints(ca=True, path_length=0),
-                forbidden=_NO_HOSTS,
-            )
+        issued = self.issue(
+            certificates.request_key(request_pem),
+            f"Trimaran peers at {node_id}",
+            names=[],
+            usages=(SERVER, CLIENT),
+            days=PEER_AUTHORITY_DAYS,
+            now=now or utc_now(),
+            constraints=x509.BasicConstraints(ca=True, path_length=0),
+            forbidden=_NO_HOSTS,
         )
+        return pem_of(issued) + self.chain_pem
 
 
 def load_cluster_authority(folder: DataFolder) -> ClusterAuthority:

@@ -18,6 +18,7 @@ from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
+from cluster.api.tasks import cancel_and_wait
 from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig, http_address, load_config, render
 from cluster.service.authority import AuthorityError
@@ -85,7 +86,7 @@ class CertificateRenewal:
         contexts: Sequence[ssl.SSLContext],
         on_renewed: Callable[[], None],
         *,
-        clock_error: Callable[[], str] = lambda: "",
+        clock_error: Callable[[], str | None] = lambda: None,
         now: Callable[[], datetime] = utc_now,
         check_seconds: float = CHECK_SECONDS,
     ) -> None:
@@ -103,9 +104,7 @@ class CertificateRenewal:
         self._task = asyncio.create_task(self._check_regularly(), name="trimaran renewal")
 
     async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _check_regularly(self) -> None:
         while True:

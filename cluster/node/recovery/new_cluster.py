@@ -33,9 +33,9 @@ from cluster.node.recovery.saved_state import SavedState, interrupted_recovery, 
 from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
-from state_machine.hints import command_line
 from state_machine.new_cluster import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
+from trimaran.hints import command_line
 
 ANSWER_SECONDS_MAX = 2.0
 _FIRST_INDEX = 2

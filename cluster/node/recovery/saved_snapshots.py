@@ -21,7 +21,7 @@ from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.node.recovery.sealed_key import seal
-from state_machine.hints import command_line
+from trimaran.hints import command_line
 
 SUFFIX = ".snapshot"
 
@@ -98,14 +98,14 @@ def find_snapshot(path: Path) -> Path:
     if not path.is_dir():
         return path
     try:
-        found = [(SnapshotFile(file).description, file) for file in path.iterdir() if file.suffix == SUFFIX]
+        found = {file: SnapshotFile(file).description for file in path.iterdir() if file.suffix == SUFFIX}
     except (SnapshotFileError, OSError) as error:
         raise SnapshotError(str(error)) from error
     if not found:
         raise SnapshotError(f"there is no snapshot in {path}")
-    found.sort(key=lambda each: _progress(each[0]))
-    newest_by_cluster = {about.cluster_id: (about.created_at_ms, file) for about, file in found}
-    return max(newest_by_cluster.values())[1]
+    oldest_first = sorted(found, key=lambda file: _progress(found[file]))
+    newest_by_cluster = {found[file].cluster_id: file for file in oldest_first}
+    return max(newest_by_cluster.values(), key=lambda file: (found[file].created_at_ms, file))
 
 
 def _progress(about: SnapshotDescription) -> tuple[int, int]:

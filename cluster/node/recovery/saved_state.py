@@ -21,8 +21,8 @@ from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.raft.recovery.stopped_folder import read_folder
 from cluster.raft.storage.journal_format import Identity
 from state_machine import codec
-from state_machine.hints import command_line
 from state_machine.machine import StateMachine
+from trimaran.hints import command_line
 
 
 class _DatedMachine(StateMachine):

@@ -20,7 +20,7 @@ class Elections:
         self._replication = replication
         self._settings = state.settings
         self._runtime = state.runtime
-        self._leader_contact_at = float("-inf")  # on a connection that still exists
+        self._leader_contact_at: float | None = None  # on a connection that still exists
         self._deadline = 0.0
         self._pre_vote_round = 0
         self._pre_votes: set[str] = set()
@@ -41,7 +41,7 @@ class Elections:
 
     def on_leader_disconnected(self) -> None:
         """Start a pre-vote soon. If the leader is alive, the others refuse it, and nothing changes."""
-        self._leader_contact_at = float("-inf")
+        self._leader_contact_at = None
         soon = self._runtime.now() + self._runtime.random.uniform(
             0.01, self._settings.lost_leader_seconds_max
         )
@@ -70,6 +70,7 @@ class Elections:
         up_to_date = (m.last_log_term, m.last_log_index) >= (state.last_term, state.last_index)
         has_leader = state.is_leader or (
             state.leader_id not in (None, node_id)
+            and self._leader_contact_at is not None
             and self._runtime.now() - self._leader_contact_at < self._settings.election_seconds_min
         )
         granted = m.term > state.term and up_to_date and not has_leader and not state.disk_full

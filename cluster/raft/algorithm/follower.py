@@ -9,8 +9,8 @@ from __future__ import annotations
 from cluster.raft.algorithm.elections import Elections
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.disk import DiskFullError
-from cluster.raft.messages import Ack, AppendEntries, Entry
-from state_machine.hints import command_line
+from cluster.raft.messages import Ack, AppendEntries, Entry, index_of
+from trimaran.hints import command_line
 
 
 class Follower:
@@ -45,10 +45,9 @@ class Follower:
             state.follow(node_id, m.term)
             self.reject(node_id, m.sent_at)
             return
-        previous, entries, verified = self._new_entries(m)
-        contradicts_commit = previous[0] < min(state.commit_index, state.last_index) and state.has_entry(
-            *previous
-        )
+        previous_index, previous_term, entries, verified = self._new_entries(m)
+        is_before_commit = previous_index < min(state.commit_index, state.last_index)
+        contradicts_commit = is_before_commit and state.has_entry(previous_index, previous_term)
         if (entries and contradicts_commit) or self._has_other_log(m):
             state.host.fatal(
                 f"This node has another log than the leader {node_id}, so one of the two was put back from an old copy. "
@@ -57,45 +56,45 @@ class Follower:
                 f"`{command_line('tracker inspect', 'DIR')}`, then `{command_line('tracker recover', data_dir='DIR')}`."
             )
             return
-        committed_before = state.commit_index
+        committed_before, commit_index = state.commit_index, min(m.commit_index, verified)
         try:
-            if state.append_entries(node_id, m.term, previous, entries, min(m.commit_index, verified)):
+            if state.append_entries(node_id, m.term, previous_index, previous_term, entries, commit_index):
                 self._acknowledge_when_durable(node_id, m, verified)
             else:
                 self.request_from_commit(node_id, m.sent_at)
         finally:
             # Also if the disk became full half-way: the entries that are in the log count.
             if entries:
-                state.host.on_log_changed(previous[0] + 1)
+                state.host.on_log_changed(previous_index + 1)
         if state.commit_index != committed_before:
             state.host.on_committed()
 
-    def _new_entries(self, m: AppendEntries) -> tuple[tuple[int, int], list[Entry], int]:
+    def _new_entries(self, m: AppendEntries) -> tuple[int, int, list[Entry], int]:
         """Leave out the entries that the log has already.
 
         PySyncObj deletes everything after the previous entry, even if it equals what the leader sent. A late message
         would delete acknowledged entries.
 
-        Returns the previous entry (index, term), the entries after it, and the index up to which log and leader agree
+        Returns index and term of the previous entry, the entries after it, and the index up to which log and leader agree
         once they are appended.
         """
-        log = self._state.journal
-        first, last = self._state.first_index, self._state.last_index
-        previous, entries = (m.previous_index, m.previous_term), m.entries
-        if previous[0] < first:  # everything up to the log's first entry is committed, hence equal
-            entries = [entry for entry in entries if entry[1] > first]
-            previous = (first, self._state.term_at(first))
-        verified = previous[0] + len(entries)
-        if self._state.has_entry(*previous):
+        state = self._state
+        first, last = state.first_index, state.last_index
+        previous_index, previous_term, entries = m.previous_index, m.previous_term, m.entries
+        if previous_index < first:  # everything up to the log's first entry is committed, hence equal
+            entries = [entry for entry in entries if index_of(entry) > first]
+            previous_index, previous_term = first, state.term_at(first)
+        verified = previous_index + len(entries)
+        if state.has_entry(previous_index, previous_term):
             equal = 0
             for _, index, term in entries:
-                if index > last or log[index - first][2] != term:
+                if index > last or state.term_at(index) != term:
                     break
                 equal += 1
             entries = entries[equal:]
-            end = previous[0] + equal if entries else last
-            previous = (end, self._state.term_at(end))
-        return previous, entries, verified
+            previous_index = previous_index + equal if entries else last
+            previous_term = state.term_at(previous_index)
+        return previous_index, previous_term, entries, verified
 
     def _has_other_log(self, m: AppendEntries) -> bool:
         """Whether an entry of the leader differs from this node's entry with the same index and term.

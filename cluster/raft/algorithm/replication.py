@@ -8,10 +8,11 @@ The follower's part is `follower.py`.
 from __future__ import annotations
 
 import logging
+import math
 
 from cluster.raft.algorithm.progress import Progress
 from cluster.raft.algorithm.state import RaftState
-from cluster.raft.messages import Ack, AppendEntries, Entry
+from cluster.raft.messages import Ack, AppendEntries, Entry, index_of
 
 log = logging.getLogger("cluster.raft")
 
@@ -23,7 +24,7 @@ class Replication:
         self._state = state
         self._settings = state.settings
         self._runtime = state.runtime
-        self._heartbeat_at = float("-inf")
+        self._heartbeat_at = -math.inf
         self._commit_notice_due = False
 
     def start_leading(self) -> None:
@@ -31,7 +32,7 @@ class Replication:
         state = self._state
         now = self._runtime.now()
         for node_id in state.others:
-            state.progress[node_id] = Progress(now, state.last_index)
+            state.progress[node_id] = Progress(next_index=state.last_index, since=now, contact_at=now)
         self._send_to_all()
         self._heartbeat_at = now
         self._sync_and_count()
@@ -58,21 +59,21 @@ class Replication:
     # -- quorum
 
     def quorum_contact_at(self) -> float:
-        """The latest time at which a majority, this leader included, was certainly reachable."""
+        """The latest time at which a majority, this leader included, was certainly reachable; -inf if there is none."""
         state = self._state
-        needed = (len(state.other_voters) + 1) // 2 + 1 - state.is_voter
-        if needed <= 0:
+        majority = (len(state.other_voters) + 1) // 2 + 1
+        followers_needed = majority - 1 if state.is_voter else majority
+        if not followers_needed:
             return self._runtime.now()
-        contacts = sorted(
-            (state.progress[node_id].contact_at for node_id in state.other_voters), reverse=True
-        )
-        return contacts[needed - 1] if len(contacts) >= needed else float("-inf")
+        contacts = sorted(state.progress[node_id].contact_at for node_id in state.other_voters)
+        return contacts[-followers_needed] if len(contacts) >= followers_needed else -math.inf
 
     def is_majority_full(self) -> bool:
         """Whether so many followers have a full disk that nothing can be committed now."""
         state = self._state
         full = sum(state.progress[node_id].disk_full for node_id in state.other_voters)
-        return full > 0 and full > (len(state.other_voters) + state.is_voter - 1) // 2
+        voters = len(state.other_voters) + int(state.is_voter)
+        return full > 0 and voters - full <= voters // 2
 
     # -- sending
 
@@ -86,8 +87,7 @@ class Replication:
             self._send(node_id, heartbeat=True)
 
     def on_disconnected(self, node_id: str) -> None:
-        progress = self._state.progress.get(node_id)
-        if progress is not None:
+        if (progress := self._state.progress.get(node_id)) is not None:
             progress.clear_in_flight()
 
     def _send_to_all(self, *, heartbeat: bool = False) -> None:
@@ -104,12 +104,12 @@ class Replication:
         if progress is None or not state.is_leader or not state.host.is_connected(node_id):
             return
         first, last = state.first_index, state.last_index
-        if progress.next_index <= first:
+        if progress.next_index <= first:  # the log no longer has the entries that it lacks
             state.host.send_snapshot(node_id)
             if heartbeat:
                 self._send_entries(node_id, progress, first, [])
             return
-        sent = False
+        has_sent = False
         while (
             progress.next_index <= last
             and len(progress.in_flight) < self._settings.unacknowledged_entries_max
@@ -118,11 +118,9 @@ class Replication:
             entries, size_bytes = self._entries_from(progress.next_index)
             if not self._send_entries(node_id, progress, progress.next_index - 1, entries):
                 return
-            last_sent = entries[-1][1]
-            progress.add_in_flight(last_sent, size_bytes)
-            progress.next_index = last_sent + 1
-            sent = True
-        if heartbeat and not sent:
+            progress.add_in_flight(index_of(entries[-1]), size_bytes)
+            has_sent = True
+        if heartbeat and not has_sent:
             self._send_entries(node_id, progress, progress.next_index - 1, [])
 
     def _entries_from(self, index: int) -> tuple[list[Entry], int]:
@@ -130,10 +128,10 @@ class Replication:
         start = index - self._state.first_index
         entries: list[Entry] = self._state.journal[start : start + self._settings.append_entries]
         size_bytes = 0
-        for count, entry in enumerate(entries):
-            size_bytes += len(entry[0])
+        for count, (command, _, _) in enumerate(entries, start=1):
+            size_bytes += len(command)
             if size_bytes >= self._settings.append_bytes:
-                return entries[: count + 1], size_bytes
+                return entries[:count], size_bytes
         return entries, size_bytes
 
     def _send_entries(
@@ -144,9 +142,15 @@ class Replication:
         previous_index = min(previous_index, state.last_index)
         quorum_age = now - self.quorum_contact_at()
         message = AppendEntries(
-            state.term, state.commit_index, previous_index, state.term_at(previous_index), entries, now,
-            quorum_age if quorum_age < 1e9 else -1.0, state.journal.hash_at(previous_index),
-        )  # fmt: skip
+            term=state.term,
+            commit_index=state.commit_index,
+            previous_index=previous_index,
+            previous_term=state.term_at(previous_index),
+            entries=entries,
+            sent_at=now,
+            quorum_age_seconds=quorum_age if math.isfinite(quorum_age) else -1.0,
+            previous_hash=state.journal.hash_at(previous_index),
+        )
         if not state.host.send(node_id, message):
             return False
         progress.commit_sent = state.commit_index
@@ -172,7 +176,7 @@ class Replication:
         progress.disk_full = m.disk_full
         progress.applied_index = m.applied_index
         if m.reset:
-            if m.sent_at < progress.reset_at:
+            if progress.reset_at is not None and m.sent_at < progress.reset_at:
                 return  # several messages in flight were refused for the same reason
             progress.reset_at = self._runtime.now()
             progress.next_index = max(m.next_index, progress.match_index + 1)
@@ -220,13 +224,13 @@ class Replication:
         state = self._state
         if state.stopped or not state.is_leader:
             return
-        positions = [state.progress[node_id].match_index for node_id in state.other_voters]
+        synced = [state.progress[node_id].match_index for node_id in state.other_voters]
         if state.is_voter:
-            positions.append(state.journal.synced_index)
-        if not positions:
+            synced.append(state.journal.synced_index)
+        if not synced:
             return
-        positions.sort()
-        index = min(positions[(len(positions) - 1) // 2], state.last_index)
+        majority = len(synced) // 2 + 1
+        index = min(sorted(synced)[-majority], state.last_index)
         if index > state.commit_index and state.term_at(index) == state.term:
             state.set_commit_index(index)
             state.host.on_committed()
@@ -234,21 +238,20 @@ class Replication:
 
     def _notify_followers_soon(self) -> None:
         """Tell the followers of a commit even if no entry follows, because their callers wait for it too."""
-        if self._commit_notice_due:
+        if not self._commit_notice_due:
+            self._commit_notice_due = True
+            # Two iterations of the event loop later: proposals that waited for this commit are appended in the next
+            # one, and their AppendEntries carry the commit index.
+            self._runtime.call_soon(self._notify_followers_in_next_iteration)
+
+    def _notify_followers_in_next_iteration(self) -> None:
+        self._runtime.call_soon(self._notify_followers)
+
+    def _notify_followers(self) -> None:
+        state = self._state
+        self._commit_notice_due = False
+        if state.stopped or not state.is_leader:
             return
-        self._commit_notice_due = True
-
-        def notify() -> None:
-            self._commit_notice_due = False
-            if self._state.stopped or not self._state.is_leader:
-                return
-            for node_id in self._state.others:
-                if self._state.progress[node_id].commit_sent < self._state.commit_index:
-                    self._send(node_id, heartbeat=True)
-
-        def notify_in_next_iteration() -> None:
-            self._runtime.call_soon(notify)
-
-        # Proposals that waited for this commit are appended in the next iteration of the event loop, and their
-        # AppendEntries carry the commit index.
-        self._runtime.call_soon(notify_in_next_iteration)
+        for node_id in state.others:
+            if state.progress[node_id].commit_sent < state.commit_index:
+                self._send(node_id, heartbeat=True)

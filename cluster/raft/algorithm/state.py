@@ -71,7 +71,7 @@ class RaftState(SyncObjAdapter):
         self.other_voters: tuple[str, ...] = ()  # sorted
         self.others: tuple[str, ...] = ()  # voters and learners, sorted
         self.progress: dict[str, Progress] = {}
-        self._notified: tuple[int, int, str | None] = (FOLLOWER, -1, None)
+        self._notified: tuple[int, int, str | None] | None = None  # role, term and leader
 
     @property
     def has_committed_in_term(self) -> bool:
@@ -103,9 +103,9 @@ class RaftState(SyncObjAdapter):
         self.other_voters = tuple(sorted(voter_ids - {self.node_id}))
         self.others = tuple(sorted((voter_ids | learner_ids) - {self.node_id}))
         self.set_other_voters(self.other_voters)
-        now = self.runtime.now()
+        now, next_index = self.runtime.now(), self.last_index + 1
         self.progress = {
-            node_id: self.progress.get(node_id) or Progress(now, self.last_index + 1)
+            node_id: self.progress.get(node_id) or Progress(next_index=next_index, since=now, contact_at=now)
             for node_id in self.others
         }
 

@@ -18,7 +18,7 @@ from pysyncobj.syncobj import SyncObj
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION
 
-from cluster.raft.messages import Entry
+from cluster.raft.messages import Entry, index_of
 from cluster.raft.storage.journal import Journal
 
 PYSYNCOBJ_VERSION = "0.3.17"
@@ -112,18 +112,20 @@ class SyncObjAdapter:
 
     @property
     def first_index(self) -> int:
-        return self.journal[0][1]
+        return index_of(self.journal[0])
 
     @property
     def last_index(self) -> int:
-        return self.journal[-1][1]
+        return index_of(self.journal[-1])
 
     @property
     def last_term(self) -> int:
-        return self.journal[-1][2]
+        _, _, term = self.journal[-1]
+        return term
 
     def term_at(self, index: int) -> int:
-        return self.journal[index - self.first_index][2]
+        _, _, term = self.journal[index - self.first_index]
+        return term
 
     def has_entry(self, index: int, term: int) -> bool:
         return self.first_index <= index <= self.last_index and self.term_at(index) == term
@@ -158,13 +160,14 @@ class SyncObjAdapter:
         self,
         leader_id: str,
         term: int,
-        previous: tuple[int, int],
+        previous_index: int,
+        previous_term: int,
         entries: list[Entry],
         commit_index: int,
     ) -> bool:
-        """Replace everything after the entry `previous` (index, term) by `entries`, and commit up to `commit_index`.
+        """Replace everything after the previous entry by `entries`, and commit up to `commit_index`.
 
-        Returns False, and changes nothing, if the log does not contain `previous`. Raises `DiskFullError`.
+        Returns False, and changes nothing, if the log does not contain the previous entry. Raises `DiskFullError`.
         """
         answer = self._receive(
             leader_id,
@@ -172,8 +175,8 @@ class SyncObjAdapter:
                 "type": "append_entries",
                 "term": term,
                 "commit_index": commit_index,
-                "prevLogIdx": previous[0],
-                "prevLogTerm": previous[1],
+                "prevLogIdx": previous_index,
+                "prevLogTerm": previous_term,
                 "entries": entries,
             },
         )

@@ -16,9 +16,6 @@ from cluster.raft.entries import Configuration, encode_configuration
 from cluster.raft.membership.leadership_transfer import LeadershipTransfer, OnOutcome
 from cluster.raft.membership.membership import Membership
 
-TRY_AGAIN = "try again in a moment"
-"""Part of every refusal that ends by itself within a second."""
-
 _LEADER_CHANGED = "Leadership changed meanwhile: the change may or may not have happened. Look at the status."
 _DEADLINE_PASSED = "The deadline passed: the change may or may not happen yet. Look at the status."
 
@@ -75,6 +72,9 @@ class MembershipChanges:
 
     def remove(self, node_id: str, due: float, on_outcome: OnOutcome) -> None:
         """Remove a voter or learner. Refused if the remaining voters could not form a majority."""
+        if (reason := self._reason_to_wait()) is not None:
+            on_outcome("busy", reason)
+            return
         current = self._membership.current
         refusal = self._reason_to_refuse()
         found = current.find(node_id)
@@ -105,12 +105,16 @@ class MembershipChanges:
             return "This node is not the leader."
         if state.disk_full:
             return "No room left on the leader's disk."
-        if not state.has_committed_in_term:
-            return f"The leader was only just elected; {TRY_AGAIN}."
         if self._membership.current_index > state.commit_index:
             return "Another change of the membership is not finished; try again when it is done."
+        return self._reason_to_wait()
+
+    def _reason_to_wait(self) -> str | None:
+        """Return a refusal that ends by itself within a second, or None. Earlier builds know it by its last words."""
+        if self._state.is_leader and not self._state.has_committed_in_term:
+            return "The leader was only just elected; try again in a moment."
         if self._transfer.is_running:
-            return f"Leadership is being handed over; {TRY_AGAIN}."
+            return "Leadership is being handed over; try again in a moment."
         return None
 
     def _append(self, configuration: Configuration) -> bool:

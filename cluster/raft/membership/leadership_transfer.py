@@ -15,7 +15,8 @@ from cluster.raft.messages import TimeoutNow
 OnOutcome: TypeAlias = Callable[[str, str], None]
 """Receives the outcome of an operator's request, and a message.
 
-The outcome is `done`, `refused` (nothing happened) or `unknown` (it may or may not have happened).
+The outcome is `done`, `refused` (nothing happened), `busy` (refused only for a moment) or `unknown` (it may or may
+not have happened).
 """
 
 
@@ -69,11 +70,11 @@ class LeadershipTransfer:
     def _best_successor(self) -> str | None:
         state = self._state
         candidates = [
-            (state.match_index(voter), voter)
+            voter
             for voter in state.other_voters
             if state.is_reachable(voter) and not state.progress[voter].disk_full
         ]
-        return max(candidates)[1] if candidates else None
+        return max(candidates, key=lambda voter: (state.match_index(voter), voter), default=None)
 
     def advance(self) -> None:
         """Tell the successor to start an election once it has the whole log."""

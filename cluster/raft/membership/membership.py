@@ -3,26 +3,32 @@
 `RaftCore` (`cluster/raft/core.py`) reports every change of the log to `Membership`. A configuration is in force as soon
 as it is in the log, whether or not it is committed (Raft thesis, 4.1). A restarted node therefore finds it there again.
 `Membership` also decides which nodes may connect, and tells removed nodes of their removal. `changes.py` writes new
-configurations, `member_links.py` keeps the connections.
+configurations, `member_connections.py` keeps the connections.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from cluster.consensus import NodeInfo
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.entries import CONFIGURATION, Configuration, decode_configuration, encode_configuration
-from cluster.raft.membership.member_links import MemberLinks
+from cluster.raft.membership.member_connections import MemberConnections
 from cluster.raft.messages import Introduction, Removed
-from cluster.raft.transport.links import Links
+from cluster.raft.transport.interface import Connections
+
+
+class _Logged(NamedTuple):
+    entry_index: int
+    configuration: Configuration
 
 
 class Membership:
     def __init__(
         self,
         state: RaftState,
-        links: Links,
+        connections: Connections,
         configuration: Configuration,
         index: int,
         on_removed: Callable[[str], None],
@@ -33,9 +39,9 @@ class Membership:
         """
         self._state = state
         self._on_removed = on_removed
-        self._links = MemberLinks(links, self._state)
-        self._configurations = [(index, configuration)]  # by the index of their entry
-        self._introduced: tuple[int, Configuration] = (0, Configuration(()))
+        self._connections = MemberConnections(connections, self._state)
+        self._configurations = [_Logged(index, configuration)]  # oldest first
+        self._introduced: _Logged | None = None  # the newest that another member has told
         self._notified: set[str] = set()  # removed nodes that this leader has told of their removal
         self.is_removed = False
 
@@ -44,18 +50,18 @@ class Membership:
     @property
     def current(self) -> Configuration:
         """The configuration in force."""
-        return self._configurations[-1][1]
+        return self._configurations[-1].configuration
 
     @property
     def current_index(self) -> int:
-        return self._configurations[-1][0]
+        return self._configurations[-1].entry_index
 
     def at(self, index: int) -> Configuration:
         """Return the configuration that was in force at `index`."""
         for start, configuration in reversed(self._configurations):
             if start <= index:
                 return configuration
-        return self._configurations[0][1]
+        return self._configurations[0].configuration
 
     def recover(self) -> None:
         """Put the latest configuration of the log in force after a restart."""
@@ -65,7 +71,7 @@ class Membership:
     def on_log_changed(self, index: int) -> None:
         """Follow the log, whose entries from `index` on were added or replaced."""
         before = self.current
-        while len(self._configurations) > 1 and self._configurations[-1][0] >= index:
+        while len(self._configurations) > 1 and self._configurations[-1].entry_index >= index:
             self._configurations.pop()
         self._read_log(index)
         if self.current is not before:
@@ -74,30 +80,28 @@ class Membership:
     def on_snapshot_installed(self, index: int, configuration: Configuration) -> None:
         """Replace the configurations up to `index` by the snapshot's. Later ones stay if they are still in the log."""
         last_index = self._state.last_index
-        later = [item for item in self._configurations if index < item[0] <= last_index]
-        self._configurations = [(index, configuration), *later]
+        later = [item for item in self._configurations if index < item.entry_index <= last_index]
+        self._configurations = [_Logged(index, configuration), *later]
         self._enforce()
 
     def _read_log(self, start: int) -> None:
         log = self._state.journal
         for command, index, _ in log[max(0, start - self._state.first_index) :]:
             if command[:1] == CONFIGURATION:
-                self._configurations.append((index, decode_configuration(command)))
+                self._configurations.append(_Logged(index, decode_configuration(command)))
 
     def _enforce(self) -> None:
         self._state.set_members(self.current.voters, self.current.learners)
-        self._update_links()
+        self._update_connections()
 
-    def _update_links(self) -> None:
+    def _update_connections(self) -> None:
         """Dial the members in force, at the newest addresses that this node has heard of."""
         members = self.current
-        index, introduced = self._introduced
-        if index > self.current_index:
-            for node in (*introduced.voters, *introduced.learners):
-                known = members.find(node.node_id)
-                if known is not None and known.key_fingerprint == node.key_fingerprint:
-                    members = members.with_address(node)
-        self._links.update(members)
+        for node in self._introduced_members():
+            known = members.find(node.node_id)
+            if known is not None and known.key_fingerprint == node.key_fingerprint:
+                members = members.with_address(node)
+        self._connections.update(members)
 
     # -- nodes that may connect
 
@@ -119,16 +123,22 @@ class Membership:
         Without this, a node that was away while members were added would refuse them all, even a new leader.
         And a node that was away while all nodes moved would never find the leader.
         """
-        if self.current.find(node_id) is not None and m.index > max(self.current_index, self._introduced[0]):
-            self._introduced = (m.index, decode_configuration(m.configuration))
-            self._update_links()
+        is_new = self._introduced is None or m.index > self._introduced.entry_index
+        if self.current.find(node_id) is not None and m.index > self.current_index and is_new:
+            self._introduced = _Logged(m.index, decode_configuration(m.configuration))
+            self._update_connections()
 
     def _may_connect(self) -> Iterator[NodeInfo]:
         current = self.current
-        yield from (*current.voters, *current.learners)
+        yield from current.members
         yield from current.removed  # to be told of their removal
-        if self._introduced[0] > self.current_index:
-            yield from (*self._introduced[1].voters, *self._introduced[1].learners)
+        yield from self._introduced_members()
+
+    def _introduced_members(self) -> tuple[NodeInfo, ...]:
+        """The members that another member has told, unless this node's log has caught up with that."""
+        if self._introduced is None or self._introduced.entry_index <= self.current_index:
+            return ()
+        return self._introduced.configuration.members
 
     def knows(self, node_id: str) -> bool:
         """Whether the node may connect."""

@@ -39,8 +39,8 @@ class SnapshotInstallation:
         self._on_installed = on_installed
         self._receiver: SnapshotReceiver | None = None  # while chunks are missing
         self._installing: SnapshotMeta | None = None  # once all chunks have arrived
-        self._leader_id = ""  # the sender of the latest chunk, which is told when the snapshot is installed
-        self._chunk_sent_at = 0.0
+        # Sender and time of the latest chunk. That is answered when the snapshot is installed.
+        self._latest_chunk: tuple[str, float] | None = None
         self._loader: StateLoader | None = None
         self._load_offset = 0
         self.installed = 0
@@ -59,7 +59,7 @@ class SnapshotInstallation:
             follower.request_from_commit(node_id, m.sent_at)
             return
         if self._installing is not None:
-            self._leader_id, self._chunk_sent_at = node_id, m.sent_at
+            self._latest_chunk = node_id, m.sent_at
             self._acknowledge(node_id, m, m.size_bytes if self._installing.index == m.index else 0)
             return
         meta = SnapshotMeta(
@@ -78,7 +78,7 @@ class SnapshotInstallation:
         if receiver.offset >= m.size_bytes:
             self._creation.suspend()
             self._installing, self._receiver = meta, None
-            self._leader_id, self._chunk_sent_at = node_id, m.sent_at
+            self._latest_chunk = node_id, m.sent_at
             receiver.finish(self._on_received)
 
     def _acknowledge(self, node_id: str, m: SnapshotChunk, offset: int) -> None:
@@ -142,7 +142,9 @@ class SnapshotInstallation:
         self._raft.install(meta.index, meta.term)
         self._creation.measure_log()
         self._on_installed(meta.index, meta.term, decode_snapshot_configuration(meta.config))
-        self._raft.follower.acknowledge(self._leader_id, meta.index, self._chunk_sent_at)
+        assert self._latest_chunk is not None
+        leader_id, sent_at = self._latest_chunk
+        self._raft.follower.acknowledge(leader_id, meta.index, sent_at)
         self._raft.apply_committed()
 
     def _end(self) -> None:

@@ -6,6 +6,8 @@ chunks, several of them in flight. The follower answers each with the offset it 
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.messages import SnapshotAck, SnapshotChunk
 from cluster.raft.storage.snapshot_format import SnapshotDamagedError, SnapshotMeta
@@ -15,28 +17,17 @@ _RESEND_SECONDS = 1.0
 _STALLED_SECONDS = 15.0
 
 
+@dataclass(slots=True, kw_only=True)
 class _Transfer:
     """The transfer of one snapshot to one follower."""
 
-    __slots__ = (
-        "acknowledged",
-        "acknowledged_at",
-        "highest_acknowledged",
-        "meta",
-        "next_offset",
-        "progress_at",
-        "resent_at",
-    )
-
-    def __init__(self, meta: SnapshotMeta, now: float) -> None:
-        self.meta = meta
-        self.next_offset = 0  # of the next chunk to send
-        # The follower has the bytes before this offset; goes back if the follower starts over.
-        self.acknowledged = 0
-        self.acknowledged_at = now  # when `acknowledged` changed
-        self.highest_acknowledged = 0
-        self.progress_at = now  # when `highest_acknowledged` changed
-        self.resent_at = now
+    meta: SnapshotMeta
+    next_offset: int = 0  # of the next chunk to send
+    acknowledged: int = 0  # the follower has the bytes before this offset; goes back if it starts over
+    acknowledged_at: float  # when `acknowledged` changed
+    highest_acknowledged: int = 0
+    progress_at: float  # when `highest_acknowledged` changed
+    resent_at: float
 
 
 class SnapshotSending:
@@ -63,7 +54,9 @@ class SnapshotSending:
             return
         transfer = self._transfers.get(node_id)
         if transfer is None or transfer.meta.index != meta.index:
-            self._transfers[node_id] = transfer = _Transfer(meta, self._runtime.now())
+            now = self._runtime.now()
+            transfer = _Transfer(meta=meta, acknowledged_at=now, progress_at=now, resent_at=now)
+            self._transfers[node_id] = transfer
             self.sent += 1
             self._send_chunks(node_id, transfer)
 

@@ -14,9 +14,10 @@ from typing import SupportsIndex, overload
 import pysyncobj.journal
 
 from cluster.raft.disk import Disk, DiskFullError
+from cluster.raft.messages import Entry, index_of
 from cluster.raft.runtime import Runtime
 from cluster.raft.storage import journal_recovery
-from cluster.raft.storage.journal_format import COMMAND_BYTES_MAX, SALT_BYTES, Entry, Identity
+from cluster.raft.storage.journal_format import COMMAND_BYTES_MAX, SALT_BYTES, Identity
 from cluster.raft.storage.journal_writer import SEGMENT_BYTES, JournalWriter
 from cluster.raft.storage.running_hash import RunningHash
 
@@ -89,12 +90,12 @@ class Journal(pysyncobj.journal.Journal):
     @property
     def first_index(self) -> int:
         """0 when the log is empty."""
-        return self._log[0][1] if self._log else 0
+        return index_of(self._log[0]) if self._log else 0
 
     @property
     def last_index(self) -> int:
         """0 when the log is empty."""
-        return self._log[-1][1] if self._log else 0
+        return index_of(self._log[-1]) if self._log else 0
 
     @property
     def next_index(self) -> int:
@@ -103,13 +104,14 @@ class Journal(pysyncobj.journal.Journal):
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`; None when the log does not hold that entry."""
-        if not self._log or not self._log[0][1] <= index <= self._log[-1][1]:
+        if not self._log or not self.first_index <= index <= self.last_index:
             return None
-        return self._log[index - self._log[0][1]][2]
+        _, _, term = self._log[index - self.first_index]
+        return term
 
     def hash_at(self, index: int) -> int:
         """Return the running hash up to the entry at `index`, which the log holds; 0 if it is not known."""
-        return self._hash.at(index - self._log[0][1])
+        return self._hash.at(index - self.first_index)
 
     # --- changing ---------------------------------------------------------------------------------------------
 
@@ -136,7 +138,7 @@ class Journal(pysyncobj.journal.Journal):
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         """Remove the entry at place `entryFrom` and all after it."""
         if entryFrom < len(self._log):
-            self.writer.record_cut(self._log[entryFrom][1])
+            self.writer.record_cut(index_of(self._log[entryFrom]))
             del self._log[entryFrom:]
             self._hash.cut(entryFrom)
 
@@ -145,7 +147,7 @@ class Journal(pysyncobj.journal.Journal):
         del self._log[:entryTo]
         self._hash.drop(entryTo)
         if self._log:
-            self.writer.remove_segments(self._log[0][1])
+            self.writer.remove_segments(self.first_index)
 
     def compact_to(self, index: int, keep_tail_bytes: int = 0) -> None:
         """Remove entries that a snapshot up to `index` covers.
@@ -155,9 +157,9 @@ class Journal(pysyncobj.journal.Journal):
         """
         self.writer.remove_segments(index, keep_tail_bytes)
         first = self.writer.first_stored_index
-        if first and self._log and self._log[0][1] < first:
-            self._hash.drop(first - self._log[0][1])
-            del self._log[: first - self._log[0][1]]
+        if first and self._log and self.first_index < first:
+            self._hash.drop(first - self.first_index)
+            del self._log[: first - self.first_index]
 
     def reset_to(self, index: int, term: int) -> None:
         """Begin the log at (index, term), the end of a snapshot that is safe on disk.
@@ -166,7 +168,7 @@ class Journal(pysyncobj.journal.Journal):
         the log becomes that one entry, with an empty command.
         """
         if self.term_at(index) == term:
-            self.deleteEntriesTo(index - self._log[0][1])
+            self.deleteEntriesTo(index - self.first_index)
             return
         self.writer.record_reset(index, term)
         self._log[:] = [(b"", index, term)]

@@ -31,6 +31,7 @@ from zlib import crc32
 
 import msgspec
 
+from cluster.raft.messages import Entry, index_of
 from cluster.raft.storage.checked_block import BlockInvalidError, decode_block, encode_block
 
 FORMAT = 1
@@ -55,8 +56,6 @@ ENTRY_PAYLOAD = struct.Struct("<QQ")
 _TERM_PAYLOAD = struct.Struct("<QB")
 _CUT_PAYLOAD = struct.Struct("<Q")
 _MARK_PAYLOAD = struct.Struct("<8sQQ")
-
-Entry = tuple[bytes, int, int]
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -161,12 +160,6 @@ def _record(kind: int, payload: bytes, seed: int) -> tuple[bytes, int]:
     return CRC.pack(crc) + rest, crc
 
 
-def encode_entry(entry: Entry, seed: int) -> tuple[bytes, int]:
-    """Return the record, and the checksum that seeds the next one. `JournalWriter.record_entry` has the same inline."""
-    command, index, term = entry
-    return _record(ENTRY, ENTRY_PAYLOAD.pack(index, term) + command, seed)
-
-
 def encode_term(term: int, voted_for: str | None, seed: int) -> tuple[bytes, int]:
     name = (voted_for or "").encode()
     return _record(TERM, _TERM_PAYLOAD.pack(term, voted_for is not None) + name, seed)
@@ -182,7 +175,8 @@ def encode_reset(index: int, term: int, seed: int) -> tuple[bytes, int]:
 
 def encode_mark(salt: bytes, position: int, commit_hint: int) -> bytes:
     """`position`: of the batch's first record."""
-    return _record(MARK, _MARK_PAYLOAD.pack(salt, position, commit_hint), 0)[0]
+    record, _ = _record(MARK, _MARK_PAYLOAD.pack(salt, position, commit_hint), 0)
+    return record
 
 
 def highest_mark(data: bytes, start: int, salt: bytes) -> int:
@@ -195,7 +189,8 @@ def highest_mark(data: bytes, start: int, salt: bytes) -> int:
         if begin >= start and end <= len(data):
             crc, length, kind = FRAME.unpack_from(data, begin)
             if kind == MARK and length == _MARK_PAYLOAD.size and crc32(data[begin + CRC.size : end]) == crc:
-                highest = max(highest, _MARK_PAYLOAD.unpack_from(data, at)[1])
+                _, position, _ = _MARK_PAYLOAD.unpack_from(data, at)
+                highest = max(highest, position)
         at = data.find(salt, at + 1)
     return highest
 
@@ -249,7 +244,7 @@ class Replay:
             append((body[21:], index, term))
             checksum, next_index, at = crc, index + 1, following
         if len(log) > count:
-            segment.entries.extend(log[count][1], log[-1][1])
+            segment.entries.extend(index_of(log[count]), index_of(log[-1]))
             self.position += len(log) - count
             self.checksum, self.next_index = checksum, next_index
         return at
@@ -297,8 +292,8 @@ class Replay:
     def _cut(self, index: int, segments: list[Segment]) -> None:
         for segment in segments:
             segment.entries.cut(index)
-        if index == 0 or not self.log or index <= self.log[0][1]:
+        if index == 0 or not self.log or index <= index_of(self.log[0]):
             self.log.clear()
         else:
-            del self.log[index - self.log[0][1] :]
+            del self.log[index - index_of(self.log[0]) :]
         self.next_index = index

@@ -19,6 +19,7 @@ import itertools
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import NamedTuple
 from zlib import crc32
 
 from cluster.raft.disk import Disk, DiskFullError, File
@@ -60,6 +61,11 @@ class _Batch:
     header: SegmentHeader | None  # set when the batch begins a new segment
     on_disk: bool = False  # set on the sync thread, like `seconds`
     seconds: float = 0.0  # that writing and syncing took
+
+
+class _Removable(NamedTuple):
+    position: int  # that must be synced first
+    segment_name: str
 
 
 class JournalWriter:
@@ -109,9 +115,7 @@ class JournalWriter:
         self._is_writing = False
         self._is_sealed = False  # whether a mark follows the last record
         self._last_cut = 0  # position of the last record that removed entries
-        self._removable: deque[tuple[int, str]] = (
-            deque()
-        )  # (position, segment's name): remove it once that is synced
+        self._removable: deque[_Removable] = deque()
         # Heap of (position, number, callback).
         self._callbacks: list[tuple[int, int, Callable[[], None]]] = []
         self._callback_numbers = itertools.count()
@@ -121,7 +125,7 @@ class JournalWriter:
     # --- records ----------------------------------------------------------------------------------------------
 
     def record_entry(self, command: bytes, index: int, term: int) -> None:
-        # This is `journal_format.encode_entry`, inline: the one hot path of the journal.
+        # Encoded here, not in `journal_format.py`: this is the one hot path of the journal.
         rest = ENTRY_REST.pack(len(command) + ENTRY_PAYLOAD.size, ENTRY, index, term)
         self._checksum = checksum = crc32(command, crc32(rest, self._checksum))
         buffer = self._buffer
@@ -229,7 +233,7 @@ class JournalWriter:
 
     def _next_batch(self) -> _Batch:
         """Take the buffer as a batch, in a new segment when the last one is large enough."""
-        position = self._buffer_start[0]
+        position, *_ = self._buffer_start
         # Only what is on the disk and still in the log: the hint must hold even if this batch is torn.
         commit_hint = min(self.commit_hint, self.synced_index)
         header = None
@@ -295,8 +299,12 @@ class JournalWriter:
         if self._buffer:
             self._begin_batch()
         self._remove_files()
-        while self._callbacks and self._callbacks[0][0] <= self.synced_position:
-            heapq.heappop(self._callbacks)[2]()
+        while self._callbacks:
+            position, _, callback = self._callbacks[0]
+            if position > self.synced_position:
+                break
+            heapq.heappop(self._callbacks)
+            callback()
 
     def _set_disk_full(self, full: bool) -> None:
         if full != self.disk_full:
@@ -343,14 +351,14 @@ class JournalWriter:
             return
         # In a queue, oldest first: after a crash the remaining segments must still be consecutive.
         for segment in self._segments[:count]:
-            self._removable.append((self._last_cut, segment_name(segment.number)))
+            self._removable.append(_Removable(self._last_cut, segment_name(segment.number)))
         del self._segments[:count]
         self._remove_files()
 
     def _remove_files(self) -> None:
         names = []
-        while self._removable and self._removable[0][0] <= self.synced_position:
-            names.append(self._removable.popleft()[1])
+        while self._removable and self._removable[0].position <= self.synced_position:
+            names.append(self._removable.popleft().segment_name)
         if not names:
             return
 

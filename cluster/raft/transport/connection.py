@@ -63,8 +63,8 @@ class ConnectionOwner(Protocol):
 
     def welcome(self) -> Welcome: ...
 
-    def check_hello(self, hello: Hello, fingerprint: str) -> tuple[str, str]:
-        """Return the reason to refuse the other node, or "", and its id."""
+    def reason_to_refuse(self, hello: Hello, fingerprint: str) -> str | None:
+        """Return None if the other node is the one that it claims to be, and may connect."""
 
     def established(self, connection: Connection, held: list[int] | None) -> None:
         """The greeting is complete. `held` are the numbers of the dialling node's other connections; None if this node
@@ -79,7 +79,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, owner: ConnectionOwner, dialled: NodeInfo | None) -> None:
         self.owner = owner
         self.dialled = dialled
-        self.node_id = ""  # set when the greeting is complete
+        self.node_id: str | None = None  # set when the greeting is complete
         self.number = 0  # a random number that the dialling node chose
         self.fingerprint = ""
         loop = asyncio.get_running_loop()
@@ -92,16 +92,16 @@ class Connection(asyncio.Protocol):
         self._reader = FrameReader(GREETING_BYTES_MAX if dialled is None else FRAME_BYTES_MAX)
         self._queue: deque[bytes | bytearray] = deque()
         self._queued_bytes = 0
-        self._paused = False
-        self._scheduled = False
-        self._over = False
+        self._is_paused = False
+        self._is_scheduled = False
+        self._has_ended = False
 
     # -- calls of asyncio
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        if self._over:
+        if self._has_ended:
             transport.abort()
             return
         try:
@@ -117,9 +117,9 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             for body in self._reader.feed(data):
-                if self._over:
+                if self._has_ended:
                     return
-                if self.node_id:
+                if self.node_id is not None:
                     self.owner.deliver(self.node_id, decode_message(body))
                 else:
                     self._greeting(body)
@@ -127,10 +127,10 @@ class Connection(asyncio.Protocol):
             self.end(str(error))
 
     def pause_writing(self) -> None:
-        self._paused = True
+        self._is_paused = True
 
     def resume_writing(self) -> None:
-        self._paused = False
+        self._is_paused = False
         self._flush()
 
     def eof_received(self) -> bool:
@@ -148,15 +148,15 @@ class Connection(asyncio.Protocol):
         self._queued_bytes += len(frame)
         if self._queued_bytes > self.owner.limits.queue_bytes_max:
             self._loop.call_soon(self.end, "the other node reads too slowly")
-        elif not self._scheduled and not self._paused:
-            self._scheduled = True
+        elif not self._is_scheduled and not self._is_paused:
+            self._is_scheduled = True
             self._loop.call_soon(self._flush)
 
     def end(self, reason: str, *, send_queued: bool = False) -> None:
         """Close the connection, and tell the transport. With `send_queued`, send the queued messages first."""
-        if self._over:
+        if self._has_ended:
             return
-        self._over = True
+        self._has_ended = True
         if self._transport is None:
             if not self.closed.done():
                 self.closed.set_result(None)
@@ -190,15 +190,14 @@ class Connection(asyncio.Protocol):
             return
         if not isinstance(greeting, Hello):
             raise FrameError("the greeting is missing")
-        reason, node_id = self.owner.check_hello(greeting, self.fingerprint)
-        if reason:
+        if reason := self.owner.reason_to_refuse(greeting, self.fingerprint):
             self._write_now(Refused(reason))
             self.end(reason, send_queued=True)
             return
         self._write_now(self.owner.welcome())
         self._reader.bytes_max = FRAME_BYTES_MAX
         self.number = greeting.connection
-        self._established(node_id, greeting.held)
+        self._established(greeting.node_id, greeting.held)
 
     def _established(self, node_id: str, held: list[int] | None) -> None:
         self.node_id = node_id
@@ -211,9 +210,9 @@ class Connection(asyncio.Protocol):
         self._transport.write(encode(greeting))
 
     def _flush(self) -> None:
-        self._scheduled = False
+        self._is_scheduled = False
         queue, transport = self._queue, self._transport
-        while queue and not self._paused and not self._over and transport is not None:
+        while queue and not self._is_paused and not self._has_ended and transport is not None:
             first = queue.popleft()
             size = len(first)
             if queue:

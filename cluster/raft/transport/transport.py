@@ -1,13 +1,13 @@
 """The connections of one node to the others: listening, dialling, and authentication.
 
-`RaftNode` (`cluster/raft/node.py`) opens it, and `RaftCore` sends through it. `Transport` implements `Links` on TCP and
+`RaftNode` (`cluster/raft/node.py`) opens it, and `RaftCore` sends through it. It implements `Connections` on TCP and
 TLS. `connection.py` owns a single connection, `codec.py` the bytes.
 
 - Connecting: a node dials every node that it was told to (`dial`) while it has no connection to it. One connection
   carries messages in both directions. If two nodes dial each other at once, both connections stay, and each node sends
   on its first. After a break the node dials again at once, then after 50 to 500 ms.
 - Authentication: the other node needs a certificate of the cluster's CA, whose key belongs to a member
-  (`LinkEvents.authorize`) and, when dialling, to the dialled node. Without TLS (`--insecure`) the greeting is believed.
+  (`ConnectionEvents.authorize`) and, when dialling, to the dialled node. Without TLS (`--insecure`) the greeting is believed.
 - Protection: an incoming connection is *pending* until its greeting is complete. Time, size and number of pending
   connections are limited (`cluster/api/network/acceptor.py`).
 - Delivery: messages arrive in order, at most once. If the other node reads too slowly, the connection is closed. The
@@ -30,7 +30,7 @@ from cluster.consensus import AddressTakenError, NodeInfo
 from cluster.raft.messages import Message
 from cluster.raft.transport.codec import PROTOCOL, FrameError, Hello, Welcome, encode
 from cluster.raft.transport.connection import Connection, TransportLimits, connect, prepare
-from cluster.raft.transport.links import LinkEvents
+from cluster.raft.transport.interface import ConnectionEvents
 
 log = logging.getLogger("cluster.raft.transport")
 
@@ -46,7 +46,7 @@ class _RemoteNode:
         self.disconnected.set()
         self.retry_now = asyncio.Event()  # ends the pause before the next attempt
         self.task: asyncio.Task[None] | None = None
-        self.last_failure = ""
+        self.last_failure: str | None = None
 
 
 class Transport:
@@ -54,7 +54,7 @@ class Transport:
 
     def __init__(
         self,
-        events: LinkEvents,
+        events: ConnectionEvents,
         *,
         node_id: str,
         cluster_id: str,
@@ -183,26 +183,27 @@ class Transport:
         if self._client_tls is not None and fingerprint != node.key_fingerprint:
             raise FrameError(f"the node at this address does not have the key of node {node.node_id}")
 
-    def check_hello(self, hello: Hello, fingerprint: str) -> tuple[str, str]:
+    def reason_to_refuse(self, hello: Hello, fingerprint: str) -> str | None:
         if hello.protocol != PROTOCOL:
-            return f"node {self.node_id} speaks protocol {PROTOCOL}, not {hello.protocol}", ""
+            return f"node {self.node_id} speaks protocol {PROTOCOL}, not {hello.protocol}"
         if hello.cluster_id != self.cluster_id:
-            return f"node {self.node_id} belongs to another cluster", ""
+            return f"node {self.node_id} belongs to another cluster"
         if hello.dialled != self.node_id:
-            return f"this is node {self.node_id}", ""
+            return f"this is node {self.node_id}"
         node_id = hello.node_id if self._server_tls is None else self._events.authorize(fingerprint)
         if not node_id or node_id != hello.node_id or node_id == self.node_id:
-            return f"node {self.node_id} knows no node {hello.node_id[:64]!r} with that key", ""
-        return "", node_id
+            return f"node {self.node_id} knows no node {hello.node_id[:64]!r} with that key"
+        return None
 
     def established(self, connection: Connection, held: list[int] | None) -> None:
+        assert connection.node_id is not None
         remote = self._remote_node(connection.node_id)
         stale = [] if held is None else [other for other in remote.connections if other.number not in held]
         remote.connections.append(connection)
         remote.disconnected.clear()
-        remote.last_failure = ""
+        remote.last_failure = None
         if len(remote.connections) == 1:
-            log.info("link up: %s", remote.node_id)
+            log.info("connection up: %s", remote.node_id)
             self._events.on_connected(remote.node_id)
         for other in stale:
             other.end("the node connected anew")
@@ -211,7 +212,7 @@ class Transport:
         self._events.on_message(node_id, message)
 
     def ended(self, connection: Connection, reason: str) -> None:
-        remote = self._remote_nodes.get(connection.node_id)
+        remote = None if connection.node_id is None else self._remote_nodes.get(connection.node_id)
         if remote is None or connection not in remote.connections:
             return
         was_sending = remote.connections[0] is connection
@@ -221,7 +222,7 @@ class Transport:
             if remote.info is None:
                 self._remote_nodes.pop(remote.node_id, None)
         if was_sending:
-            log.info("link down: %s, %s", remote.node_id, reason)
+            log.info("connection down: %s, %s", remote.node_id, reason)
             self._events.on_disconnected(remote.node_id)
             if remote.connections:
                 self._events.on_connected(remote.node_id)
@@ -247,7 +248,7 @@ class Transport:
                 reason = str(error) or type(error).__name__
                 if reason != remote.last_failure:
                     remote.last_failure = reason
-                    log.info("link attempt failed: %s, %s, %s", remote.node_id, node.raft, reason)
+                    log.info("connection attempt failed: %s, %s, %s", remote.node_id, node.raft, reason)
             else:
                 begun = loop.time()
                 await remote.disconnected.wait()
@@ -311,10 +312,10 @@ class Transport:
                 await asyncio.shield(connection.greeted)
         except (OSError, TimeoutError, FrameError) as error:
             log.debug("incoming connection refused: %s, %s", address, str(error) or type(error).__name__)
-            if not connection.node_id:
+            if connection.node_id is None:
                 connection.end("no greeting in time")
         except asyncio.CancelledError:
-            if not connection.node_id:  # not if the greeting was completed just before
+            if connection.node_id is None:  # not if the greeting was completed just before
                 connection.end("too many pending connections")
             raise
         finally:

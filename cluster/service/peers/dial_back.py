@@ -20,6 +20,7 @@ from typing import Final, TypeAlias
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
+from cluster.api.certificates import DATE_ERRORS
 from cluster.api.network.acceptor import network_of
 from cluster.api.network.addresses import HELLO_PATH, host_and_port
 from cluster.service.problems import ProblemError
@@ -28,7 +29,6 @@ SECONDS: Final = 3.0  # that a failed check takes
 RUNNING_MAX: Final = 64
 RUNNING_PER_NETWORK_MAX: Final = 8
 _ANSWER_BYTES_MAX: Final = 8 << 10
-_X509_DATE_ERRORS: Final = (9, 10)  # of OpenSSL: not yet valid, and expired
 
 NO_ANSWER: Final = "this peer does not answer there; a firewall or a router may block the port"
 OTHER_PEER: Final = "another peer answers there"
@@ -76,10 +76,9 @@ class DialBack:
                 if await _says_hello(peer_id, target, port, context):
                     return t.AddressCheck(address=address, result="reached")
         except ssl.SSLCertVerificationError as error:
-            code = getattr(
-                error, "verify_code", 0
-            )  # 0: the certificate is valid, but belongs to another peer
-            if code in _X509_DATE_ERRORS:
+            # 0: the certificate is valid, but belongs to another peer.
+            code = getattr(error, "verify_code", 0)
+            if code in DATE_ERRORS:
                 reason = WRONG_DATES
             elif not code:
                 reason = OTHER_PEER

@@ -17,6 +17,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
+from msgspec import Struct
+
 from state_machine.commands import ExpirePeers, RenewPeers
 
 PEERS_PER_COMMAND_MAX: Final = 8_192
@@ -50,6 +52,11 @@ class Renewals:
                 return
 
 
+class _Seen(Struct, frozen=True, gc=False):
+    counter: int
+    since: float
+
+
 class LeaseTimer:
     """Measures how long each peer's counter has been the same. The caller gives the time.
 
@@ -59,9 +66,8 @@ class LeaseTimer:
     def __init__(self, lease_seconds: float) -> None:
         self._lease_seconds = lease_seconds
         self.elections = 0
-        # By part: the number of elections when it was last observed, and (counter, time when it was first seen) by
-        # peer.
-        self._seen: dict[int, tuple[int, dict[str, tuple[int, float]]]] = {}
+        # By part: the number of elections when it was last observed, and its counters by peer.
+        self._seen: dict[int, tuple[int, dict[str, _Seen]]] = {}
 
     def __len__(self) -> int:
         return sum(len(seen) for election, seen in self._seen.values() if election == self.elections)
@@ -77,16 +83,16 @@ class LeaseTimer:
         election, before = self._seen.get(part, (0, {}))
         if election != self.elections:
             before = {}
-        after: dict[str, tuple[int, float]] = {}
+        after: dict[str, _Seen] = {}
         silent: list[tuple[str, int]] = []
         latest = now - self._lease_seconds
         for peer_id, counter in counters:
             known = before.get(peer_id)
-            if known is None or known[0] != counter:
-                after[peer_id] = (counter, now)
+            if known is None or known.counter != counter:
+                after[peer_id] = _Seen(counter, now)
             else:
                 after[peer_id] = known
-                if known[1] <= latest:
+                if known.since <= latest:
                     silent.append((peer_id, counter))
         self._seen[part] = (self.elections, after)
         return silent

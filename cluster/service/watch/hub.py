@@ -123,9 +123,8 @@ class WatchHub:
         self._by_user: dict[str, set[Watcher]] = {}
         self._ending: set[Sink] = set()  # of streams that this hub has ended, until they are closed
         self._unsent_bytes = 0  # at most so many bytes wait in all sinks; `_limit_unsent` counts again
-        self.delivered = 0
         self.cuts: dict[str, int] = dict.fromkeys(_HINTS, 0)
-        self._on_revision: Callable[[], None] | None = None
+        self._on_revision: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self._watchers)
@@ -142,7 +141,7 @@ class WatchHub:
         """Return how many events `add` would look at for a stream from that revision. Raises `HistoryGoneError`."""
         return sum(len(change.events) for change in self._history.after(revision))
 
-    def on_revision_change(self, callback: Callable[[], None] | None) -> None:
+    def on_revision_change(self, callback: Callable[[], None]) -> None:
         """Call `callback` after each new revision."""
         self._on_revision = callback
 
@@ -160,14 +159,12 @@ class WatchHub:
                     "the events of revision %s could not be delivered; all streams end", change.revision
                 )
                 self._forget_history()
-        if self._on_revision is not None:
-            self._on_revision()
+        self._on_revision()
 
     def restored(self) -> None:
         """End all streams, because a snapshot has replaced the state, and the events in between are not known."""
         self._forget_history()
-        if self._on_revision is not None:
-            self._on_revision()
+        self._on_revision()
 
     def _forget_history(self) -> None:
         self._history = WatchHistory(self._settings, self._machine.revision)
@@ -254,18 +251,18 @@ class WatchHub:
 
     def _limit_unsent(self) -> None:
         """Count the unsent bytes of all streams. Above the limit, close those with the most, down to half the limit."""
-        unsent = [(watcher.sink.queued_bytes(), watcher.sink, watcher) for watcher in self._watchers]
-        ending = [(sink.queued_bytes(), sink, None) for sink in self._ending]
-        self._unsent_bytes = sum(size for size, _, _ in (*unsent, *ending))
+        watchers = {watcher.sink: watcher for watcher in self._watchers}
+        sizes = {sink: sink.queued_bytes() for sink in (*watchers, *self._ending)}
+        self._unsent_bytes = sum(sizes.values())
         if self._unsent_bytes <= self._settings.watch_unsent_bytes_max:
             return
-        for size, sink, watcher in sorted([*unsent, *ending], key=lambda each: each[0], reverse=True):
-            if watcher is not None:
+        for sink in sorted(sizes, key=lambda sink: sizes[sink], reverse=True):
+            if (watcher := watchers.get(sink)) is not None:
                 self.remove(watcher)
                 self.cuts["slow"] += 1
             sink.end()
             sink.abort()
-            self._unsent_bytes -= size
+            self._unsent_bytes -= sizes[sink]
             if self._unsent_bytes <= self._settings.watch_unsent_bytes_max // 2:
                 return
 
@@ -340,7 +337,6 @@ class WatchHub:
                 self.cut(watcher, "history-lost")
                 continue
             watcher.revision = change.revision
-            self.delivered += 1
             self._count_unsent(len(data))
         for event in change.events:
             if event.type in ("user.sessions_voided", "session.revoked"):

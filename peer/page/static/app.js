@@ -2,10 +2,10 @@
 // All that is shown comes from the documents that the peer sends; see __init__.py beside this folder.
 
 import { html, render, useEffect, useMemo, useRef, useState } from "/preact.js";
-import { enter, follow } from "/peer.js";
+import { act, enter, follow } from "/peer.js";
 import { Group } from "/group.js";
 import { NewGroup, Settings, Trackers, Transfers } from "/views.js";
-import { Icon, Speeds, Trouble, clock } from "/parts.js";
+import { Icon, Speeds, Trouble, time, useAction } from "/parts.js";
 
 const documents = new Map(); // by key, such as "file/boats/hull.iso"
 const NOTHING = { down: 0, up: 0 };
@@ -39,6 +39,13 @@ function usePlace() {
 
 const Message = ({ title, children }) => html`<div class="alone"><img src="/icon.svg" alt="" width="48" height="48"/><h1>${title}</h1>${children}</div>`;
 
+/** A group of another cluster is shown by the page of that cluster's peer. */
+function Elsewhere({ home, group }) {
+  const [, error, run] = useAction();
+  useEffect(() => { run(async () => location.replace(`${await act("page.open_cluster", { home })}/group/${encodeURIComponent(group)}`)); }, []);
+  return html`<main><div class="title"><h2>${group}</h2></div>${error ? html`<${Trouble} error=${error}/>` : html`<p class="quiet" role="status">Opening…</p>`}</main>`;
+}
+
 function App({ refusal }) {
   const [line, setLine] = useState("opening"), [version, setVersion] = useState(0);
   const place = usePlace(), last = useRef(""); // the last group that was shown
@@ -70,6 +77,7 @@ function App({ refusal }) {
 
   const me = (account && account.user) || "", groups = below("group/");
   const names = [...new Set([...groups.keys(), ...[...rows.values()].filter((row) => !account || account.error).map((row) => row.group)])].sort();
+  const elsewhere = [...below("elsewhere/")].flatMap(([home, there]) => there.map((group) => ({ home, group })));
   const [kind, name] = [place.split("/")[0], place.split("/").slice(1).join("/")];
   const shown = kind === "group" ? name : kind ? "" : last.current || names[0] || "";
   if (groups.has(shown)) last.current = shown;
@@ -77,11 +85,13 @@ function App({ refusal }) {
   const link = (to, text, icon, count) => html`<a href=${`#/${to}`} aria-current=${to === place || (shown && to === `group/${shown}`) ? "page" : null}>
     ${icon && html`<${Icon} name=${icon}/>`}<span class="grow">${text}</span>${count > 0 && html`<span class="badge" aria-label=${`${count} to answer`}>${count}</span>`}</a>`;
   const view = () => {
+    const other = elsewhere.find(({ home, group }) => place === `elsewhere/${group}/${home}` || (place === `group/${group}` && !groups.has(group)));
+    if (other && account) return html`<${Elsewhere} key=${place} ...${other}/>`;
     if (kind === "transfers") return html`<${Transfers} rows=${[...below("transfer/").values()]} files=${files} problems=${below("problem/")} me=${me}/>`;
     if (kind === "trackers") return html`<${Trackers} trackers=${trackers}/>`;
     if (kind === "settings") return html`<${Settings} limits=${documents.get("limits") || {}} me=${me}
       reachability=${([...rows.values()][0] || {}).reachability}/>`;
-    if (kind === "new" || !shown) return html`<${NewGroup} isFirst=${!names.length} onDone=${(group) => { location.hash = `#/group/${encodeURIComponent(group)}`; }}/>`;
+    if (kind === "new" || !shown) return html`<${NewGroup} isFirst=${!names.length} me=${me} onDone=${(group) => { location.hash = `#/group/${encodeURIComponent(group)}`; }}/>`;
     const group = groups.get(shown);
     if (!group) return html`<main><div class="title"><h2>${shown}</h2></div><div class=${`card empty${last.current === shown ? "" : " later"}`}>
       <h3>You are ${last.current === shown ? "no longer" : "not"} in ${shown}</h3><p>Files that you have stay on this computer.</p></div></main>`;
@@ -91,10 +101,11 @@ function App({ refusal }) {
   return html`<header><img src="/icon.svg" alt="" width="28" height="28"/><h1>Trimaran</h1><span class="quiet">${me}</span><span class="grow"></span>
       <${Speeds} now=${documents.get("speed") || NOTHING}/></header>
     ${line === "ended" && html`<div class="banner" role="alert">The peer does not answer. To start it, type in a terminal: <code>trimaran open</code></div>`}
-    ${line === "live" && trackers && trackers.error && html`<div class="banner" role="status">No tracker answers since ${clock(trackers.since)}. Downloads continue; changes have to wait.</div>`}
+    ${line === "live" && trackers && trackers.error && html`<div class="banner" role="status">No tracker answers since ${time(trackers.since * 1000)}. Downloads continue; changes have to wait.</div>`}
     ${account && account.error && html`<div class="banner"><${Trouble} error=${account.error}/></div>`}
     <div class="layout"><nav aria-label="Views">
         ${names.map((each) => link(`group/${each}`, each, "", groups.get(each) ? groups.get(each).requests.length : 0))}
+        ${elsewhere.map(({ home, group }) => link(`elsewhere/${group}/${home}`, groups.has(group) ? `${group} (other cluster)` : group))}
         ${link("new", "New group", "plus")}<hr/>
         ${link("transfers", "Transfers", "transfers")}${link("trackers", "Trackers", "trackers")}${link("settings", "Settings", "settings")}</nav>
       ${view()}</div>`;

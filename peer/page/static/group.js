@@ -2,7 +2,7 @@
 
 import { html, useEffect, useMemo, useRef, useState } from "/preact.js";
 import { act, copyFile } from "/peer.js";
-import { Icon, PieceMap, Ring, Trouble, counted, day, sized, speed, timeLeft, useAction } from "/parts.js";
+import { Icon, PieceMap, Ring, Trouble, counted, day, sized, speed, time, timeLeft, useAction } from "/parts.js";
 
 const FILES_SHOWN = 100;
 const isAdmin = (group) => group.role === "owner" || group.role === "admin";
@@ -40,7 +40,7 @@ export function File({ file, row, start, problem, me, showGroup }) {
   const [busy, error, run, forget] = useAction();
   return useMemo(() => {
     const { group, name, size_bytes } = file || row;
-    const at = { group, name };
+    const at = { shared: `${group}/${name}` };
     const now = situation(file, row, start);
     const isDownload = Boolean(row && row.piece_map && row.state !== "complete");
     const from = file && (file.shared_by === me ? "from you" : `from ${file.shared_by}`);
@@ -52,14 +52,14 @@ export function File({ file, row, start, problem, me, showGroup }) {
         <div class=${`state ${now.tone}`}>${now.text}</div>
       </div>
       <div class="buttons">
-        ${now.canGet && html`<button class="main" disabled=${busy} aria-label=${`${now.canGet} ${name}`} onClick=${() => run(() => act("get", at))}>${now.canGet}</button>`}
+        ${now.canGet && html`<button class="main" disabled=${busy} aria-label=${`${now.canGet} ${name}`} onClick=${() => run(() => act("page.get", at))}>${now.canGet}</button>`}
         ${now.isActive && row && (row.state === "paused"
-          ? html`<button class="main" disabled=${busy} aria-label=${`Continue ${name}`} onClick=${() => run(() => act("resume", at))}>Continue</button>`
-          : html`<button disabled=${busy} aria-label=${`Pause ${name}`} onClick=${() => run(() => act("pause", at))}>Pause</button>`)}
-        ${now.isActive && !row && html`<button aria-label=${`Cancel ${name}`} onClick=${() => run(() => act("cancel", at))}>Cancel</button>`}
+          ? html`<button class="main" disabled=${busy} aria-label=${`Continue ${name}`} onClick=${() => run(() => act("downloads.resume", at))}>Continue</button>`
+          : html`<button disabled=${busy} aria-label=${`Pause ${name}`} onClick=${() => run(() => act("downloads.pause", at))}>Pause</button>`)}
+        ${now.isActive && !row && html`<button aria-label=${`Cancel ${name}`} onClick=${() => run(() => act("downloads.cancel", at))}>Cancel</button>`}
       </div>
       ${isDownload && html`<${PieceMap} map=${row.piece_map} label=${`${Math.floor(row.done_bytes * 100 / row.size_bytes)} percent of ${name} is on this computer`}/>`}
-      ${problem && html`<${Trouble} error=${problem} onClose=${() => act("dismiss", at)}/>`}
+      ${problem && html`<${Trouble} error=${problem} onClose=${() => act("page.dismiss", at)}/>`}
       ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
       ${isOpen && html`<${Details} file=${file} row=${row} run=${run} isDownload=${isDownload}/>`}
     </li>`;
@@ -69,8 +69,8 @@ export function File({ file, row, start, problem, me, showGroup }) {
 function Details({ file, row, run, isDownload }) {
   const [peers, setPeers] = useState(null);
   const [, error, ask] = useAction();
-  const at = { group: (file || row).group, name: (file || row).name };
-  useEffect(() => { if (file) ask(async () => setPeers(await act("peers", at))); }, [file]);
+  const at = { shared: `${(file || row).group}/${(file || row).name}` };
+  useEffect(() => { if (file) ask(async () => setPeers((await act("files.info", at)).peers)); }, [file]);
   return html`<div class="details">
     ${error && html`<${Trouble} error=${error}/>`}
     ${file && html`<h4>Who has it</h4>`}
@@ -79,8 +79,8 @@ function Details({ file, row, run, isDownload }) {
     ${file && file.kind === "folder" && html`<${Folder} at=${at} run=${run}/>`}
     ${row && html`<h4>On this computer</h4><p class="path">${row.path}</p>`}
     <div class="buttons">
-      ${isDownload && html`<button onClick=${() => run(() => act("cancel", at))}>Cancel the download</button>`}
-      ${row && !isDownload && html`<button onClick=${() => run(() => act("unshare", at))}>Stop sharing from here</button>`}
+      ${isDownload && html`<button onClick=${() => run(() => act("downloads.cancel", at))}>Cancel the download</button>`}
+      ${row && !isDownload && html`<button onClick=${() => run(() => act("files.unshare", at))}>Stop sharing from here</button>`}
     </div></div>`;
 }
 
@@ -91,13 +91,13 @@ function Folder({ at, run }) {
   const choose = (path) => setChosen((before) => { const after = new Set(before); after.delete(path) || after.add(path); return after; });
   // Patterns are those of .gitignore: from the folder on, and with special characters escaped.
   const only = () => [...chosen].map((path) => `/${path.replace(/[\\*?[\]!# ]/g, "\\$&")}`);
-  if (!files) return html`<div><button disabled=${busy} onClick=${() => ask(async () => setFiles(await act("list_folder", at)))}>${busy ? "Reading…" : "Show its files"}</button>
+  if (!files) return html`<div><button disabled=${busy} onClick=${() => ask(async () => setFiles(await act("files.list_folder", at)))}>${busy ? "Reading…" : "Show its files"}</button>
     ${error && html`<${Trouble} error=${error}/>`}</div>`;
   return html`<h4>${counted(files.length, "file")}</h4>
     <ul class="tree">${(isAll ? files : files.slice(0, FILES_SHOWN)).map((file) => html`<li key=${file.path}><label>
       <input type="checkbox" checked=${chosen.has(file.path)} onChange=${() => choose(file.path)}/><span class="grow">${file.path}</span><span class="quiet">${sized(file.size_bytes)}</span></label></li>`)}</ul>
     ${!isAll && files.length > FILES_SHOWN && html`<button onClick=${() => setAll(true)}>Show all ${files.length}</button>`}
-    <div><button class="main" disabled=${!chosen.size} onClick=${() => run(() => act("get", { ...at, only: only() }))}>Get ${chosen.size ? counted(chosen.size, "file") : "chosen files"}</button></div>`;
+    <div><button class="main" disabled=${!chosen.size} onClick=${() => run(() => act("page.get", { ...at, only: only() }))}>Get ${chosen.size ? counted(chosen.size, "file") : "chosen files"}</button></div>`;
 }
 
 export function Group({ group, files, rows, starts, problems, followed, me }) {
@@ -129,37 +129,37 @@ function Request({ group, user }) {
   const [busy, error, run] = useAction();
   const answer = (action) => run(() => act(action, { group, user }));
   return html`<div class="note" role="status"><span class="grow"><strong>${user}</strong> asks to join.</span>
-    <button class="main" disabled=${busy} aria-label=${`Let ${user} in`} onClick=${() => answer("accept")}>Let in</button>
-    <button disabled=${busy} aria-label=${`Refuse ${user}`} onClick=${() => answer("reject")}>No</button>
+    <button class="main" disabled=${busy} aria-label=${`Let ${user} in`} onClick=${() => answer("groups.accept")}>Let in</button>
+    <button disabled=${busy} aria-label=${`Refuse ${user}`} onClick=${() => answer("groups.reject")}>No</button>
     ${error && html`<${Trouble} error=${error}/>`}</div>`;
 }
 
 /** Makes a link for one person. Only admins can. */
 function Invite({ group }) {
   const [made, setMade] = useState(null), [isCopied, setCopied] = useState(false), [busy, error, run] = useAction();
-  useEffect(() => { if (isAdmin(group)) run(async () => setMade(await act("invite", { group: group.name }))); }, []);
+  useEffect(() => { if (isAdmin(group)) run(async () => setMade(await act("group_links.create", { group: group.name }))); }, []);
   if (busy) return html`<p class="quiet" role="status">Making a link…</p>`;
   if (made) {
     const copy = () => navigator.clipboard.writeText(made.link).then(() => setCopied(true));
     return html`<section class="card" aria-label="Invite"><h3>Send this link to one person</h3>
       <div class="row"><input readonly value=${made.link} aria-label="Link" onFocus=${(event) => event.target.select()}/>
         <button class="main" onClick=${copy}>${isCopied ? "Copied" : "Copy"}</button></div>
-      <p class="quiet">It lets one person into ${group.name}, until ${day(made.expires_at)}. ${made.makes_accounts ? "They install Trimaran, and type:"
+      <p class="quiet">It lets one person into ${group.name}, until ${time(made.expires_at)}. ${made.makes_accounts ? "They install Trimaran, and type:"
         : "It works only for people who have an account here: new people need a link from the tracker's owner first. They type:"} <code>trimaran join</code></p></section>`;
   }
   return html`<section class="card" aria-label="Invite"><h3>Invite somebody to ${group.name}</h3>
     ${error && html`<${Trouble} error=${error}/>`}
-    ${!isAdmin(group) && html`<p>Only the owner and the admins can make a link. Ask one of them.</p>`}</section>`;
+    ${!isAdmin(group) && html`<p>Only the owner and the admins can make a link. Ask ${group.members.filter(isAdmin).map((member) => member.user).join(" or ")} for one.</p>`}</section>`;
 }
 
 /** Whether files arrive by themselves, and which are held back. */
 function Follow({ group, followed }) {
   const [busy, error, run, forget] = useAction();
-  const start = () => run(() => act("follow", { group, folder: `~/Trimaran/${group}`, options: {} }));
+  const start = () => run(() => act("client.follow", { group }));
   const held = followed ? followed.held_back : [];
   return html`<section class="card" aria-label="Follow">
     <div class="row"><span class="grow">${followed ? html`New files arrive by themselves in <span class="path">${followed.folder}</span>` : "You choose which files you get."}</span>
-      ${followed ? html`<button disabled=${busy} onClick=${() => run(() => act("unfollow", { group }))}>Stop following</button>`
+      ${followed ? html`<button disabled=${busy} onClick=${() => run(() => act("client.unfollow", { group }))}>Stop following</button>`
         : html`<button disabled=${busy} onClick=${start}>Get all files, and new ones</button>`}</div>
     ${followed && followed.reason && html`<p class="quiet" role="status">Nothing arrives now: ${followed.reason}.</p>`}
     ${held.length > 0 && html`<details><summary>${counted(held.length, "file")} held back</summary>
@@ -179,7 +179,7 @@ function Drop({ group, files }) {
   const [isOver, setOver] = useState(false), [path, setPath] = useState(""), [progress, setProgress] = useState(null);
   const [busy, error, run, forget] = useAction();
   const input = useRef();
-  const share = (path, name, replace) => act("share", { path, group, name, replace, algorithm: null });
+  const share = (path, name, replace) => act("client.share", { path, group, name, replace });
   const isKnown = (name) => files.some((each) => each.name === name);
   const isWanted = (name) => !isKnown(name) || confirm(`${name} is in ${group} already. Share this as its new version?`);
   const sharePath = async (event) => {

@@ -2,11 +2,12 @@
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 
+// Sizes and times look as they do in the terminal (trimaran/formatting.py).
 export function sized(bytes) {
-  const units = ["B", "KB", "MB", "GB", "TB"];
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let unit = 0;
-  for (; bytes >= 999.5 && unit < units.length - 1; unit += 1) bytes /= 1000;
-  return `${bytes.toFixed(unit === 0 || bytes >= 99.95 ? 0 : 1)} ${units[unit]}`;
+  for (; bytes >= 1024 && unit < units.length - 1; unit += 1) bytes /= 1024;
+  return `${bytes.toFixed(unit === 0 ? 0 : 1)} ${units[unit]}`;
 }
 export const speed = (bytes) => `${sized(bytes)}/s`;
 export const counted = (count, one, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;
@@ -16,9 +17,13 @@ export function timeLeft(seconds) {
   const minutes = Math.round(seconds / 60);
   return minutes < 90 ? `${counted(minutes, "minute")} left` : `${counted(Math.round(minutes / 60), "hour")} left`;
 }
-export const clock = (unixSeconds) =>
-  new Date(unixSeconds * 1000).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
-export const day = (text) => new Date(text).toLocaleDateString([], { day: "numeric", month: "short" });
+const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
+/** Both take RFC 3339, or milliseconds since the Unix epoch. */
+export function day(when) {
+  const date = new Date(when);
+  return `${date.getDate()} ${MONTHS[date.getMonth()]} ${date.getFullYear()}`;
+}
+export const time = (when) => `${day(when)}, ${new Date(when).toTimeString().slice(0, 5)}`;
 
 const PATHS = {
   down: "M8 3v9m0 0 4-4m-4 4L4 8",

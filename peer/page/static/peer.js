@@ -30,11 +30,11 @@ async function ask(path, body) {
   return said;
 }
 
-/** Exchange the code in the address for a token, once. Returns an error, or null. */
+/** Exchange the code in the address for a token, once. A view may follow the code. Returns an error, or null. */
 export async function enter() {
-  const code = location.hash.match(/^#([\w-]{20,})$/);
+  const code = location.hash.match(/^#([\w-]{20,})(\/.*)?$/);
   if (!code) return null;
-  history.replaceState(null, "", location.pathname);
+  history.replaceState(null, "", location.pathname + (code[2] ? `#${code[2]}` : ""));
   try {
     sessionStorage.setItem(TOKEN, (await ask("/api/enter", { code: code[1] })).token);
     return null;

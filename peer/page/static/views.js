@@ -23,7 +23,7 @@ export function Transfers({ rows, files, problems, me }) {
 export function Trackers({ trackers }) {
   if (!trackers) return html`<main><div class="title"><h2>Trackers</h2></div><p class="quiet">Asking them…</p></main>`;
   const nodes = trackers.nodes || [], reached = nodes.filter((node) => node.reachable).length;
-  const words = (node) => !node.reachable ? "Does not answer" : `${node.role === "leader" ? "Works, and leads" : "Works"}${node.behind > 100 ? `, ${node.behind} changes behind` : ""}`;
+  const words = (node) => !node.reachable ? "Does not answer" : `${node.role === "leader" ? "Works, and leads" : "Works"}${node.committed - node.applied > 100 ? `, ${node.committed - node.applied} changes behind` : ""}`;
   return html`<main><div class="title"><h2>Trackers</h2></div>
     ${trackers.error && html`<${Trouble} error=${trackers.error}/>`}
     ${nodes.length > 0 && html`<section class="card"><p>${reached === nodes.length ? (reached === 1 ? "The tracker answers." : `All ${reached} trackers answer.`) : `${reached} of ${counted(nodes.length, "tracker")} answer.`}
@@ -33,19 +33,19 @@ export function Trackers({ trackers }) {
     <p class="quiet">Trackers know who is in a group and who has which file. The files go directly from person to person.</p></main>`;
 }
 
-const MEGABYTE = 1_000_000;
+const MEBIBYTE = 1 << 20;
 export function Settings({ limits, me, reachability }) {
   const [busy, error, run, forget] = useAction(), [isSaved, setSaved] = useState(false);
   const [typed, setTyped] = useState({}); // by field; without it, each render would put the saved limit back
   const type = ({ target }) => { setTyped((before) => ({ ...before, [target.name]: target.value })); setSaved(false); };
   const save = async (event) => {
     event.preventDefault();
-    const rate = (name) => Math.round(Number(event.target[name].value.replace(",", ".")) * MEGABYTE);
+    const rate = (name) => Math.round(Number(event.target[name].value.replace(",", ".")) * MEBIBYTE);
     const change = { up_bytes_per_second: rate("up"), down_bytes_per_second: rate("down") };
-    setSaved(Boolean(await run(() => act("limits", { change }))));
+    setSaved(Boolean(await run(() => act("client.limits", change))));
   };
   const field = (name, label, bytes) => html`<label>${label}<span class="row"><input name=${name} pattern="[0-9]*[.,]?[0-9]+" title="A number, like 2.5" inputmode="decimal"
-    value=${typed[name] ?? (bytes ? bytes / MEGABYTE : "")} placeholder="no limit" onInput=${type}/> MB/s</span></label>`;
+    value=${typed[name] ?? (bytes ? Number((bytes / MEBIBYTE).toFixed(3)) : "")} placeholder="no limit" onInput=${type}/> MiB/s</span></label>`;
   return html`<main><div class="title"><h2>Settings</h2></div>
     <form class="card" onSubmit=${save}><h3>Speed limits of this computer</h3>
       <div class="fields">${field("down", "Receive at most", limits.down_bytes_per_second)}${field("up", "Send at most", limits.up_bytes_per_second)}</div>
@@ -56,19 +56,30 @@ export function Settings({ limits, me, reachability }) {
     <section class="card"><h3>Files</h3><p>What you get or drop on this page goes to the folder <code>Trimaran</code> in your home folder.</p></section></main>`;
 }
 
-export function NewGroup({ isFirst, onDone }) {
+/** A link to another cluster makes an account there, under the user's name if that is free. */
+async function join(link, name) {
+  try {
+    return await act("client.join", { link, name });
+  } catch (error) {
+    const other = error.code === "conflict" && prompt(`${name} is taken there. Another name:`, `${name}2`);
+    if (!other) throw error;
+    return join(link, other);
+  }
+}
+
+export function NewGroup({ isFirst, me, onDone }) {
   const [busy, error, run, forget] = useAction();
   const send = (action) => async (event) => {
     event.preventDefault();
     const group = event.target.group.value.trim();
     const isLink = group.includes("#");
-    const done = await run(() => isLink ? act("enter", { link: group }) : act(action, { group }));
+    const done = await run(() => isLink ? join(group, me) : act(action, { group }));
     if (done) onDone(isLink ? done.group : group);
   };
   return html`<main><div class="title"><h2>${isFirst ? "Welcome" : "New group"}</h2></div>
     ${isFirst && html`<p>Files are shared in groups. You are in none yet.</p>`}
     ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
-    <form class="card" onSubmit=${send("create")}><h3>Make a group</h3><div class="row"><input name="group" required maxlength="64" placeholder="family" aria-label="Name of the new group"/><button class="main" disabled=${busy}>Make it</button></div></form>
-    <form class="card" onSubmit=${send("join")}><h3>Join a group</h3><div class="row"><input name="group" required placeholder="https://…/join#…" aria-label="Link, or name of the group to join"/><button disabled=${busy}>Join</button></div>
+    <form class="card" onSubmit=${send("groups.create")}><h3>Make a group</h3><div class="row"><input name="group" required maxlength="64" placeholder="family" aria-label="Name of the new group"/><button class="main" disabled=${busy}>Make it</button></div></form>
+    <form class="card" onSubmit=${send("groups.join")}><h3>Join a group</h3><div class="row"><input name="group" required placeholder="https://…/join#…" aria-label="Link, or name of the group to join"/><button disabled=${busy}>Join</button></div>
       <p class="quiet">Paste the link that you were sent. With only the name of a group, you ask to join it, and an admin lets you in.</p></form></main>`;
 }

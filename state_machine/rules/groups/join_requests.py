@@ -13,7 +13,6 @@ from state_machine.commands import (
     WithdrawRequest,
 )
 from state_machine.draft import Draft
-from state_machine.hints import command_line
 from state_machine.levels import FULL_REQUESTS_LEVEL, REJECTIONS_LEVEL
 from state_machine.names import quoted
 from state_machine.outcomes import Code, Refused
@@ -24,6 +23,7 @@ from state_machine.rules.tracker_owners import may_see_group
 from state_machine.state.rows import JoinRequest, Rejection
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 from .members import SEE_MEMBERS, add_member, log_action
 

@@ -25,7 +25,6 @@ from state_machine.commands import (
     TransferGroup,
 )
 from state_machine.draft import Draft
-from state_machine.hints import command_line
 from state_machine.levels import ENABLED_OWNERS_LEVEL
 from state_machine.names import name_fault, quoted
 from state_machine.outcomes import Code, Refused
@@ -42,6 +41,7 @@ from state_machine.rules.swarms import remove_user_from_group_swarms
 from state_machine.state.rows import Group, GroupLog, LogEntry, Member, Role
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
+from trimaran.hints import command_line
 
 _EMPTY_LOG: Final = GroupLog(())
 
@@ -193,7 +193,8 @@ def _successor(state: State, group: str, owner: str) -> str:
     others = [(user, row) for user, row in state.members.rows(group).items() if user != owner]
     others = [(user, row) for user, row in others if _can_own(state, user)] or others
     admins = [(row.role_epoch, user) for user, row in others if row.role == "admin"]
-    return min(admins or [(row.epoch, user) for user, row in others])[1]
+    _, successor = min(admins or [(row.epoch, user) for user, row in others])
+    return successor
 
 
 def leave_group(state: State, command: LeaveGroup, draft: Draft) -> Any:

@@ -11,10 +11,10 @@ import pytest
 from rig import Person, Process, running_cluster, wait_for
 
 from cluster.api import certificates
-from peer.api import TrimaranError
 from peer.trackerless.fallback import load_fallback
-from peer.trackerless.keys import LinkKeys
+from peer.trackerless.keys import FileLinkKeys
 from testkit.ports import free_ports
+from trimaran.errors import TrimaranError
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def secret_of(person: Person) -> bytes:
 def is_let_in(person: Person, address: str) -> bool:
     """Whether a peer answers at all to a certificate that is made with the person's secret."""
     key, file = certificates.new_key(), person.home / "own.pem"
-    issued = LinkKeys(secret_of(person)).authority.certify(
+    issued = FileLinkKeys(secret_of(person)).authority.certify(
         certificates.peer_request(key), certificates.peer_id_of_key(key.public_key())
     )
     file.write_bytes(issued.pem.encode() + certificates.key_pem(key))

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.api.group_links import GroupLink, LinkError, TrackerLink, new_secret, parse_link
+from cluster.api.safe_logs import without_secrets
 
 SECRET, PIN = "BF73RF26jDIfkZalT4mCWg", "KDgWbom4clMjfQJExtHFFg"
 LINK = f"https://192.168.1.20:7000/join#1.crew.{SECRET}.{PIN}"
@@ -21,7 +22,15 @@ def test_every_group_name_survives(group: str) -> None:
 
 def test_a_link_for_a_tracker_is_another_kind() -> None:
     link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN)
+    assert str(link) == f"https://192.168.1.20:7000/tracker#1.{SECRET}.{PIN}"
     assert parse_link(str(link)) == link
+
+
+@pytest.mark.parametrize("raft", ["host2:7100", "192.168.1.21:7100", "[::1]:7100"])
+def test_a_tracker_link_may_name_its_node(raft: str) -> None:
+    link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN, "n2", raft)
+    assert parse_link(str(link)) == link
+    assert SECRET not in without_secrets(str(link))
 
 
 @pytest.mark.parametrize(

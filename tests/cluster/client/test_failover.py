@@ -30,8 +30,8 @@ from cluster.client.failover import ANSWER_SECONDS, ATTEMPT_SECONDS
 from cluster.client.idempotency import new_key
 from peer.errors import translate_tracker_error
 from testkit.ports import free_ports
-from trimaran.common_options import DEFAULTS
-from trimaran.output import Output
+from trimaran_cli.common_options import DEFAULTS
+from trimaran_cli.output import Output
 
 
 class Unanswering:

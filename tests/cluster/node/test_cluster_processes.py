@@ -19,8 +19,8 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.node.config import load_config
 from cluster.node.init import init_join
-from cluster.node.invites import Invite
-from cluster.node.node import EXIT_CONFLICT
+from cluster.node.invites import read_invite
+from cluster.node.process import EXIT_CONFLICT
 from cluster.service.authority import AuthorityError
 from testkit.ports import free_base_port, free_ports
 from testkit.trackers.processes import Tracker, Trackers
@@ -150,14 +150,17 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
 
     port, raft_port = free_ports(2)
     invite = (await operator.invite_node("n4", f"127.0.0.1:{raft_port}")).invite
-    secret = Invite.decode(invite).secret
+    assert "/tracker#1.n4@" in invite
+    link = read_invite(invite).link
+    secret = link.secret
     for kept in trackers.folder.rglob("*"):
         assert not kept.is_file() or secret.encode() not in kept.read_bytes(), "the nodes keep only a hash"
-    with pytest.raises(AuthorityError, match="damaged"):
-        await init_join(
-            invite[:40] + ("A" if invite[40] != "A" else "B") + invite[41:], tmp_path / "x", {}, {}
-        )
     flags = {"http": f"127.0.0.1:{port}"}
+    with pytest.raises(AuthorityError, match="another cluster"):
+        await init_join(str(link._replace(pin="A" * 22)), tmp_path / "x", flags, {})
+    with pytest.raises(ApiProblem, match="is for n4"):
+        await init_join(str(link._replace(node_id="n5")), tmp_path / "x", flags, {})
+    assert not (tmp_path / "x").exists()
     folder = trackers.folder / "n4"
     await init_join(invite, folder, flags, {})
     with pytest.raises(ApiProblem, match="used before"):

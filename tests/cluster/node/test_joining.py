@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import hashlib
+import json
 import ssl
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
@@ -11,13 +14,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.api import certificates as certs
 from cluster.api import types as t
 from cluster.api.certificate_authority import NODE_DAYS, PEER_DAYS, utc_now
-from cluster.api.group_links import hash_of, new_secret
+from cluster.api.group_links import TrackerLink, hash_of, new_secret, pin_of
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.consensus import (
@@ -33,8 +36,8 @@ from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import NodeConfig
 from cluster.node.data_folder import ClusterIdentity
 from cluster.node.errors import ConfigError
-from cluster.node.init import init_first, init_join
-from cluster.node.invites import Invite
+from cluster.node.init import init_first
+from cluster.node.invites import read_invite
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
@@ -68,7 +71,6 @@ def authority(first: NodeConfig) -> NodeAuthority:
     facts = ClusterIdentity.load(first.folder)
     return NodeAuthority(
         first.folder,
-        node_id=first.node_id,
         http=first.http,
         cluster_id=facts.cluster_id,
         consensus=Members(facts.members),  # type: ignore[arg-type]
@@ -76,7 +78,7 @@ def authority(first: NodeConfig) -> NodeAuthority:
 
 
 def join_body(invite: str, *, key: Any = None, **changes: Any) -> t.JoinBody:
-    opened = Invite.decode(invite)
+    opened = read_invite(invite).link
     key = key or certs.new_key()
     said = {
         "id": opened.node_id,
@@ -111,7 +113,7 @@ class Inviter:
             "ana", MAKER, maker_node, await self.authority.signing_pin(), expires_ms, (node_id, raft)
         )
         await self.service.write_idempotent(c.CreateNodeInvite(hash_of(secret), row))
-        return self.authority.invite_file(t.InviteBody(id=node_id, raft=raft), secret, expires_ms)[0]
+        return str(self.authority.tracker_link(t.InviteBody(id=node_id, raft=raft), secret))
 
 
 @pytest.fixture
@@ -177,23 +179,43 @@ async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter
     await inviter.client.join_node(join_body(invite))
 
 
-def expired_invite(authority: NodeAuthority, node_id: str = "n2", raft: str = "h:2") -> str:
-    return authority.invite_file(t.InviteBody(id=node_id, raft=raft), "secret", 0)[0]
-
-
 def test_an_invite_for_a_node_that_exists_is_refused(authority: NodeAuthority) -> None:
     with pytest.raises(AuthorityError, match="already has a node n1"):
-        expired_invite(authority, "n1")
+        authority.tracker_link(t.InviteBody(id="n1", raft="h:2"), "secret")
     with pytest.raises(AuthorityError) as caught:
-        expired_invite(authority, raft="nowhere")
+        authority.tracker_link(t.InviteBody(id="n2", raft="nowhere"), "secret")
     assert caught.value.field == "raft"
 
 
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None, max_examples=50)
+CA_PEM = tls.ClusterAuthority.make("c1").pem
+
+
+def earlier_invite() -> str:
+    """As a node of an earlier build makes it."""
+    fields = {
+        "node_id": "n2",
+        "raft": "h:2",
+        "cluster_id": "c1",
+        "inviter": "https://h:1",
+        "ca_pem": CA_PEM,
+        "secret": "secret",
+        "expires_at_ms": 0,
+    }
+    body = json.dumps(fields).encode()
+    coded = base64.urlsafe_b64encode(hashlib.sha256(body).digest()[:4] + body)
+    return "trimaran-invite-1." + coded.decode().rstrip("=")
+
+
+def test_the_invite_of_an_earlier_build_is_read() -> None:
+    whole = earlier_invite()
+    link = TrackerLink("https://h:1", "secret", pin_of(CA_PEM), "n2", "h:2")
+    assert read_invite(f"  {whole[:50]}\n{whole[50:]}\n") == (link, CA_PEM), "line breaks of mail do no harm"
+
+
+@settings(max_examples=50)
 @given(data=st.data())
-def test_a_damaged_invite_is_told_from_a_whole_one(authority: NodeAuthority, data: st.DataObject) -> None:
-    whole = expired_invite(authority)
-    assert Invite.decode(f"  {whole[:50]}\n{whole[50:]}\n").node_id == "n2", "line breaks of mail do no harm"
+def test_a_damaged_invite_is_told_from_a_whole_one(data: st.DataObject) -> None:
+    whole = earlier_invite()
     place = data.draw(st.integers(0, len(whole) - 1))
     kind = data.draw(st.sampled_from(["flip", "cut", "insert"]))
     letter = data.draw(st.sampled_from("Ab1-_"))
@@ -204,16 +226,24 @@ def test_a_damaged_invite_is_told_from_a_whole_one(authority: NodeAuthority, dat
     else:
         damaged = whole[:place] + letter + whole[place + 1 :]
     try:
-        opened = Invite.decode(damaged)
+        opened = read_invite(damaged)
     except AuthorityError:
         return
-    assert opened == Invite.decode(whole), "the last letter of base64 may carry bits that mean nothing"
+    assert opened == read_invite(whole), "the last letter of base64 may carry bits that mean nothing"
 
 
 def test_nonsense_is_no_invite() -> None:
-    for text in ("", "x", "trimaran-invite-1.", "trimaran-invite-1.é", "trimaran-invite-1.AAAAAAAA"):
+    group_link = f"https://h:1/join#1.crew.{new_secret()}.{new_secret()}"
+    for text in (
+        "",
+        "x",
+        group_link,
+        "trimaran-invite-1.",
+        "trimaran-invite-1.é",
+        "trimaran-invite-1.AAAAAAAA",
+    ):
         with pytest.raises(AuthorityError):
-            Invite.decode(text)
+            read_invite(text)
 
 
 class Joiner:
@@ -302,15 +332,6 @@ def test_a_folder_is_founded_once(first: NodeConfig) -> None:
         first.folder.operator_key,
     ):
         assert private.stat().st_mode & 0o777 == 0o600
-
-
-async def test_an_expired_invite_is_refused_before_anyone_is_asked(
-    authority: NodeAuthority, tmp_path: Path
-) -> None:
-    invite = expired_invite(authority)
-    with pytest.raises(AuthorityError, match="expired"):
-        await init_join(invite, tmp_path / "n2", {"http": "h:1"}, {})
-    assert not (tmp_path / "n2").exists()
 
 
 # --- renewal ------------------------------------------------------------------------------------

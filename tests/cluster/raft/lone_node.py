@@ -22,7 +22,7 @@ from cluster.raft.messages import (
     Vote,
 )
 from cluster.raft.settings import RaftSettings
-from cluster.raft.transport.links import LinkEvents
+from cluster.raft.transport.interface import ConnectionEvents
 
 
 def info(number: int) -> NodeInfo:
@@ -42,7 +42,7 @@ class LoneNode:
         self.tuning = tuning
         self.applied: list[int] = []
         self.sent: list[tuple[str, Message]] = []
-        self.links: list[tuple[str, str]] = []
+        self.connections: list[tuple[str, str]] = []
         self.started = False
         self.fatal: list[str] = []
         self.start()
@@ -59,7 +59,7 @@ class LoneNode:
             ),
             self.disk,
             self.runtime,
-            self._links,
+            self._connections,
             self.replica,
         )
         self.started = True
@@ -68,7 +68,7 @@ class LoneNode:
         for number in range(2, self.size + 1):
             self.connect(f"n{number}")
 
-    def _links(self, events: LinkEvents) -> "LoneNode":
+    def _connections(self, events: ConnectionEvents) -> "LoneNode":
         return self
 
     def send(self, node_id: str, message: Message) -> bool:
@@ -76,10 +76,10 @@ class LoneNode:
         return True
 
     def dial(self, node: NodeInfo) -> None:
-        self.links.append(("dial", node.node_id))
+        self.connections.append(("dial", node.node_id))
 
     def hang_up(self, node_id: str) -> None:
-        self.links.append(("hang_up", node_id))
+        self.connections.append(("hang_up", node_id))
 
     def connect(self, node_id: str) -> None:
         self.core.on_connected(node_id)

@@ -1,10 +1,12 @@
 """A node that comes back under its old name with another key is a new one: what its predecessor had is not its own."""
 
+import msgspec
 from lone_node import LoneNode, entry, info
+from msgspec import msgpack
 
 from cluster.consensus import NodeInfo
 from cluster.raft.entries import Configuration, encode_configuration
-from cluster.raft.messages import Ack, AppendEntries, Introduction, Removed
+from cluster.raft.messages import Ack, AppendEntries, ControlAnswer, ControlRequest, Introduction, Removed
 
 REINSTALLED = NodeInfo("n3", "n3:1", "http://n3", "another key")
 
@@ -32,6 +34,33 @@ def change(node: LoneNode, verb: str, member: NodeInfo) -> list[tuple[str, str]]
     return ends
 
 
+def test_a_leader_that_was_just_elected_says_that_it_is_busy() -> None:
+    """To other nodes it stays a refusal, because earlier builds take an outcome that they do not know for `done`."""
+    leader = LoneNode()
+    leader.lead()
+    leader.hear("n2", ControlRequest(1, "remove", b"n3", 5.0))
+    (answer,) = leader.of(ControlAnswer)
+    assert (answer.outcome, answer.is_busy) == ("refused", True)
+
+    follower = LoneNode()
+    follower.append([entry(2, 1)])
+    outcomes: list[str] = []
+    follower.core.control("remove", b"n3", follower.runtime.now() + 5, lambda end, _: outcomes.append(end))
+    follower.hear("n2", answer)
+    assert outcomes == ["busy"]
+
+
+def test_nodes_of_earlier_builds_exchange_the_answers_for_operators() -> None:
+    class Earlier(msgspec.Struct, array_like=True, tag=17):
+        request: int
+        outcome: str
+        message: str
+
+    earlier, present = Earlier(1, "refused", "No."), ControlAnswer(1, "refused", "No.")
+    assert msgpack.decode(msgpack.encode(earlier), type=ControlAnswer) == present
+    assert msgpack.decode(msgpack.encode(ControlAnswer(1, "refused", "No.", True)), type=Earlier) == earlier
+
+
 def test_a_late_word_of_its_predecessor_makes_no_node_a_voter() -> None:
     node = leader_of_three()
     assert change(node, "remove", info(3)) == [("done", "")]
@@ -48,37 +77,37 @@ def test_a_late_word_of_its_predecessor_makes_no_node_a_voter() -> None:
 def test_the_connection_of_its_predecessor_is_closed_before_it_is_dialled() -> None:
     node = leader_of_three()
     change(node, "remove", info(3))
-    node.links.clear()
+    node.connections.clear()
     change(node, "add", REINSTALLED)
-    assert node.links == [("hang_up", "n3"), ("dial", "n3")]
+    assert node.connections == [("hang_up", "n3"), ("dial", "n3")]
     node.pass_seconds(1.5)
-    assert len(node.links) == 2  # what was to close the old one does not close the new one
+    assert len(node.connections) == 2  # what was to close the old one does not close the new one
 
 
 def test_it_is_dialled_anew_where_the_change_is_learned_in_one_step() -> None:
     node = LoneNode()
-    node.links.clear()
+    node.connections.clear()
     node.core.membership.on_snapshot_installed(1, Configuration((info(1), info(2), REINSTALLED)))
-    assert node.links == [("hang_up", "n3"), ("dial", "n3")]
+    assert node.connections == [("hang_up", "n3"), ("dial", "n3")]
 
 
 def test_a_node_that_was_away_dials_the_new_addresses_that_another_member_knows() -> None:
     """All nodes have moved, and the leader does not know where this one is."""
     node = LoneNode()
-    node.links.clear()
+    node.connections.clear()
     moved = NodeInfo("n3", "elsewhere:1", "http://elsewhere", info(3).key_fingerprint)
     node.hear("n2", Introduction(9, encode_configuration(Configuration((info(1), info(2), moved)))))
-    assert node.links == [("hang_up", "n3"), ("dial", "n3")]
+    assert node.connections == [("hang_up", "n3"), ("dial", "n3")]
 
 
 def test_a_removal_that_gave_way_leaves_the_connection_as_it_is() -> None:
     node = LoneNode()
-    node.links.clear()
+    node.connections.clear()
     without = Configuration((info(1), info(2)), (), (info(3),))
     node.append([(encode_configuration(without), 2, 1)])
     node.append([entry(2, 2)], term=2, sender="n3")
     node.pass_seconds(1.5)
-    assert ("hang_up", "n3") not in node.links
+    assert ("hang_up", "n3") not in node.connections
 
 
 def test_a_node_removed_a_second_time_is_told_a_second_time() -> None:

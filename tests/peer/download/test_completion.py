@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from cluster.api.durable_files import sync_folder
-from peer.api import Exit, State, TrimaranError
 from peer.home.state_db import StateDatabase
 from peer.manifest import Manifest
 from peer.session.local import LocalSession
@@ -24,6 +23,8 @@ from peer.storage.part_store import PartStore
 from testkit.peers.manifests import new_store, random_folder
 from testkit.peers.sessions import Peers, get, names, share, silently_other_bytes
 from testkit.waiting import until
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import State
 
 
 def fetched(manifest: Manifest, content: bytes, target: Path) -> PartStore:
@@ -509,7 +510,7 @@ async def test_a_new_version_copied_by_hand_and_shared_replaces_the_row_of_the_o
     await share(ben, tmp_path / "there/boat")
     await peers.close(ben)
     ben = await peers.open("ben")
-    assert (await ben.verify("boats", "boat", lambda _: None)).state is State.COMPLETE
+    assert (await ben.verify("boats", "boat")).state is State.COMPLETE
     assert [row.state for row in await ben.ps()] == [State.COMPLETE]
 
 
@@ -562,5 +563,5 @@ async def test_a_failed_get_to_another_folder_does_not_end_the_share(
     await peers.close(ben)
     await peers.close(ada)
     ada, cleo = await peers.open("ada"), await peers.open("cleo")
-    assert (await ada.verify("boats", "boat", lambda _: None)).state is State.COMPLETE
+    assert (await ada.verify("boats", "boat")).state is State.COMPLETE
     assert (await get(cleo, "boat", tmp_path / "cleos")).received_bytes == 1000

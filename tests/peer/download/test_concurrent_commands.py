@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import State, TrimaranError
 from peer.session.local import LocalSession
 from peer.storage import part_store as store_module
 from peer.storage.part_files import PartFile
 from peer.storage.part_store import PartStore
 from testkit.peers.sessions import Peers, get, share
 from testkit.waiting import until
+from trimaran.errors import TrimaranError
+from trimaran.reports import State
 
 SIZE = 4 << 20
 
@@ -138,15 +139,15 @@ async def test_a_get_during_verify_fetches_the_wrong_pieces_again(
     await rotten(ben, getting, source.parent / "there")
     monkeypatch.setattr(store_module, "wrong_pieces", behind(gate, store_module.wrong_pieces))
     gate.shut()
-    verifying = asyncio.create_task(ben.verify("boats", source.name, lambda _: None))
+    verifying = asyncio.create_task(ben.verify("boats", source.name))
     await until(lambda: gate.waiting)
     with pytest.raises(TrimaranError, match="is being verified already"):
-        await ben.verify("boats", source.name, lambda _: None)
+        await ben.verify("boats", source.name)
     again = asyncio.create_task(get(ben, source.name, source.parent / "there"))
     engine = await ben.start_engine()
     await until(lambda: any(each.waiting_commands for each in engine.downloads.unfinished.values()))
     gate.open()
-    assert "pieces were wrong" in (await verifying).reason
+    assert "wrong piece" in (await verifying).reason
     await again
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
@@ -159,7 +160,7 @@ async def test_pause_interrupts_verify(
     await rotten(ben, getting, source.parent / "there")
     monkeypatch.setattr(store_module, "wrong_pieces", behind(gate, store_module.wrong_pieces))
     gate.shut()
-    verifying = asyncio.create_task(ben.verify("boats", source.name, lambda _: None))
+    verifying = asyncio.create_task(ben.verify("boats", source.name))
     await until(lambda: gate.waiting)
     pausing = asyncio.create_task(ben.pause("boats", source.name))
     await asyncio.sleep(0)

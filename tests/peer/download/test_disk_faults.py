@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import Exit, Progress, State, TrimaranError
 from peer.session.local import LocalSession
 from peer.storage.atomic import rename_new
 from peer.storage.part_files import PartFile
@@ -23,6 +22,8 @@ from peer.storage.part_store import PartStore
 from testkit.peers.manifests import new_store, random_folder
 from testkit.peers.sessions import Peers, get, ignore, names, share
 from testkit.waiting import until
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import Progress, State
 
 needs_root = pytest.mark.skipif(
     os.geteuid() != 0 or sys.platform != "linux", reason="mounting a disk needs root"
@@ -138,7 +139,7 @@ async def test_a_share_whose_files_only_look_changed_is_offered_again(peers: Pee
     await get(ben, "hull.bin", tmp_path / "there")
     assert [row.state for row in await ada.ps()] == [State.COMPLETE]
     os.utime(source)
-    assert (await ada.verify("boats", "hull.bin", ignore)).state is State.COMPLETE
+    assert (await ada.verify("boats", "hull.bin")).state is State.COMPLETE
 
 
 async def test_zeros_are_neither_sent_nor_stored(peers: Peers, tmp_path: Path) -> None:

@@ -17,19 +17,20 @@ from typing import Any
 import pytest
 
 from cluster.api.types import SwarmPeer
-from peer.api import Exit, State, TrimaranError
 from peer.home.home import Home
 from peer.home.state_db import StateDatabase
 from peer.session.local import LocalSession
 from peer.storage.part_store import PartStore
 from testkit.peers.sessions import Peers, full, get, share
 from testkit.waiting import until
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import State
 
 GET = """
 import asyncio, sys
 from pathlib import Path
-from peer.api import PeerSettings
-from peer.session.local import open_session
+from peer.settings import PeerSettings
+from testkit.peers.sessions import open_session
 
 async def main(home, trackers, name, folder, down):
     settings = PeerSettings(home=Path(home), trackers=tuple(trackers.split(",")), insecure=True, listen="127.0.0.1:0")
@@ -135,8 +136,8 @@ async def test_verify_finds_damaged_pieces_and_they_are_fetched_again(peers: Pee
     (part,) = (tmp_path / "there").iterdir()
     with part.open("r+b") as file:
         file.write(b"rotten__" * (4 << 17))  # wherever the first pieces are
-    row = await ben.verify("boats", "hull.bin", lambda _: None)
-    assert "pieces were wrong" in row.reason
+    row = await ben.verify("boats", "hull.bin")
+    assert "wrong piece" in row.reason
     await get(ben, "hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
@@ -230,7 +231,7 @@ async def test_an_unfinished_download_in_a_shared_folder_is_not_shared(peers: Pe
     await get(cleo, "folder", tmp_path / "cleos")
     assert [each.name for each in (tmp_path / "cleos/folder").iterdir()] == ["notes"]
     await get(ben, "hull.bin", there)
-    assert (await ben.verify("boats", "folder", lambda _: None)).state is State.COMPLETE
+    assert (await ben.verify("boats", "folder")).state is State.COMPLETE
 
 
 @pytest.mark.parametrize("gone", [False, True])
@@ -260,7 +261,7 @@ async def test_a_peer_starts_on_a_full_disk_after_a_kill(
     with monkeypatch.context() as patched:
         for write in ("put", "put_complete", "delete"):
             patched.setattr(StateDatabase, write, refuse)
-        assert (await ben.verify("boats", "another", lambda _: None)).state is State.COMPLETE
+        assert (await ben.verify("boats", "another")).state is State.COMPLETE
     assert (await get(ben, "hull.bin", there)).size_bytes == 1 << 20
     assert list(there.iterdir()) == [there / "hull.bin"]
 

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import Exit, Progress, State, TrimaranError
-from testkit.peers.sessions import Peers, get, ignore, names, share
+from testkit.peers.sessions import Peers, get, names, share
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import Progress, State
 
 
 async def test_pieces_are_reused_from_a_version_that_is_no_longer_offered(
@@ -47,7 +48,7 @@ async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(peers: P
     with (there / "boat").open("r+b") as file:
         file.write(b"rotten")
     os.utime(there / "boat", ns=(looks.st_atime_ns, looks.st_mtime_ns))
-    assert (await ben.verify("boats", "boat", ignore)).state is State.CHANGED
+    assert (await ben.verify("boats", "boat")).state is State.CHANGED
     await peers.close(ben)
     ben = await peers.open("ben")
     with pytest.raises(TrimaranError) as refused:
@@ -57,7 +58,7 @@ async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(peers: P
     assert [row.state for row in await ben.ps()] == [State.CHANGED]
     assert (await get(ben, "boat", there, replace=True)).received_bytes <= 256 << 10
     assert (there / "boat").read_bytes() == source.read_bytes()
-    assert (await ben.verify("boats", "boat", ignore)).state is State.COMPLETE
+    assert (await ben.verify("boats", "boat")).state is State.COMPLETE
 
 
 @pytest.mark.parametrize("restarted", [False, True])
@@ -143,7 +144,7 @@ async def test_get_fetches_the_new_version_if_the_file_is_replaced_before_its_ma
 async def test_downloads_of_a_replaced_version_do_not_wait_for_each_other(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The two downloads are linked, but neither has the pieces that the other one misses."""
+    """The two downloads are connected, but neither has the pieces that the other one misses."""
     monkeypatch.setattr("peer.download.completion_wait.ALONE_SECONDS", 1.0)
     monkeypatch.setattr("peer.download.completion_wait.REPLACED_SECONDS", 1.0)
     source = tmp_path / "source/boat"

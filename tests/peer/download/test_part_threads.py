@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from peer.api import State, TrimaranError
 from peer.storage.part_store import PartStore
 from testkit.peers.sessions import Peers, get, names, share
 from testkit.waiting import until
+from trimaran.errors import TrimaranError
+from trimaran.reports import State
 
 
 @pytest.mark.parametrize("verb", ["pause", "cancel"])

@@ -12,7 +12,7 @@ import pytest
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
-from peer.api import LimitsChange
+from peer.settings import LimitsChange
 from peer.strategy.events import Fault
 from testkit.peers.sessions import Peers, get, share, silently_other_bytes
 from testkit.waiting import until

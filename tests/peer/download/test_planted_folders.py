@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import FollowOptions, TrimaranError
+from peer.settings import FollowOptions
 from peer.storage import selected_files
 from testkit.peers.sessions import Peers, get, ignore, names, share
+from trimaran.errors import TrimaranError
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
 

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import Exit, State, TrimaranError
 from testkit.peers.sessions import Peers, get, names, share
 from testkit.waiting import until
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import State
 
 PIECE = 256 << 10
 

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import Progress, TrimaranError
 from peer.session.local import LocalSession
 from peer.swarm.connection_errors import WRONG_CLOCK, connection_failure
 from testkit.peers.sessions import Peers, get, share
 from testkit.ports import free_ports
+from trimaran.errors import TrimaranError
+from trimaran.reports import Progress
 
 
 class Stopped(Exception):

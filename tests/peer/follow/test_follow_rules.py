@@ -6,8 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from peer.api import FollowOptions
 from peer.follow.rules import DISK_FULL, NO_ROOM, GroupFile, Local, Rules
+from peer.settings import FollowOptions
 
 NAMES = st.sampled_from(["a", "b", "c"])
 
@@ -132,3 +132,17 @@ def test_patterns_and_sizes_decide_by_the_name() -> None:
         ("film.mkv", "not among the files to take"),
         ("large.odt", "too large"),
     ]
+    assert all(each.is_chosen for each in plan.held_back)
+
+
+def test_what_the_user_chose_is_told_from_what_stands_in_the_way() -> None:
+    files = [
+        GroupFile(name="deleted", size_bytes=1, was_here=True),
+        GroupFile(name="earlier", size_bytes=1, was_shared_before=True, obstacle="no peer"),
+        GroupFile(name="changed", size_bytes=1, local=Local.CHANGED),
+        GroupFile(name="waiting", size_bytes=1, obstacle="no peer"),
+        GroupFile(name="huge", size_bytes=101),
+    ]
+    plan = Rules(FollowOptions()).plan(files, free_bytes=100, old_versions_bytes=0)
+    assert not plan.coming
+    assert [each.name for each in plan.held_back if each.is_chosen] == ["deleted", "earlier"]

@@ -12,12 +12,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from peer.api import FollowOptions, FollowReport, Progress, State, TrimaranError
 from peer.download import activity, runner
 from peer.follow import follower, old_versions
 from peer.session.local import LocalSession
+from peer.settings import FollowOptions
 from testkit.peers.sessions import Peers, get, ignore, names, share
 from testkit.waiting import until
+from trimaran.errors import TrimaranError
+from trimaran.reports import FollowReport, Progress, State
 
 
 @pytest.fixture(autouse=True)

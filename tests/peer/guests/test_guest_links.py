@@ -11,9 +11,12 @@ from urllib.parse import unquote
 import aiohttp
 import pytest
 
-from peer.api import Exit, GuestAddress, GuestLinkReport, TrimaranError
 from peer.session.local import LocalSession
+from peer.settings import GuestAddress
 from testkit.peers.sessions import Peers, share, silently_other_bytes
+from trimaran.errors import Exit, TrimaranError
+from trimaran.formatting import format_size, format_time
+from trimaran.reports import GuestLinkReport
 
 NAME = "schön & <b>gut<b> 100%.bin"
 HERE = GuestAddress(listen="127.0.0.1:0")
@@ -92,7 +95,8 @@ async def test_a_person_sees_a_page_that_runs_nothing(
         assert answer.headers["Content-Security-Policy"].startswith("default-src 'none'")
     assert "<b>gut" not in page
     assert "schön &amp; &lt;b&gt;gut&lt;b&gt; 100%.bin" in page
-    assert "700 KB, from <bdi>ana</bdi>" in page
+    assert f"{format_size(len(content))}, from <bdi>ana</bdi>" in page
+    assert f"works until {format_time(link.expires_at)}" in page
     button = page.partition('class="get" href="')[2].partition('"')[0]
     async with http.get(str(link.url).partition("/s/")[0] + button, headers=BROWSER) as answer:
         assert await answer.read() == content

@@ -14,10 +14,11 @@ import msgspec
 import pytest
 
 from cluster.api.durable_files import write_durably
-from peer.api import Exit, State, TrimaranError
 from peer.home.home import Home
 from peer.home.state_db import ShareRecord, StateDatabase, StatSignature
 from testkit.peers.sessions import full
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import State
 
 
 def test_the_database_keeps_its_content(tmp_path: Path) -> None:

@@ -18,12 +18,12 @@ from cluster.api.types import Problem
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, UnknownOutcome
 from cluster.client.idempotency import new_key
-from peer.api import Exit
 from peer.home.pending_writes import KEY_SECONDS_MAX, PendingWrites
 from peer.home.state_db import StateDatabase
 from state_machine import limits
 from testkit.peers.sessions import Peers
 from testkit.trackers.in_memory import PASSWORD
+from trimaran.errors import Exit
 
 
 class Withholding:

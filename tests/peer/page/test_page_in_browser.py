@@ -9,11 +9,12 @@ import os
 import re
 from pathlib import Path
 
-from peer.api import Limits, LimitsChange
+from peer.settings import LimitsChange
 from testkit.browser import Browser, take_picture
-from testkit.peers.sessions import Peers, share
+from testkit.peers.sessions import Peers, host_of, share
 from testkit.trackers.in_memory import stop_node
 from testkit.waiting import until
+from trimaran.reports import Limits
 
 PHONE = {"viewport": {"width": 390, "height": 780}, "color_scheme": "dark"}
 
@@ -39,7 +40,7 @@ async def test_a_file_arrives_by_a_click(
     await share(ana, film)
     await ben.limits(LimitsChange(down_bytes_per_second=4_000_000))
 
-    page = await browser.open(await ben.open_page())
+    page = await browser.open(await host_of(ben).open_page())
     await page.get_by_role("button", name="Get regatta.mkv").click()
     await page.get_by_role(
         "img", name=re.compile("[3-9]. percent of regatta.mkv is on this computer")
@@ -62,7 +63,7 @@ async def test_whoever_asks_to_join_is_let_in_from_a_phone(
 ) -> None:
     ana = await peers.open("ana")
     await share(ana, made(tmp_path, "route.gpx", 48_000))
-    page = await browser.open(await ana.open_page(), **PHONE)
+    page = await browser.open(await host_of(ana).open_page(), **PHONE)
     await page.get_by_text("route.gpx").wait_for()
     cho = await peers.trackers.user("cho")
     await peers.trackers.call("POST", "/v1/groups/boats/join-requests", session=cho)
@@ -78,10 +79,10 @@ async def test_a_chosen_file_is_shared_and_a_second_one_becomes_its_new_version(
     peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
     ana = await peers.open("ana")
-    page = await browser.open(await ana.open_page())
+    page = await browser.open(await host_of(ana).open_page())
     await page.get_by_text("Nothing is shared here yet").wait_for()
     page.on("dialog", lambda dialog: dialog.accept())
-    for size_bytes, size in ((3_000_000, "3.0 MB"), (5_000_000, "5.0 MB")):
+    for size_bytes, size in ((3_000_000, "2.9 MiB"), (5_000_000, "4.8 MiB")):
         await page.locator("input[type=file]").set_input_files(made(tmp_path, "route.gpx", size_bytes))
         await page.get_by_text(f"{size} · from you").wait_for()
     assert {each.name for each in (home_folder / "Trimaran" / "boats").iterdir()} == {
@@ -99,7 +100,7 @@ async def test_one_file_of_a_folder_is_got(
     wanted = made(photos, "day 1/[a] #1.jpg", 300_000)
     made(photos, "a.jpg", 200_000)
     await share(ana, photos)
-    page = await browser.open(await ben.open_page())
+    page = await browser.open(await host_of(ben).open_page())
     await page.get_by_role("button", name="photos", exact=True).click()
     await page.get_by_role("button", name="Show its files").click()
     await page.get_by_label("day 1/[a] #1.jpg").check()
@@ -114,7 +115,7 @@ async def test_the_first_group_is_made_on_the_page(peers: Peers, browser: Browse
     await peers.open("ana")
     await peers.trackers.user("eva")
     eva = await peers.add("eva")
-    page = await browser.open(await eva.open_page())
+    page = await browser.open(await host_of(eva).open_page())
     await page.get_by_text("You are in none yet").wait_for()
     await page.get_by_label("Link, or name of the group to join").fill("no-such-group")
     await page.get_by_role("button", name="Join", exact=True).click()
@@ -133,7 +134,7 @@ async def test_a_group_is_followed_by_a_click(
     folder = home_folder / "Trimaran" / "boats"
     folder.mkdir(parents=True)
     (folder / "notes.txt").write_text("mine")
-    page = await browser.open(await ben.open_page())
+    page = await browser.open(await host_of(ben).open_page())
     await page.get_by_role("button", name="Get all files, and new ones").click()
     assert ben.engine is not None
     ben.engine.follower.start()  # as in a peer that keeps running
@@ -148,22 +149,22 @@ async def test_a_group_is_followed_by_a_click(
 
 async def test_limits_are_set_on_the_page(peers: Peers, browser: Browser) -> None:
     ana = await peers.open("ana")
-    page = await browser.open(await ana.open_page())
+    page = await browser.open(await host_of(ana).open_page())
     await page.get_by_role("link", name="Settings").click()
     await page.get_by_label("Send at most").fill("2.5")
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
-    assert (await ana.limits(None)).up_bytes_per_second == 2_500_000
+    assert (await ana.limits(None)).up_bytes_per_second == 5 << 19
     await page.get_by_label("Receive at most").press_sequentially("25.125", delay=30)
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
-    assert await ana.limits(None) == Limits(up_bytes_per_second=2_500_000, down_bytes_per_second=25_125_000)
+    assert await ana.limits(None) == Limits(up_bytes_per_second=5 << 19, down_bytes_per_second=25_125_000)
 
 
 async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser, tmp_path: Path) -> None:
     ana, ben = await peers.open("ana"), await peers.open("ben")
     await share(ana, made(tmp_path, "route.gpx", 48_000))
-    page = await browser.open(await ben.open_page())
+    page = await browser.open(await host_of(ben).open_page())
     await page.get_by_text("route.gpx").wait_for()
 
     await peers.trackers.member("boats", "ben", "promote", peers.owner)
@@ -174,7 +175,7 @@ async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser
     await peers.close(ben)
     await page.get_by_text("The peer does not answer.").wait_for()
     ben = await peers.add("ben")
-    address = await ben.open_page()
+    address = await host_of(ben).open_page()
     await page.get_by_text("To open it, type in a terminal").wait_for()  # its token ended with the peer
     page = await browser.open(address)
 
@@ -187,7 +188,7 @@ async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser
 
 async def test_an_address_that_was_used_lets_nobody_in(peers: Peers, browser: Browser) -> None:
     ana = await peers.open("ana")
-    address = await ana.open_page()
+    address = await host_of(ana).open_page()
     first = await browser.open(address)
     await first.get_by_role("heading", name="boats").wait_for()
     assert "#" not in first.url, "the code leaves the address bar"
@@ -205,7 +206,7 @@ async def test_a_new_version_of_a_folder_is_shared_by_its_path(
     (photos / "a.jpg").write_bytes(b"a")
     await share(ana, photos)
     (photos / "b.jpg").write_bytes(b"b")
-    page = await browser.open(await ana.open_page())
+    page = await browser.open(await host_of(ana).open_page())
     page.on("dialog", lambda dialog: dialog.accept())
     await page.get_by_text("photos", exact=True).wait_for()
     await page.get_by_text("Share a folder").click()

@@ -17,8 +17,9 @@ import pytest
 from peer.page.access import is_of_this_user
 from peer.page.welcome import welcome
 from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers, share
+from testkit.peers.sessions import Peers, host_of, share
 from testkit.waiting import until
+from trimaran.verbs.verb import VERBS
 
 
 class Client:
@@ -54,12 +55,12 @@ async def ana(peers: Peers) -> LocalSession:
 
 
 async def test_a_code_lets_one_browser_in_once(ana: LocalSession, http: aiohttp.ClientSession) -> None:
-    first = Client(http, await ana.open_page())
-    assert (await first.ask("POST", "/api/do/pause", json={}))[0] == 401
+    first = Client(http, await host_of(ana).open_page())
+    assert (await first.ask("POST", "/api/do/downloads.pause", json={}))[0] == 401
     assert await first.enter() == 200
     second = Client(http, f"{first.site}/#{first.code}")
     assert await second.enter() == 403
-    assert (await first.ask("POST", "/api/do/peers", json={"group": "boats", "name": "no"}))[0] == 404
+    assert (await first.ask("POST", "/api/do/files.info", json={"shared": "boats/no"}))[0] == 404
 
 
 async def status_for(user_id: int, host: str, page: Client, request: str) -> int:
@@ -89,8 +90,8 @@ async def test_every_request_of_another_user_of_the_machine_is_refused(
     if ":" in host and not socket.has_dualstack_ipv6():
         pytest.skip("optional: needs IPv6")
     address = asyncio.get_running_loop().create_future()
-    welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: ana.open_page()))
-    first, page = Client(http, await address), Client(http, await ana.open_page())
+    welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: host_of(ana).open_page()))
+    first, page = Client(http, await address), Client(http, await host_of(ana).open_page())
     assert await status_for(5002, host, page, "POST /api/enter") == 403
     assert await page.enter() == 200, "the code is not spent"
     for site, request, own_status in [
@@ -133,17 +134,17 @@ def test_a_connection_whose_user_is_not_known_is_refused() -> None:
 async def test_other_sites_are_refused(
     ana: LocalSession, http: aiohttp.ClientSession, headers: dict[str, str], status: int
 ) -> None:
-    page = Client(http, await ana.open_page())
+    page = Client(http, await host_of(ana).open_page())
     await page.enter()
-    assert (await page.ask("POST", "/api/do/limits", json={"change": None}, headers=headers))[0] == status
+    assert (await page.ask("POST", "/api/do/client.limits", json={}, headers=headers))[0] == status
 
 
 async def test_the_page_cannot_sign_in_or_read_the_disk(
     ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    page = Client(http, await ana.open_page())
+    page = Client(http, await host_of(ana).open_page())
     await page.enter()
-    for verb in ("login", "logout", "change_password", "serve_forever", "open_page", "close"):
+    for verb in ("close", *(name for name, verb in VERBS.items() if not verb.is_for_page)):
         status, answer = await page.ask("POST", f"/api/do/{verb}", json={})
         assert (status, answer["error"]["code"]) == (400, "no-such-action")
     for path in ("/server.py", "/..%2fserver.py", "/%2e%2e/server.py", "/static/app.js"):
@@ -153,15 +154,40 @@ async def test_the_page_cannot_sign_in_or_read_the_disk(
     assert list(tmp_path.rglob("*.copy")) == []
 
 
+def test_the_page_gets_no_new_right_unnoticed() -> None:
+    assert {name for name, verb in VERBS.items() if verb.is_for_page} == {
+        *("client.follow", "client.join", "client.limits", "client.share", "client.unfollow"),
+        *("downloads.cancel", "downloads.pause", "downloads.resume"),
+        *("files.info", "files.list_folder", "files.unshare", "group_links.create"),
+        *("groups.accept", "groups.create", "groups.join", "groups.kick", "groups.reject"),
+    }
+
+
+async def test_the_page_obeys_the_rules_of_the_commands(
+    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    page = Client(http, await host_of(ana).open_page())
+    await page.enter()
+    status, answer = await page.ask("POST", "/api/do/groups.kick", json={"group": "boats", "user": "ana"})
+    assert (status, answer["error"]["message"]) == (400, "You cannot remove yourself. Nothing was changed.")
+    (tmp_path / "note").write_text("ahoy")
+    _, answer = await page.ask(
+        "POST", "/api/do/client.share", json={"path": str(tmp_path / "note"), "group": "new"}
+    )
+    assert answer["result"]["is_group_new"]
+
+
 async def test_wrong_arguments_are_refused(ana: LocalSession, http: aiohttp.ClientSession) -> None:
-    page = Client(http, await ana.open_page())
+    page = Client(http, await host_of(ana).open_page())
     await page.enter()
     for action, body in (
-        ("get", b"[]"),
-        ("get", b"{"),
-        ("get", b"{}"),
-        ("limits", b'{"change": 3}'),
-        ("accept", b"{}"),
+        ("page.get", b"[]"),
+        ("page.get", b"{"),
+        ("page.get", b"{}"),
+        ("client.limits", b'{"up_bytes_per_second": "3"}'),
+        ("client.share", b'{"path": 3, "group": "boats"}'),
+        ("client.share", b'{"path": "/", "on_progress": 1}'),
+        ("groups.accept", b"{}"),
     ):
         assert (await page.ask("POST", f"/api/do/{action}", data=body))[0] == 400
 
@@ -176,9 +202,9 @@ async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
     await share(await peers.open("mal"), other, "project")
     cache = (await ana.start_engine()).agent.cache
     await until(lambda: (file := cache.file("boats", "project")) and file.shared_by == "mal", 30)
-    page = Client(http, await ana.open_page())
+    page = Client(http, await host_of(ana).open_page())
     await page.enter()
-    await page.ask("POST", "/api/do/get", json={"group": "boats", "name": "project"})
+    await page.ask("POST", "/api/do/page.get", json={"shared": "boats/project"})
     await until((home_folder / "Trimaran/boats/project").exists, 30)
     assert own.read_text() == "ana's"
 
@@ -186,7 +212,7 @@ async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
 async def test_a_copy_never_replaces_a_file(
     ana: LocalSession, http: aiohttp.ClientSession, home_folder: Path
 ) -> None:
-    page = Client(http, await ana.open_page())
+    page = Client(http, await host_of(ana).open_page())
     await page.enter()
     for content, name in ((b"one", "a.b.txt"), (b"two", "a.b (2).txt"), (b"three", "a.b (3).txt")):
         status, answer = await page.ask("PUT", "/api/files/boats/a.b.txt", data=content)

@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from peer.api import PeerSettings
-from peer.session.local import LocalSession, open_session
-from testkit.peers.sessions import get, share
+from peer.session.local import LocalSession
+from peer.settings import PeerSettings
+from testkit.peers.sessions import get, open_session, share
 from testkit.ports import free_ports
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers

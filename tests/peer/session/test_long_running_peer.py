@@ -13,7 +13,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from peer.api import State
 from peer.download.local_copies import LocalCopy, candidates
 from peer.home.home import Home
 from peer.home.identity import Identity, SignIn
@@ -24,6 +23,7 @@ from peer.storage.verification import present_signatures
 from testkit.peers.sessions import Peers, get, share
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
+from trimaran.reports import State
 
 
 async def test_a_peer_stays_signed_in_for_longer_than_a_session_lasts(
@@ -255,11 +255,11 @@ async def test_the_lock_of_a_started_download_is_freed(peers: Peers, tmp_path: P
     assert not ben.engine.downloads.preparation.locks
 
 
-async def test_seeders_close_surplus_links_to_each_other(
+async def test_seeders_close_surplus_connections_to_each_other(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.swarm.links.MAINTENANCE_SECONDS", 0.1)
-    monkeypatch.setattr("peer.swarm.links.SEEDER_LINKS_MAX", 2)
+    monkeypatch.setattr("peer.swarm.connections.MAINTENANCE_SECONDS", 0.1)
+    monkeypatch.setattr("peer.swarm.connections.SEEDER_CONNECTIONS_MAX", 2)
     ada, ben = await peers.open("ada"), await peers.open("ben")
     for number in range(6):
         source = tmp_path / f"{number}.bin"

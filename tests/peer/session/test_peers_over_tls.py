@@ -15,10 +15,10 @@ import pytest
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import PEER_DAYS, PeerAuthority, utc_now
-from peer.api import PeerSettings
-from peer.session.local import LocalSession, open_session
+from peer.session.local import LocalSession
+from peer.settings import PeerSettings
 from testkit.peers.piece_requester import PieceRequester
-from testkit.peers.sessions import get, share
+from testkit.peers.sessions import get, open_session, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until

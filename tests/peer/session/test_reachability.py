@@ -9,12 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import PeerSession, PsRow, State
+from cluster.client.errors import Unavailable
+from peer.session.local import LocalSession
 from peer.swarm.authorization import AccessRefusedError, Authorizer
 from testkit.peers.sessions import Peers, get, share, silently_other_bytes
 from testkit.ports import free_ports
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
+from trimaran.reports import PsRow, State
 
 
 @pytest.fixture
@@ -49,6 +51,20 @@ async def test_ps_says_whether_other_peers_can_reach_this_one(
     assert expected in await report()
 
 
+async def test_the_sentence_of_a_tracker_keeps_one_full_stop(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_: object) -> None:
+        raise Unavailable("The session has expired.")
+
+    monkeypatch.setattr("cluster.client.client.TrackerClient.check_peer", refuse)
+    ada = await peers.open("ada")
+    (tmp_path / "hull.bin").write_bytes(b"hull")
+    await share(ada, tmp_path / "hull.bin")
+    row = await until_row(ada, lambda row: "has expired." in row.reachability)
+    assert ".." not in row.reachability
+
+
 async def test_ps_says_that_this_peer_is_in_quarantine(peers: Peers, tmp_path: Path) -> None:
     ada = await peers.open("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
@@ -68,7 +84,9 @@ async def test_a_trial_fetch_finds_a_damaged_file_before_a_member_does(
     ada = await peers.open("ada")
     (tmp_path / "hull.bin").write_bytes(os.urandom(1000))
     await share(ada, tmp_path / "hull.bin")
-    row = await until_row(ada, lambda row: "one piece of boats/hull.bin succeeded" in row.reachability)
+    row = await until_row(
+        ada, lambda row: "sending one piece of boats/hull.bin succeeded" in row.reachability
+    )
     assert row.uploaded_bytes == 0, "no member has got anything"
 
     silently_other_bytes(tmp_path / "hull.bin")
@@ -117,7 +135,7 @@ async def test_ps_shows_the_rate_of_uploads(peers: Peers, tmp_path: Path) -> Non
     )
 
 
-async def until_row(session: PeerSession, is_expected: Callable[[PsRow], bool]) -> PsRow:
+async def until_row(session: LocalSession, is_expected: Callable[[PsRow], bool]) -> PsRow:
     """Wait until the only row of `ps` is as expected, and return it."""
 
     async def is_so() -> bool:

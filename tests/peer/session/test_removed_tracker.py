@@ -8,10 +8,9 @@ from pathlib import Path
 import jwt
 import pytest
 
-from peer.api import PeerSettings
 from peer.home.identity import load_sign_in
-from peer.session.local import open_session
-from testkit.peers.sessions import share
+from peer.settings import PeerSettings
+from testkit.peers.sessions import open_session, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until

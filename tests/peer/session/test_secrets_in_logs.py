@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 import pytest
 
 from cluster.node.process import configure_log
-from peer.api import GuestAddress
-from testkit.peers.sessions import Peers, share
-from trimaran.cli.log import log_to_home
-from trimaran.errors import user_error
+from peer.settings import GuestAddress
+from peer.verbs.errors import user_error
+from testkit.peers.sessions import Peers, host_of, share
+from trimaran_cli.log import log_to_home
 
 SECRET = secrets.token_urlsafe(16)
 MALFORMED = [
@@ -40,7 +40,7 @@ async def test_malformed_requests_leave_nothing_in_the_log(
     urls = {
         "guests": (await ana.make_guest_link("boats", "note", 60)).url,
         "pieces": f"http://{ana.listen_address}",
-        "page": await ana.open_page(),
+        "page": await host_of(ana).open_page(),
         "tracker": peers.trackers[0].url,
     }
     caplog.set_level(logging.DEBUG)

@@ -12,13 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import Exit, State, TrimaranError
+import trimaran
 from peer.home.state_db import StateDatabase
-from peer.session.local import open_session
-from peer.sharing.connections import DESCRIPTORS
+from peer.sharing.listener import DESCRIPTORS
 from peer.storage.content import SourceChangedError
-from testkit.peers.sessions import Peers, get, ignore, share
+from testkit.peers.sessions import Peers, get, ignore, serve, share
 from testkit.waiting import until
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import State
 
 
 def some_file(path: Path, size: int) -> Path:
@@ -175,12 +176,9 @@ async def test_serving_raises_the_limit_of_open_files(peers: Peers) -> None:
     """Many systems allow a process 1024 open files unless it asks for more."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     ada = await peers.open("ada")
-    ready = asyncio.Event()
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, limits[1]))
-    serving = asyncio.create_task(ada.serve_forever(ready.set))
+    serving = await serve(ada)
     try:
-        async with asyncio.timeout(10):
-            await ready.wait()
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         assert soft == min(DESCRIPTORS, hard)
     finally:
@@ -260,18 +258,17 @@ async def test_a_path_that_is_not_utf8_is_refused_before_anything_is_done(
     (tmp_path / "link").symlink_to(odd)
     ada = await peers.open("ada")
     await share(ada, some_file(tmp_path / "hull.bin", 10))
-    beside = await open_session(peers.settings("ada"))
-    assert beside.is_remote
-    for session in (ada, beside):
-        for path in (odd, tmp_path / "link"):
-            with pytest.raises(TrimaranError, match="not valid UTF-8") as refused:
-                await share(session, path, "fine")
-            assert refused.value.exit_code is Exit.USAGE
+    client, there = trimaran.connect(peers.folder / "ada"), tmp_path / os.fsdecode(b"there\xff")
+    for call in (
+        *(share(ada, path, "fine") for path in (odd, tmp_path / "link")),
+        *(asyncio.to_thread(client.share, path, "boats", name="fine") for path in (odd, tmp_path / "link")),
+        get(ada, "hull.bin", there),
+        asyncio.to_thread(client.get, "boats/hull.bin", there),
+    ):
         with pytest.raises(TrimaranError, match="not valid UTF-8") as refused:
-            await get(session, "hull.bin", tmp_path / os.fsdecode(b"there\xff"))
+            await call
         assert refused.value.exit_code is Exit.USAGE
     assert [row.name for row in await ada.ps()] == ["hull.bin"]
-    await beside.close()
 
 
 async def test_ps_reports_a_deleted_file_while_no_peer_runs(peers: Peers, tmp_path: Path) -> None:
@@ -304,7 +301,7 @@ async def test_a_file_that_is_unshared_during_verify_is_not_offered_again(
         return done(*given)
 
     monkeypatch.setattr(step, held_up)
-    verifying = asyncio.create_task(ada.verify("boats", "hull.bin", ignore))
+    verifying = asyncio.create_task(ada.verify("boats", "hull.bin"))
     await until(reached.is_set)
     await ada.unshare("boats", "hull.bin")
     go.set()
@@ -375,13 +372,13 @@ async def test_a_deleted_copy_leaves_the_other_copy_shared(peers: Peers, tmp_pat
 async def test_a_piece_that_a_peer_lacked_for_a_moment_is_requested_again(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when it changes to another copy: its refusal arrives after its link has said that it has the piece."""
+    """As when it changes to another copy: its refusal arrives after its connection has said that it has the piece."""
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, some_file(tmp_path / "hull.bin", 1000))
     engine = await ben.start_engine()
 
     async def refuse_once(*_: object) -> None:
-        await until(lambda: any(swarm.links for swarm in engine.swarms))
+        await until(lambda: any(swarm.connections for swarm in engine.swarms))
         patched.undo()
         raise SourceChangedError("it is gone")
 

@@ -11,12 +11,12 @@ from pathlib import Path
 
 from aiohttp import web
 
-from peer.api import Limits, Progress, PsRow, State
 from peer.session.local import LocalSession
 from peer.strategy.events import WaitReason
 from testkit.peers.sessions import Peers, get, share
 from testkit.trackers.in_memory import Trackers
 from testkit.waiting import until
+from trimaran.reports import Limits, Progress, PsRow, State
 
 
 async def all_gone(trackers: Trackers) -> None:
@@ -192,9 +192,9 @@ async def test_a_download_says_so_when_the_token_of_its_seeder_ends_first(
 ) -> None:
     async with download_without_trackers(peers, tmp_path) as (ada, ben):
         seeder = await ada.start_engine()
-        # As at the end of a token: the seeder has none, and its links close.
+        # As at the end of a token: the seeder has none, and its connections close.
         seeder.agent.credentials.forget_group("boats")
         for swarm in seeder.swarms:
-            seeder.links.reopen(swarm)
+            seeder.connections.reopen(swarm)
         waiting = await row_when(ben, lambda row: ada.listen_address in row.reason)
         assert "it needs a new token from a tracker" in waiting.reason

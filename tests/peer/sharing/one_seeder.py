@@ -120,13 +120,13 @@ async def seeding(tmp_path: Path, *, file_bytes: int = 0) -> AsyncIterator[Seede
     async def find_damage(swarm: Swarm, index: int) -> bool:
         return is_piece_wrong(swarm.content, swarm.manifest, index)
 
-    async def link(request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
-        return web.Response(text="linked")
+    async def connection(request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
+        return web.Response(text="connected")
 
     piece_server = PieceServer(
         peer_id="s" * 52, swarms=swarms, authorizer=access, executor=executor,
         manifest_file=lambda _: tmp_path / "manifest", source_changed=source_changed, find_damage=find_damage,
-        link=link,
+        connect=connection,
     )  # fmt: skip
     (tmp_path / "manifest").write_bytes(manifest.encode())
     _, port = await piece_server.start("127.0.0.1", 0, None)

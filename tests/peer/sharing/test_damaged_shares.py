@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from cluster.client.client import TrackerClient
-from peer.api import PeerSession, PsRow, State
+from peer.session.local import LocalSession
 from peer.strategy.events import WaitReason
-from peer.swarm import links
-from testkit.peers.sessions import Peers, get, ignore, share, silently_other_bytes
+from peer.swarm import connections
+from testkit.peers.sessions import Peers, get, share, silently_other_bytes
 from testkit.waiting import until
+from trimaran.reports import PsRow, State
 
 PIECE = 256 << 10
 
@@ -27,12 +28,12 @@ def make_folder(root: Path, files: int = 8) -> Path:
     return root
 
 
-async def only_row(session: PeerSession) -> PsRow:
+async def only_row(session: LocalSession) -> PsRow:
     (row,) = await session.ps()
     return row
 
 
-async def row_in_state(session: PeerSession, state: State) -> PsRow:
+async def row_in_state(session: LocalSession, state: State) -> PsRow:
     async with asyncio.timeout(10):
         while (row := await only_row(session)).state is not state:
             await asyncio.sleep(0.02)
@@ -109,7 +110,7 @@ async def test_a_restored_copy_is_shared_again_because_its_bytes_are_right(
     assert (await get(ben, "boat", tmp_path / "there")).received_bytes == 8 * PIECE
 
 
-async def test_pieces_that_are_withdrawn_while_a_link_opens_can_return(
+async def test_pieces_that_are_withdrawn_while_a_connection_opens_can_return(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other peer believed the first list of pieces, and ignored the news that they are there again."""
@@ -120,11 +121,11 @@ async def test_pieces_that_are_withdrawn_while_a_link_opens_can_return(
     engine = ada.engine
     assert engine is not None
     (swarm,) = engine.swarms
-    receive, is_first = links._receive_hello, True
+    receive, is_first = connections._receive_hello, True
 
     def offer_again() -> None:
         swarm.add_pieces(swarm.all_pieces)
-        engine.links.push_have(swarm)
+        engine.connections.push_have(swarm)
 
     async def received(socket: object) -> object:
         nonlocal is_first
@@ -132,11 +133,11 @@ async def test_pieces_that_are_withdrawn_while_a_link_opens_can_return(
         if is_first:
             is_first = False
             swarm.remove_pieces(swarm.all_pieces)
-            engine.links.reopen(swarm)
+            engine.connections.reopen(swarm)
             asyncio.get_running_loop().call_later(1.0, offer_again)
         return hello
 
-    monkeypatch.setattr(links, "_receive_hello", received)
+    monkeypatch.setattr(connections, "_receive_hello", received)
     async with asyncio.timeout(20):
         await get(ben, "hull.bin", tmp_path / "there")
 
@@ -185,7 +186,7 @@ async def test_verify_keeps_the_right_pieces_of_a_damaged_file_shared(peers: Pee
     with source.open("r+b") as file:
         file.write(b"rotten")
     os.utime(source, ns=(looks.st_atime_ns, looks.st_mtime_ns))
-    row = await ada.verify("boats", "hull.bin", ignore)
+    row = await ada.verify("boats", "hull.bin")
     assert (row.state, row.done_bytes) == (State.CHANGED, 7 * PIECE)
     await peers.close(ada)
     ada = await peers.open("ada")

@@ -9,10 +9,12 @@ from typing import Any
 
 import pytest
 
-from peer.api import Exit, PeerSession, PsRow, ShareReport, State, TrimaranError
+from peer.session.local import LocalSession
 from peer.sharing.publisher import Publisher
 from testkit.peers.sessions import Peers, get, ignore, names, share
 from testkit.waiting import until
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import PsRow, ShareReport, State
 
 
 @pytest.fixture(autouse=True)
@@ -28,13 +30,13 @@ def make_folder(root: Path) -> Path:
     return root
 
 
-async def watch(session: PeerSession, folder: Path) -> ShareReport:
+async def watch(session: LocalSession, folder: Path) -> ShareReport:
     return await session.share(
         folder, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore
     )
 
 
-async def row_with(session: PeerSession, text: str) -> PsRow:
+async def row_with(session: LocalSession, text: str) -> PsRow:
     async with asyncio.timeout(20):
         while True:
             (row,) = await session.ps()

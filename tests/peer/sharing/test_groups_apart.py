@@ -17,7 +17,6 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.client.client import TrackerClient
-from peer.api import Progress, State, TrimaranError
 from peer.home.state_db import ShareRecord, StateDatabase
 from peer.manifest import FileEntry, Layout, Manifest
 from peer.session.local import LocalSession
@@ -27,6 +26,8 @@ from peer.tracker.saved_rights import SavedRights
 from testkit.peers.manifests import PIECE
 from testkit.peers.sessions import Peers, get, ignore, share
 from testkit.waiting import until
+from trimaran.errors import TrimaranError
+from trimaran.reports import Progress, State
 
 
 def folder_of_two_pieces(path: Path) -> Path:
@@ -124,7 +125,7 @@ async def test_what_the_user_wrote_into_an_earlier_version_is_not_offered(
     await share(mal, folder_of_two_pieces(tmp_path / "mals/pay"))
     await get(ana, "pay", tmp_path / "own")
     secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
-    await ana.verify("boats", "pay", ignore)
+    await ana.verify("boats", "pay")
     await publish_bait(mal, secret)
     async with getting(ana, tmp_path / "got"):
         assert not await is_sent(ana, mal, secret.id)
@@ -259,7 +260,7 @@ async def test_a_hash_does_not_bring_a_removed_file_back(peers: Peers, tmp_path:
         ana = await peers.add("ana")
         await ana.start_engine()
     assert not await is_sent(ana, mal, manifest.id)
-    await ana.verify("boats", "pay", ignore)
+    await ana.verify("boats", "pay")
     async with getting(ana, tmp_path / "got"):  # as her follower would
         assert not await is_sent(ana, mal, manifest.id)
     await ana.cancel("boats", "pay")

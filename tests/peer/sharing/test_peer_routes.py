@@ -99,7 +99,7 @@ class Here:
     first_piece: bytes
     parties: dict[str, Party]
     keys: dict[str, Ed25519PrivateKey]
-    linked: list[str]
+    connected: list[str]
 
     def token(self, name: str, *, key: str = "n1-now", group: str = "boats", **changes: int) -> str:
         claims = Claims(
@@ -151,7 +151,7 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
     executor = ThreadPoolExecutor(2)
     manifest = await Hasher(found, 1).run(executor)
     (tmp_path / manifest.id).write_bytes(manifest.encode())
-    access, swarms, linked = Authorizer(), Swarms(), list[str]()
+    access, swarms, connected = Authorizer(), Swarms(), list[str]()
     keys = {
         name: Ed25519PrivateKey.generate() for name in ("n1-now", "n1-old", "n9-unknown", "n1-now forged")
     }
@@ -172,9 +172,9 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
     swarm.names = {"hull.bin"}
     swarms.add(swarm)
 
-    async def link(request: web.Request, swarm: Swarm, claims: Claims) -> web.StreamResponse:
-        linked.append(claims.user)
-        return web.Response(text="linked")
+    async def connection(request: web.Request, swarm: Swarm, claims: Claims) -> web.StreamResponse:
+        connected.append(claims.user)
+        return web.Response(text="connected")
 
     async def find_damage(swarm: Swarm, index: int) -> bool:
         return False
@@ -182,14 +182,14 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
     server = PieceServer(
         peer_id=parties["ada"].peer_id, swarms=swarms, authorizer=access, executor=executor,
         manifest_file=lambda manifest_id: tmp_path / manifest_id, source_changed=lambda swarm, change: None,
-        find_damage=find_damage, link=link,
+        find_damage=find_damage, connect=connection,
     )  # fmt: skip
     ada = parties["ada"]
     tls = certificates.peer_server_context(ca, ada.certificate_file, ada.key_file)
     _, port = await server.start("127.0.0.1", 0, tls)
     piece = source.read_bytes()[: manifest.layout.piece_length(0)]
     try:
-        yield Here(server, access, port, manifest.id, piece, parties, keys, linked)
+        yield Here(server, access, port, manifest.id, piece, parties, keys, connected)
     finally:
         await server.stop()
         executor.shutdown()
@@ -224,7 +224,7 @@ async def test_a_member_is_served(here: Here) -> None:
         "/{anything}": 404,
     }
     assert seen["/v1/swarms/{manifest_id}/pieces/{index}"][2] == here.first_piece
-    assert here.linked == ["ben"]
+    assert here.connected == ["ben"]
 
 
 async def test_a_peer_without_a_right_learns_nothing(here: Here) -> None:
@@ -267,7 +267,7 @@ async def test_a_peer_without_a_right_learns_nothing(here: Here) -> None:
                 what,
                 path,
             )
-    assert not here.linked
+    assert not here.connected
     assert not len(here.server.uploads)
 
 
@@ -481,7 +481,7 @@ async def test_connections_without_a_complete_request_are_closed(
     here: Here, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The number of connections is limited, so idle ones must not use it up."""
-    monkeypatch.setattr("peer.sharing.connections.STRANGER_SECONDS_MAX", 0.2)
+    monkeypatch.setattr("peer.sharing.listener.STRANGER_SECONDS_MAX", 0.2)
     monkeypatch.setattr("peer.sharing.server.BODY_SECONDS_MAX", 0.2)
     half = [
         b"",
@@ -518,7 +518,7 @@ async def served(here: Here, name: str, address: str = "127.0.0.1") -> asyncio.S
 @pytest.fixture
 def few_slots(monkeypatch: pytest.MonkeyPatch) -> None:
     """10 slots for handshakes, 10 for strangers, and 60 for users."""
-    monkeypatch.setattr("peer.sharing.connections.CONNECTIONS_MAX", 80)
+    monkeypatch.setattr("peer.sharing.listener.CONNECTIONS_MAX", 80)
 
 
 @pytest.mark.usefixtures("few_slots")

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import Exit, TrimaranError
 from testkit.peers.sessions import Peers, get, share
+from trimaran.errors import Exit, TrimaranError
 
 
 async def test_the_same_file_with_another_mode_is_no_other_content(peers: Peers, tmp_path: Path) -> None:

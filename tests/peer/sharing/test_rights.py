@@ -14,7 +14,6 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.tokens import Claims, sign_token
-from peer.api import Exit, Limits, State, TrimaranError
 from peer.session.local import LocalSession
 from peer.strategy.events import WaitReason
 from peer.swarm.authorization import AccessRefusedError
@@ -23,6 +22,8 @@ from testkit.peers.piece_requester import PieceRequester
 from testkit.peers.sessions import Peers, get, ignore, share
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import Limits, State
 
 
 def address(session: LocalSession) -> str:
@@ -399,13 +400,16 @@ async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     together = 0
     async with asyncio.timeout(30):
         while not all(task.done() for task in fetching):
-            together += {swarm.group for swarm in ada.engine.swarms if swarm.links} == {"boats", "ships"}
+            together += {swarm.group for swarm in ada.engine.swarms if swarm.connections} == {
+                "boats",
+                "ships",
+            }
             for each in (ben, cleo):
                 for driver in each.engine.downloads.drivers() if each.engine else ():
-                    assert {known for known, _, _ in driver.scheduler.known_peers()} <= {ada.identity.peer_id}
+                    assert set(driver.scheduler.peers.sources) <= {ada.identity.peer_id}
             await asyncio.sleep(0.02)
         await asyncio.gather(*fetching)
-    assert together, "they were never linked to her together"
+    assert together, "they were never connected to her together"
 
 
 async def quarantine(peers: Peers, session: LocalSession, name: str, manifest_id: str) -> None:

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from peer.api import ShareReport, TrimaranError
 from peer.session.local import LocalSession
 from testkit.peers.sessions import Peers, get, ignore
+from trimaran.errors import TrimaranError
+from trimaran.reports import ShareReport
 
 
 @pytest.fixture

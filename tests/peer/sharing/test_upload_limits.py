@@ -8,8 +8,10 @@ import msgspec
 import pytest
 from one_seeder import PIECE, Line, Seeder
 
-from peer.api import RATE_MAX, Exit, Limits, LimitsChange, TrimaranError
+from peer.settings import LimitsChange
 from testkit.peers.sessions import Peers
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import RATE_MAX, Limits
 
 
 async def test_the_upload_limit_holds_for_all_downloaders_together(seeder: Seeder) -> None:

@@ -12,13 +12,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peer.api import TrimaranError
 from peer.manifest import FileEntry, Layout
 from peer.storage import part_files as parts
 from peer.storage.completion import move_to_target
 from peer.storage.part_store import PartStore
 from peer.storage.piece_map import PieceMap
 from testkit.peers.manifests import new_store, random_folder
+from trimaran.errors import TrimaranError
 
 PIECE = 256 << 10
 

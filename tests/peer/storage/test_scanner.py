@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from peer.api import Exit, TrimaranError
 from peer.storage.scanner import scan
+from trimaran.errors import Exit, TrimaranError
 
 
 def write(root: Path, *names: str, data: bytes = b"x") -> Path:

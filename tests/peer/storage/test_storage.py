@@ -15,7 +15,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.node.init import init_first
-from peer.api import Exit, TrimaranError
 from peer.bitfield import indices_of
 from peer.download.local_copies import LocalCopy, candidates, copy_pieces
 from peer.home.home import Home
@@ -30,6 +29,7 @@ from peer.storage.piece_map import PieceMap, PieceMapDamagedError
 from peer.storage.scanner import ChangedWhileReadError, Hasher, scan
 from peer.storage.verification import same_content
 from testkit.peers.manifests import new_store
+from trimaran.errors import Exit, TrimaranError
 
 
 async def manifest_of(path: Path) -> Manifest:

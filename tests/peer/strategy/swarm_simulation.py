@@ -22,7 +22,7 @@ from peer.bitfield import full_mask, without
 from peer.manifest import piece_bytes_for
 from peer.strategy import events as ev
 from peer.strategy.events import Failure
-from peer.strategy.peer_list import accepts_link
+from peer.strategy.peer_list import accepts_connection
 from peer.strategy.scheduler import PieceScheduler
 from peer.strategy.seed_picker import SeedPicker
 from peer.strategy.upload_slots import Busy, UploadSlots
@@ -35,8 +35,18 @@ HEADER_BYTES = 300
 TOKEN_RETRY_SECONDS = 10.0  # while no tracker answers
 
 
-class LinkedPeer(NamedTuple):
-    """What a peer knows of the other end of a link."""
+def known_peers(download: PieceScheduler) -> list[tuple[str, tuple[str, ...], bool]]:
+    """Return (peer_id, addresses, is_complete) of every peer that other peers should hear of."""
+    return [
+        (source.peer_id, source.all_addresses, source.is_complete)
+        for source in download.peers.sources.values()
+        if source.all_addresses
+        and (source.is_connected or (source.is_listed and not source.connect_failures))
+    ]
+
+
+class ConnectedPeer(NamedTuple):
+    """What a peer knows of the other end of a connection."""
 
     name: str
     announced: int
@@ -78,7 +88,7 @@ class SimPeer:
     alive: bool = True
     joined_at: float = 0.0
     done_at: float | None = None
-    links: set[str] = field(default_factory=set)
+    connections: set[str] = field(default_factory=set)
     sending: list[Flow] = field(default_factory=list)
     receiving: list[Flow] = field(default_factory=list)
     asked: dict[int, Flow] = field(default_factory=dict)
@@ -91,7 +101,7 @@ class SimPeer:
     wake_version: int = 0
     token_until: float = float("inf")
     planned_news: set[float] = field(default_factory=set)  # the delays
-    announced: dict[str, int] = field(default_factory=dict)  # by linked peer
+    announced: dict[str, int] = field(default_factory=dict)  # by connected peer
     frames: int = 0  # sent `have` frames
 
     def __post_init__(self) -> None:
@@ -238,15 +248,15 @@ class Swarm:
                 self._feed(peer, ev.TrackersBack() if up else ev.TrackersAway())
 
     def kill(self, peer: SimPeer, *, graceful: bool = False) -> None:
-        """Stop a peer. Its links and transfers end at once."""
+        """Stop a peer. Its connections and transfers end at once."""
         self.unfinished -= peer.done_at is None
         peer.alive = False
-        for name in sorted(peer.links):
+        for name in sorted(peer.connections):
             other = self.peers[name]
-            other.links.discard(peer.name)
-            other.choice.peer_unlinked(peer.name)
-            self._feed(other, ev.LinkDown(peer.name, leaving=graceful))
-        peer.links.clear()
+            other.connections.discard(peer.name)
+            other.choice.peer_disconnected(peer.name)
+            self._feed(other, ev.Disconnected(peer.name, leaving=graceful))
+        peer.connections.clear()
         for flow in list(peer.sending) + self._queued_at(peer):
             self._break(flow, Failure.DISCONNECTED)
         for flow in list(peer.asked.values()):
@@ -309,7 +319,7 @@ class Swarm:
                     other = self.peers[action.peer_id]
                     self.at(self.now + 2 * self._one_way(peer, other), self._connected, peer, other)
                 case ev.DropPeer():
-                    self._unlink(peer, self.peers[action.peer_id])
+                    self._disconnect(peer, self.peers[action.peer_id])
                 case ev.ReportPeer():
                     peer.reports.append(action)
                 case ev.FindPeers():
@@ -332,48 +342,48 @@ class Swarm:
     def _connected(self, peer: SimPeer, other: SimPeer) -> None:
         if not peer.alive:
             return
-        if not other.alive or other.download.is_banned(peer.name):
-            self._feed(peer, ev.LinkDown(other.name, reached=False))
+        if not other.alive or other.download.peers.is_banned(peer.name):
+            self._feed(peer, ev.Disconnected(other.name, reached=False))
             return
-        if other.name in peer.links:
-            self._feed(peer, ev.LinkUp(other.name, other.download.have))
+        if other.name in peer.connections:
+            self._feed(peer, ev.Connected(other.name, other.download.have))
             return
-        leechers = sum(not self.peers[name].download.is_complete for name in other.links)
-        if not accepts_link(complete=other.download.is_complete, leechers=leechers):
-            self._feed(peer, ev.LinkDown(other.name, reached=True))
+        leechers = sum(not self.peers[name].download.is_complete for name in other.connections)
+        if not accepts_connection(complete=other.download.is_complete, leechers=leechers):
+            self._feed(peer, ev.Disconnected(other.name, reached=True))
             return
         for one, two in ((peer, other), (other, peer)):
-            one.links.add(two.name)
+            one.connections.add(two.name)
             one.announced[two.name] = one.download.have
-            one.choice.peer_linked(two.name, two.download.have)
-            self._feed(one, ev.LinkUp(two.name, two.download.have))
+            one.choice.peer_connected(two.name, two.download.have)
+            self._feed(one, ev.Connected(two.name, two.download.have))
         for one, two in ((peer, other), (other, peer)):  # peer exchange
-            for known, addresses, complete in two.download.known_peers()[:50]:
+            for known, addresses, complete in known_peers(two.download)[:50]:
                 if known != one.name:
                     self._feed(one, ev.PeerJoined(known, addresses, complete, unverified=True))
 
-    def _unlink(self, peer: SimPeer, other: SimPeer) -> None:
+    def _disconnect(self, peer: SimPeer, other: SimPeer) -> None:
         for one, two in ((peer, other), (other, peer)):
-            if two.name in one.links:
-                one.links.discard(two.name)
-                one.choice.peer_unlinked(two.name)
+            if two.name in one.connections:
+                one.connections.discard(two.name)
+                one.choice.peer_disconnected(two.name)
                 if one is other:
-                    self._feed(one, ev.LinkDown(two.name))
+                    self._feed(one, ev.Disconnected(two.name))
 
     def _have_arrives(self, sender: SimPeer, peer: SimPeer, pieces: int) -> None:
-        if peer.alive and sender.name in peer.links:
+        if peer.alive and sender.name in peer.connections:
             peer.choice.peer_has(sender.name, pieces)
             self._feed(peer, ev.Have(sender.name, pieces))
 
     def _announce_pieces(self, peer: SimPeer, delay: float) -> None:
         peer.planned_news.remove(delay)
         have = peer.download.have
-        linked = [
-            LinkedPeer(name, peer.announced[name], self.peers[name].announced[peer.name])
-            for name in sorted(peer.links)
+        connected = [
+            ConnectedPeer(name, peer.announced[name], self.peers[name].announced[peer.name])
+            for name in sorted(peer.connections)
         ]
         for name, announced, _ in (
-            linked if delay == LATER_SECONDS else urgent_peers(have, full_mask(self.pieces), linked)
+            connected if delay == LATER_SECONDS else urgent_peers(have, full_mask(self.pieces), connected)
         ):
             other = self.peers[name]
             if have != announced:

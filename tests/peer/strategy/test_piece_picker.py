@@ -88,7 +88,7 @@ def test_the_picker_against_sets(steps: list[tuple[int, int]]) -> None:
                 picker.add_copies(1 << index)
         free = set(range(12)) - have - asked
         assert set(indices_of(picker.free)) == free
-        assert (picker.missing, picker.free_count) == (12 - len(have), len(free))
+        assert (picker.missing, picker.free.bit_count()) == (12 - len(have), len(free))
         choice = picker.pick(full_mask(12))
         if free:
             assert choice in free

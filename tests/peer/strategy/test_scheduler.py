@@ -41,26 +41,25 @@ def deliver(download: PieceScheduler, request: int, index: int, now: float) -> N
 
 
 def check_invariants(download: PieceScheduler, open_requests: dict[int, ev.Action]) -> None:
-    """Compare the counters with a new count of the requests, pieces and links."""
+    """Compare the counters with a new count of the requests, pieces and connections."""
     picker = download.picker
     asked = 0
     for request in download.requests:
         assert request.number in open_requests
-        if request.index >= 0:
+        if request.index is not None:
             asked |= 1 << request.index
     assert len(download.requests) == len(open_requests)
     assert picker.have & picker.free == 0
     assert picker.free & asked == 0
     assert picker.have | picker.free | asked == full_mask(picker.pieces), "a piece was lost"
     assert picker.missing == picker.pieces - picker.have.bit_count()
-    assert picker.free_count == picker.free.bit_count()
     for source in download.peers.sources.values():
         assert source.in_flight == sum(1 for r in source.requests.values() if r.stage.value != "checking")
         assert source.in_flight_bytes >= 0
-    linked = [source for source in download.peers.sources.values() if source.is_linked]
+    connected = [source for source in download.peers.sources.values() if source.is_connected]
     for index in range(picker.pieces):
-        assert picker.copies(index) == sum(source.have >> index & 1 for source in linked)
-    assert download.peers.link_count == len(linked)
+        assert picker.copies(index) == sum(source.have >> index & 1 for source in connected)
+    assert download.peers.connection_count == len(connected)
 
 
 @settings(max_examples=60, deadline=None)
@@ -116,21 +115,21 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
             wanted = indices_of(request.want) if isinstance(request, ev.RequestNext) else list(range(pieces))
             index = wanted[value % len(wanted)] if wanted else 0
         known = download.requests.get(number)
-        if known is not None and known.index >= 0:
+        if known is not None and known.index is not None:
             index = known.index
         match what:
             case 0 | 1:
-                download.feed(ev.LinkUp(peer, everything if value & 64 else mask), now)
+                download.feed(ev.Connected(peer, everything if value & 64 else mask), now)
             case 2:
-                download.feed(ev.LinkDown(peer, bool(value & 64), bool(value & 128)), now)
+                download.feed(ev.Disconnected(peer, bool(value & 64), bool(value & 128)), now)
             case 3:
                 download.feed(ev.Have(peer, mask), now)
             case 4:
                 download.feed(ev.PeerJoined(peer, ("x",), bool(value & 64), bool(value & 128)), now)
             case 5:
                 download.feed(ev.PeerLeft(peer), now)
-            case 6 | 7 | 8 | 9 | 10 if pieces and (known is None or known.index >= 0 or request):
-                if known is not None and known.index < 0:
+            case 6 | 7 | 8 | 9 | 10 if pieces and (known is None or known.index is not None or request):
+                if known is not None and known.index is None:
                     download.feed(ev.PieceStarted(number, index), now)
                 if known is None or download.requests.get(number) is not None:
                     open_requests.pop(number, None)
@@ -143,7 +142,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
                 download.feed(ev.PieceFailed(number, failure, (value % 50) / 10), now)
             case 12:
                 download.feed(ev.PieceWrong(number), now)
-            case 13 if known is not None and known.index >= 0:
+            case 13 if known is not None and known.index is not None:
                 download.feed(ev.PieceArrived(number), now)
             case 14:
                 download.feed(ev.BytesArrived(number, value % (2 * PIECE)), now)
@@ -163,14 +162,14 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
 
     # From any state, one honest seeder completes the download.
     download.feed(ev.TokenRenewed(), now)
-    download.feed(ev.LinkUp("honest", everything), now)
+    download.feed(ev.Connected("honest", everything), now)
     for _ in range(40 * (pieces + 4)):
         act()
         if download.is_complete:
             break
         for number, action in list(open_requests.items()):
             known = download.requests.get(number)
-            if known is not None and known.stage.value == "checking" and known.index >= 0:
+            if known is not None and known.stage.value == "checking" and known.index is not None:
                 del open_requests[number]
                 download.feed(ev.PieceVerified(number, known.index), now)
                 act()
@@ -192,7 +191,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
 
 def test_a_new_peer_gets_one_request_first_and_more_after_its_first_piece() -> None:
     download = scheduler()
-    download.feed(ev.LinkUp("a", full_mask(16)), 0.0)
+    download.feed(ev.Connected("a", full_mask(16)), 0.0)
     asked = of(ev.RequestPiece, download.actions(0.0))
     assert len(asked) == 1
     download.feed(ev.PieceStarted(asked[0].request, asked[0].index), 0.001)
@@ -202,20 +201,20 @@ def test_a_new_peer_gets_one_request_first_and_more_after_its_first_piece() -> N
 
 def test_the_rarest_piece_is_requested_first() -> None:
     download = scheduler(8)
-    download.feed(ev.LinkUp("a", 0b11111111), 0.0)
-    download.feed(ev.LinkUp("b", 0b11110111), 0.0)
-    download.feed(ev.LinkUp("c", 0b11110111), 0.0)
+    download.feed(ev.Connected("a", 0b11111111), 0.0)
+    download.feed(ev.Connected("b", 0b11110111), 0.0)
+    download.feed(ev.Connected("c", 0b11110111), 0.0)
     asked = {action.peer_id: action for action in download.actions(0.0)}
     assert isinstance(asked["a"], ev.RequestNext) or asked["a"].index == 3
 
 
 def test_a_seeder_chooses_pieces_only_while_other_peers_download() -> None:
     alone = scheduler()
-    alone.feed(ev.LinkUp("a", full_mask(16)), 0.0)
+    alone.feed(ev.Connected("a", full_mask(16)), 0.0)
     assert of(ev.RequestPiece, alone.actions(0.0))
     crowded = scheduler()
     crowded.feed(ev.PeerJoined("b", ("x",), False), 0.0)
-    crowded.feed(ev.LinkUp("a", full_mask(16)), 0.0)
+    crowded.feed(ev.Connected("a", full_mask(16)), 0.0)
     (ask,) = of(ev.RequestNext, crowded.actions(0.0))
     crowded.feed(ev.PieceFailed(ask.request, Failure.NOTHING_TO_CHOOSE), 0.1)
     assert of(ev.RequestPiece, crowded.actions(0.1)), "after 204, pieces are requested by index"
@@ -223,22 +222,22 @@ def test_a_seeder_chooses_pieces_only_while_other_peers_download() -> None:
 
 def test_a_peer_that_sends_a_wrong_piece_is_banned_and_another_gets_the_request() -> None:
     download = scheduler(1)
-    download.feed(ev.LinkUp("a", 1), 0.0)
+    download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
-    download.feed(ev.LinkUp("b", 1), 0.1)
+    download.feed(ev.Connected("b", 1), 0.1)
     download.feed(ev.PieceArrived(asked.request), 0.1)
     download.feed(ev.PieceWrong(asked.request), 0.1)
     actions = download.actions(0.1)
     assert [(drop.peer_id, drop.banned) for drop in of(ev.DropPeer, actions)] == [("a", True)]
     assert of(ev.ReportPeer, actions) == [ev.ReportPeer("a", Fault.BAD_PIECE)]
     assert [request.peer_id for request in of(ev.RequestPiece, actions)] == ["b"]
-    download.feed(ev.LinkUp("a", 1), 0.2)
+    download.feed(ev.Connected("a", 1), 0.2)
     assert [drop.peer_id for drop in of(ev.DropPeer, download.actions(0.2))] == ["a"]
 
 
 def test_a_peer_that_admits_a_damaged_piece_is_asked_for_others() -> None:
     download = scheduler(3)
-    download.feed(ev.LinkUp("a", full_mask(3)), 0.0)
+    download.feed(ev.Connected("a", full_mask(3)), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceArrived(asked.request), 0.1)
     download.feed(ev.PieceFailed(asked.request, Failure.DAMAGED), 0.1)
@@ -250,7 +249,7 @@ def test_a_peer_that_admits_a_damaged_piece_is_asked_for_others() -> None:
 
 def test_a_peer_with_only_damaged_pieces_is_left() -> None:
     download = scheduler(40)
-    download.feed(ev.LinkUp("a", full_mask(40)), 0.0)
+    download.feed(ev.Connected("a", full_mask(40)), 0.0)
     failed = 0
     for step in range(40):
         actions = download.actions(step)
@@ -260,18 +259,18 @@ def test_a_peer_with_only_damaged_pieces_is_left() -> None:
             download.feed(ev.PieceFailed(asked.request, Failure.DAMAGED), step)
             failed += 1
     assert 5 < failed < 12
-    assert not download.is_banned("a")
+    assert not download.peers.is_banned("a")
 
 
 def test_a_busy_peer_gets_no_request_while_others_do() -> None:
     download = scheduler(1)
-    download.feed(ev.LinkUp("a", 1), 0.0)
+    download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceFailed(asked.request, Failure.BUSY, 2.0), 0.0)
     actions = download.actions(0.0)
     assert not of(ev.RequestPiece, actions)
     assert download.wait_reason is WaitReason.BUSY
-    download.feed(ev.LinkUp("b", 1), 0.5)
+    download.feed(ev.Connected("b", 1), 0.5)
     actions = download.actions(0.5)
     assert [request.peer_id for request in of(ev.RequestPiece, actions)] == ["b"]
     assert download.wait_reason is None
@@ -279,7 +278,7 @@ def test_a_busy_peer_gets_no_request_while_others_do() -> None:
 
 def test_a_busy_peer_gets_a_request_after_the_time_that_it_named() -> None:
     download = scheduler(1)
-    download.feed(ev.LinkUp("a", 1), 0.0)
+    download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceFailed(asked.request, Failure.BUSY, 2.0), 0.0)
     now = 0.0
@@ -293,11 +292,11 @@ def test_a_busy_peer_gets_a_request_after_the_time_that_it_named() -> None:
 
 def test_a_stalled_request_is_cancelled_and_another_peer_gets_it() -> None:
     download = scheduler(2)
-    download.feed(ev.LinkUp("a", 0b01), 0.0)
+    download.feed(ev.Connected("a", 0b01), 0.0)
     (first,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceStarted(first.request, 0), 0.1)
     download.feed(ev.BytesArrived(first.request, 1000), 0.2)
-    download.feed(ev.LinkUp("b", 0b00), 0.2)
+    download.feed(ev.Connected("b", 0b00), 0.2)
     now, cancelled = 0.2, []
     while not cancelled and now < 30:
         now = max(now + 0.1, min(download.wake_at or now, now + 1))
@@ -310,12 +309,12 @@ def test_a_stalled_request_is_cancelled_and_another_peer_gets_it() -> None:
 
 def test_in_the_endgame_a_piece_is_requested_twice_and_the_slower_request_is_cancelled() -> None:
     download = scheduler(3)
-    download.feed(ev.LinkUp("slow", 0b111), 0.0)
+    download.feed(ev.Connected("slow", 0b111), 0.0)
     (probe,) = of(ev.RequestPiece, download.actions(0.0))
     deliver(download, probe.request, probe.index, 10.0)  # 26 KB/s
     held = of(ev.RequestPiece, download.actions(10.0))
     assert len(held) == 2
-    download.feed(ev.LinkUp("fast", 0b111), 17.0)
+    download.feed(ev.Connected("fast", 0b111), 17.0)
     (help_asked,) = of(ev.RequestPiece, download.actions(17.0))
     assert help_asked.peer_id == "fast"
     deliver(download, help_asked.request, help_asked.index, 17.05)
@@ -331,9 +330,9 @@ def test_in_the_endgame_a_piece_is_requested_twice_and_the_slower_request_is_can
 def seconds_beside_trickling_peers(download: PieceScheduler, trickling_peers: int) -> float:
     """Return how long a download from one peer at 5 MB/s takes if other peers send one byte at a time."""
     everything = full_mask(download.picker.pieces)
-    download.feed(ev.LinkUp("honest", everything), 0.0)
+    download.feed(ev.Connected("honest", everything), 0.0)
     for number in range(trickling_peers):
-        download.feed(ev.LinkUp(f"trickling{number}", everything), 0.0)
+        download.feed(ev.Connected(f"trickling{number}", everything), 0.0)
     honest: dict[int, tuple[int, float]] = {}
     trickling: set[int] = set()
     for tick in range(1, 20 * 300):
@@ -370,7 +369,7 @@ def test_many_peers_that_send_single_bytes_do_not_use_up_the_memory_budget() -> 
 
 def test_a_request_is_cancelled_if_the_only_peer_sends_single_bytes() -> None:
     download = scheduler(1)
-    download.feed(ev.LinkUp("a", 1), 0.0)
+    download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceStarted(asked.request, 0), 0.0)
     now = 0.0
@@ -382,7 +381,7 @@ def test_a_request_is_cancelled_if_the_only_peer_sends_single_bytes() -> None:
 
 def test_a_request_to_a_slow_but_steady_peer_is_not_cancelled() -> None:
     download = scheduler(1)
-    download.feed(ev.LinkUp("a", 1), 0.0)
+    download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceStarted(asked.request, 0), 0.0)
     for second in range(1, 100):
@@ -394,7 +393,7 @@ def test_under_a_low_download_limit_one_piece_is_requested_at_a_time() -> None:
     download = scheduler(1)
     download.feed(ev.BudgetChanged(32, 8000.0), 0.0)
     for peer in ("a", "b"):
-        download.feed(ev.LinkUp(peer, 1), 0.0)
+        download.feed(ev.Connected(peer, 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceStarted(asked.request, 0), 0.0)
     for second in range(1, PIECE // 8000):
@@ -403,7 +402,7 @@ def test_under_a_low_download_limit_one_piece_is_requested_at_a_time() -> None:
     several = scheduler(16)
     several.feed(ev.BudgetChanged(32, 8000.0), 0.0)
     for peer in PEERS:
-        several.feed(ev.LinkUp(peer, full_mask(16)), 0.0)
+        several.feed(ev.Connected(peer, full_mask(16)), 0.0)
     assert len(of(ev.RequestPiece, several.actions(0.0))) == 1, (
         "more requests would be too slow for their senders"
     )
@@ -414,7 +413,7 @@ def test_a_waiting_download_has_a_reason_and_continues_when_the_reason_ends() ->
     for now, event, reason in (
         (0.0, ev.TrackersBack(), WaitReason.NO_PEERS),
         (1.0, ev.TrackersAway(), WaitReason.NO_PEERS_NO_TRACKER),
-        (2.0, ev.LinkUp("a", 0), WaitReason.PIECES_MISSING),
+        (2.0, ev.Connected("a", 0), WaitReason.PIECES_MISSING),
         (3.0, ev.TokenExpired(), WaitReason.TOKEN_EXPIRED),
     ):
         download.feed(event, now)
@@ -434,7 +433,7 @@ def test_an_unreachable_peer_is_tried_less_and_less_often_and_reported_once() ->
         for action in download.actions(now):
             if isinstance(action, ev.Connect):
                 tries.append(now)
-                download.feed(ev.LinkDown("a", reached=False), now)
+                download.feed(ev.Disconnected("a", reached=False), now)
             elif isinstance(action, ev.ReportPeer):
                 reports.append(action)
         assert download.wake_at is not None
@@ -451,7 +450,7 @@ def test_invented_peers_use_limited_memory_and_do_not_hide_real_peers() -> None:
     assert len(download.peers.sources) == UNVERIFIED_PEERS_MAX
     for number in range(2):
         download.feed(ev.PeerJoined(f"real{number}", ("x",), True), 0.0)
-    download.feed(ev.LinkUp("real2", 0), 0.0)
+    download.feed(ev.Connected("real2", 0), 0.0)
     assert len(download.peers.sources) == UNVERIFIED_PEERS_MAX + 3
     tried = [connect.peer_id for connect in of(ev.Connect, download.actions(0.0))]
     assert sorted(tried[:2]) == ["real0", "real1"] and len(tried) > 2
@@ -460,7 +459,7 @@ def test_invented_peers_use_limited_memory_and_do_not_hide_real_peers() -> None:
         for action in download.actions(now):
             assert not isinstance(action, ev.ReportPeer), "the trackers do not know invented peers"
             if isinstance(action, ev.Connect) and action.peer_id.startswith("invented"):
-                download.feed(ev.LinkDown(action.peer_id, reached=False), now)
+                download.feed(ev.Disconnected(action.peer_id, reached=False), now)
         assert download.wake_at is not None
         now = max(download.wake_at, now + 0.1)
 
@@ -481,7 +480,7 @@ def test_what_a_peer_says_of_another_replaces_no_address_of_it() -> None:
     download.feed(ev.PeerJoined("ana", ("invented",), False, unverified=True), 0.0)
     assert download.addresses_of("ana") == ("real", "invented")
     assert of(ev.Connect, download.actions(10.0)) == [ev.Connect("ana", ("real", "invented"))]
-    download.feed(ev.LinkUp("ana", 0, ("moved",)), 10.0)
+    download.feed(ev.Connected("ana", 0, ("moved",)), 10.0)
     download.feed(ev.PeerJoined("ana", ("invented again",), False, unverified=True), 10.0)
     assert download.addresses_of("ana") == ("moved", "invented again")
 
@@ -493,9 +492,9 @@ def test_a_peer_that_only_others_name_is_tried_where_they_said_last() -> None:
     assert download.addresses_of("ana") == ("real",)
 
 
-def test_no_link_is_opened_for_the_last_seconds_of_a_download_unless_it_stalls() -> None:
+def test_no_connection_is_opened_for_the_last_seconds_of_a_download_unless_it_stalls() -> None:
     download = scheduler(16)
-    download.feed(ev.LinkUp("a", full_mask(16)), 0.0)
+    download.feed(ev.Connected("a", full_mask(16)), 0.0)
     request = of(ev.RequestPiece, download.actions(0.0))[0]
     for tenth in range(1, 5):  # 250 KB in 0.1 seconds: the download ends in less than two seconds
         download.feed(ev.PieceStarted(request.request, request.index), tenth / 10)
@@ -511,7 +510,7 @@ def test_no_link_is_opened_for_the_last_seconds_of_a_download_unless_it_stalls()
 def test_open_requests_stay_within_the_memory_budget() -> None:
     download = scheduler(64, budget=4)
     for peer in PEERS:
-        download.feed(ev.LinkUp(peer, full_mask(64)), 0.0)
+        download.feed(ev.Connected(peer, full_mask(64)), 0.0)
     assert len(of(ev.RequestPiece, download.actions(0.0))) == 4
     assert len(download.requests) == 4
 
@@ -521,9 +520,9 @@ def test_open_requests_stay_within_the_memory_budget() -> None:
 )
 def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> None:
     download = scheduler(1)
-    download.feed(ev.LinkUp("a", 1), 0.0)
+    download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
-    download.feed(ev.LinkUp("b", 1), 0.0)
+    download.feed(ev.Connected("b", 1), 0.0)
     download.feed(ev.PieceFailed(asked.request, failure), 0.1)
     actions = download.actions(0.1)
     assert [a.peer_id for a in actions if isinstance(a, ev.RequestPiece | ev.RequestNext)] == ["b"]
@@ -532,14 +531,14 @@ def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> No
 def test_no_second_copy_is_requested_before_the_first_is_overdue() -> None:
     download = scheduler(1)
     for peer in "ab":
-        download.feed(ev.LinkUp(peer, 1), 0.0)
+        download.feed(ev.Connected(peer, 1), 0.0)
     assert [len(of(ev.RequestPiece, download.actions(now))) for now in (0.0, 0.5, 2.5)] == [1, 0, 1]
 
 
-def test_links_without_missing_pieces_are_replaced_only_after_a_while() -> None:
+def test_connections_without_missing_pieces_are_replaced_only_after_a_while() -> None:
     download = scheduler()
     for peer in "abcdef":
-        download.feed(ev.LinkUp(peer, 0), 0.0)
+        download.feed(ev.Connected(peer, 0), 0.0)
     download.feed(ev.PeerJoined("other", ("https://other:1",), False), 0.0)
     now = 0.0
     while not of(ev.DropPeer, download.actions(now)):
@@ -549,9 +548,9 @@ def test_links_without_missing_pieces_are_replaced_only_after_a_while() -> None:
     assert now >= 1.0
 
 
-def test_a_download_with_many_links_opens_further_ones_one_at_a_time() -> None:
+def test_a_download_with_many_connections_opens_further_ones_one_at_a_time() -> None:
     download = scheduler(1000)
     for number in range(8):
-        download.feed(ev.LinkUp(f"linked{number}", full_mask(1000)), 0.0)
+        download.feed(ev.Connected(f"connected{number}", full_mask(1000)), 0.0)
         download.feed(ev.PeerJoined(f"further{number}", ("https://further:1",), True), 0.0)
     assert [len(of(ev.Connect, download.actions(now))) for now in (0.0, 0.1, 0.3, 0.6)] == [1, 0, 1, 1]

@@ -34,7 +34,7 @@ def test_a_send_that_is_never_confirmed_stops_counting() -> None:
 
 def test_sends_of_pieces_requested_by_index_use_no_memory_after_they_end() -> None:
     picker = SeedPicker("s", "m", 1000, full_mask(1000))
-    picker.peer_linked("alone", 0)
+    picker.peer_connected("alone", 0)
     for index in range(1000):
         picker.send_started("alone", index, float(index), 0.1)
         picker.peer_has("alone", 1 << index)
@@ -45,17 +45,17 @@ def test_sends_of_pieces_requested_by_index_use_no_memory_after_they_end() -> No
 
 def test_a_confirmed_copy_counts_until_its_peer_leaves() -> None:
     picker = SeedPicker("s", "m", 1, 1)
-    picker.peer_linked("a", 0)
+    picker.peer_connected("a", 0)
     picker.send_started("a", 0, 0.0, 0.1)
     picker.peer_has("a", 1)
     assert picker.pick("b", 1, 100.0) is None
-    picker.peer_unlinked("a")
+    picker.peer_disconnected("a")
     assert picker.pick("b", 1, 100.0) == 0
 
 
 def test_a_failed_send_stops_counting_and_copies_of_seeders_do_not_count() -> None:
     picker = SeedPicker("s", "m", 2, 0b11)
-    picker.peer_linked("seeder", 0b11)
+    picker.peer_connected("seeder", 0b11)
     picker.send_started("a", 0, 0.0, 1.0)
     picker.send_started("a", 1, 0.0, 1.0)
     assert picker.pick("b", 0b11, 0.0) is None
@@ -65,7 +65,7 @@ def test_a_failed_send_stops_counting_and_copies_of_seeders_do_not_count() -> No
 
 def test_only_pieces_are_picked_that_we_have_and_the_downloader_wants_and_lacks() -> None:
     picker = SeedPicker("s", "m", 8, 0b00001111)
-    picker.peer_linked("a", 0b00000001)
+    picker.peer_connected("a", 0b00000001)
     seen = {picker.pick("a", 0b11110111, 0.0) for _ in range(50)}
     assert seen == {1, 2}
     picker.add_own_pieces(0b10000000)
@@ -93,7 +93,7 @@ def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]])
         pieces = set(indices_of(value))
         match what:
             case 0:
-                picker.peer_linked(peer, value)
+                picker.peer_connected(peer, value)
                 known[peer] = set(pieces)
                 counted[peer] = set() if value == 255 else set(pieces)
             case 1:
@@ -104,7 +104,7 @@ def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]])
                     counted[peer] |= pieces - known[peer]
                     known[peer] |= pieces
             case 2:
-                picker.peer_unlinked(peer)
+                picker.peer_disconnected(peer)
                 known.pop(peer, None)
                 counted.pop(peer, None)
             case 3:

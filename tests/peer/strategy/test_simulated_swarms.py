@@ -13,7 +13,7 @@ from swarm_simulation import Swarm
 
 from peer.bitfield import full_mask
 from peer.strategy.events import Fault, PeerJoined, WaitReason
-from peer.strategy.peer_list import LEECHER_LINKS_ACCEPTED_MAX
+from peer.strategy.peer_list import LEECHER_CONNECTIONS_ACCEPTED_MAX
 
 MIB = 1 << 20
 LONG = os.environ.get("TRIMARAN_SWARM") == "long"
@@ -59,16 +59,16 @@ def test_32_leechers_that_start_together(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_leechers_that_arrive_one_after_the_other_do_not_all_link_to_the_first_few(seed: int) -> None:
-    """A newcomer knows only earlier peers. When all newcomers linked to the same few, downloads took twice as long."""
+def test_leechers_that_arrive_one_after_the_other_do_not_all_connect_to_the_first_few(seed: int) -> None:
+    """A newcomer knows only earlier peers. When all newcomers connected to the same few, downloads took twice as long."""
     swarm = Swarm(32 * MIB, seed=seed, listing_seconds=0.3)
     swarm.add_seeder("seeder", up=5e6)
     swarm.run(lambda: False, 1.0)
     for number in range(32):
         swarm.at(1.0 + 0.02 * number, lambda name=f"leecher{number}": swarm.add(name, up=5e6))
     assert not swarm.run(lambda: False, 4.0)
-    links = sorted(len(peer.links) for peer in swarm.peers.values())
-    assert links[-2] <= LEECHER_LINKS_ACCEPTED_MAX + 1, "only the seeder may have more"
+    connections = sorted(len(peer.connections) for peer in swarm.peers.values())
+    assert connections[-2] <= LEECHER_CONNECTIONS_ACCEPTED_MAX + 1, "only the seeder may have more"
     assert swarm.run_until_done(60)
     assert swarm.finish_seconds() - 1.0 <= 1.45 * swarm.size_bytes / 5e6
 
@@ -199,7 +199,7 @@ def test_a_peer_that_sends_wrong_pieces_is_banned_by_each_peer_that_got_one() ->
         if peer.name.startswith("leecher"):
             assert peer.wrong_received <= 4, "it got requests after its first wrong piece"
             if peer.wrong_received:
-                assert peer.download.is_banned("liar")
+                assert peer.download.peers.is_banned("liar")
                 assert [r.fault for r in peer.reports if r.peer_id == "liar"] == [Fault.BAD_PIECE]
             assert not [r for r in peer.reports if r.peer_id != "liar" and r.fault is Fault.BAD_PIECE]
     assert len(liar.sent) <= 4 * 10
@@ -244,7 +244,7 @@ def test_downloads_continue_without_trackers_until_their_tokens_expire(minutes: 
     size = int((minutes + 5) * 60 * up)  # no download can end before the trackers return
     swarm = Swarm(size, piece_bytes=4 * MIB, token_seconds=TOKEN_SECONDS)
     crowd(swarm, 6, up)
-    assert swarm.run(lambda: all(peer.links for peer in swarm.peers.values()), 5)
+    assert swarm.run(lambda: all(peer.connections for peer in swarm.peers.values()), 5)
     for peer in swarm.peers.values():
         peer.waits.clear()
     swarm.tracker(False)
@@ -254,7 +254,7 @@ def test_downloads_continue_without_trackers_until_their_tokens_expire(minutes: 
     late.download.feed(PeerJoined("leecher0", ("x",)), swarm.now)  # it remembers one peer
     gone_seconds = minutes * 60.0
     assert not swarm.run(lambda: swarm.now >= gone_seconds and swarm.all_done(), gone_seconds)
-    assert len(late.links) > 2
+    assert len(late.connections) > 2
     told = {reason for peer in swarm.peers.values() if peer is not late for reason in peer.waits}
     if gone_seconds < TOKEN_SECONDS / 2:
         assert told <= {WaitReason.BUSY}, "a download was delayed"

@@ -90,7 +90,7 @@ async def test_an_encrypted_client_sends_nothing_to_an_address_without_encryptio
     assert servers[0].requests == []
 
 
-async def test_links_go_to_no_url_that_a_member_invents(
+async def test_connections_go_to_no_url_that_a_member_invents(
     peers: Peers, tmp_path: Path, servers: list[Server]
 ) -> None:
     """A member names a URL with a path, and a server that answers with a redirect."""
@@ -105,8 +105,8 @@ async def test_links_go_to_no_url_that_a_member_invents(
     engine = await ada.start_engine()
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
-    engine.links.open(swarm, "boats", Endpoint("a" * 52, invented))
+    engine.connections.open(swarm, "boats", Endpoint("a" * 52, invented))
     await until(lambda: any(each.startswith(b"GET /v1/swarms/") for each in redirecting.requests), 5)
-    await until(lambda: swarm.link_failures, 5)
+    await until(lambda: swarm.connect_failures, 5)
     assert victim.requests == []
     await get(await peers.open("ben"), "hull.bin", tmp_path / "there")

@@ -10,12 +10,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from peer.api import Exit, TrimaranError
 from peer.manifest import FileEntry, Layout, ManifestError
 from peer.session.local import LocalSession
 from peer.storage.content import Content
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
 from testkit.peers.sessions import Peers, get, share, silently_other_bytes
+from trimaran.errors import Exit, TrimaranError
 
 Start = Callable[[asyncio.Transport, int], Awaitable[None]]
 

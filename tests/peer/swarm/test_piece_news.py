@@ -1,4 +1,4 @@
-"""Which linked peers get the news of a piece at once."""
+"""Which connected peers get the news of a piece at once."""
 
 from __future__ import annotations
 

@@ -19,9 +19,9 @@ from testkit.peers.sessions import Peers, get
 from testkit.people import Person
 from testkit.torrents import Aria2, missing, python_path
 from testkit.waiting import until
-from trimaran.cli.main import dispatch
-from trimaran.commands import files
-from trimaran.common_options import CommonOptions
+from trimaran_cli.cli.main import dispatch
+from trimaran_cli.commands import files
+from trimaran_cli.common_options import CommonOptions
 
 needs_libtorrent = pytest.mark.skipif(bool(missing()), reason=missing())
 

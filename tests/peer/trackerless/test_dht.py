@@ -11,12 +11,12 @@ import pytest
 from fastbencode import bdecode, bencode
 
 from peer.trackerless.dht import Dht
-from peer.trackerless.keys import LinkKeys
+from peer.trackerless.keys import FileLinkKeys
 from testkit.network_namespaces import Host
 from testkit.torrents import private_dht
 from testkit.waiting import until
 
-KEYS = LinkKeys(bytes(16))
+KEYS = FileLinkKeys(bytes(16))
 
 
 class Nonsense(asyncio.DatagramProtocol):
@@ -57,7 +57,7 @@ async def test_one_peer_finds_the_port_that_another_left(
         visits = [
             asyncio.create_task(dht.visit(KEYS, lambda: ["https://laptop:7400"], lambda _: None)),
             asyncio.create_task(
-                dht.visit(LinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None)
+                dht.visit(FileLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None)
             ),
             asyncio.create_task(dht.visit(KEYS, list, found.extend)),
         ]

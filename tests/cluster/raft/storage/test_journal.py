@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from cluster.consensus import ConsensusStartError
 from cluster.raft.disk import DiskFullError
 from cluster.raft.storage.journal import Journal
-from cluster.raft.storage.journal_format import Identity, encode_entry, segment_name
+from cluster.raft.storage.journal_format import ENTRY, ENTRY_PAYLOAD, Identity, _record, segment_name
 
 IDENTITY = Identity("n1", "c1")
 State = tuple[tuple[tuple[bytes, int, int], ...], int, str | None]
@@ -322,7 +322,7 @@ def test_a_newer_format_is_refused_and_kept() -> None:
 
 def test_a_command_that_looks_like_a_record_is_only_a_command() -> None:
     harness = Harness(FakeDisk(), create=True, segment_bytes=10_000)
-    evil = harness.disk.files()[segment_name(1)] + encode_entry((b"evil", 1, 0), 0)[0]
+    evil = harness.disk.files()[segment_name(1)] + _record(ENTRY, ENTRY_PAYLOAD.pack(1, 0) + b"evil", 0)[0]
     harness.add(evil, evil, b"last")
     harness.settle()
     files = harness.disk.files()

@@ -177,9 +177,9 @@ async def fails_to_dial(node: Node, node_id: str) -> None:
     """Wait until three attempts have failed."""
     remote = node.transport._remote_nodes[node_id]
     for _ in range(3):
-        remote.last_failure = ""
+        remote.last_failure = None
         remote.retry_now.set()
-        await until(lambda: remote.last_failure != "")
+        await until(lambda: remote.last_failure is not None)
 
 
 async def refused(world: World, intruder: Node, target: Node, node_id: str = "n2") -> None:
@@ -204,7 +204,7 @@ async def test_a_key_that_is_not_in_the_membership_is_refused(world: World) -> N
     two = await world.node("n2")
     stranger = await world.node("n9", world.credentials("n9", member=False))
     await refused(world, stranger, two)
-    assert "knows no node" in stranger.transport._remote_nodes["n2"].last_failure
+    assert "knows no node" in (stranger.transport._remote_nodes["n2"].last_failure or "")
 
 
 async def test_a_member_cannot_pose_as_another(world: World) -> None:
@@ -217,7 +217,7 @@ async def test_another_cluster_is_refused(world: World) -> None:
     two = await world.node("n2")
     one = await world.node("n1", cluster_id="c2")
     await refused(world, one, two)
-    assert "another cluster" in one.transport._remote_nodes["n2"].last_failure
+    assert "another cluster" in (one.transport._remote_nodes["n2"].last_failure or "")
 
 
 async def test_the_wrong_node_at_an_address_is_noticed(world: World) -> None:
@@ -225,8 +225,8 @@ async def test_the_wrong_node_at_an_address_is_noticed(world: World) -> None:
     one = await world.node("n1")
     expected = world.credentials("n3").fingerprint
     one.transport.dial(NodeInfo("n3", two.info.raft, "http://x", expected))
-    await until(lambda: one.transport._remote_nodes["n3"].last_failure != "")
-    assert "does not have the key of node n3" in one.transport._remote_nodes["n3"].last_failure
+    await until(lambda: one.transport._remote_nodes["n3"].last_failure is not None)
+    assert "does not have the key of node n3" in (one.transport._remote_nodes["n3"].last_failure or "")
     assert not two.events
 
 
@@ -235,7 +235,7 @@ async def test_a_removed_node_is_cut_off_and_stays_out(world: World) -> None:
     del world.members[one.info.key_fingerprint]
     two.transport.hang_up("n1")
     await until(lambda: not two.transport.connected("n1"))
-    await until(lambda: "knows no node" in one.transport._remote_nodes["n2"].last_failure)
+    await until(lambda: "knows no node" in (one.transport._remote_nodes["n2"].last_failure or ""))
     assert two.events == ["+n1", "-n1"]
     assert not two.transport.send("n1", probe(1))
 

@@ -1,0 +1,19 @@
+"""Writing down which group names lead to a further home. `trimaran/home.py` explains such homes, and reads the names."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from cluster.api.durable_files import write_durably
+from trimaran.home import GROUPS_FILE, groups_of
+
+
+def note_group(home: Path, group: str) -> None:
+    write_durably(home / GROUPS_FILE, msgspec.json.encode(sorted({*groups_of(home), group})))
+
+
+def forget_group(home: Path, group: str) -> None:
+    if group in (groups := groups_of(home)):
+        write_durably(home / GROUPS_FILE, msgspec.json.encode([each for each in groups if each != group]))

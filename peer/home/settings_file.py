@@ -1,0 +1,63 @@
+"""Writing to a home's settings file, `config.toml`. The user's own lines and comments stay. `trimaran/settings.py` reads it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import tomlkit
+
+from cluster.api.durable_files import write_durably
+from trimaran.home import kept_ca
+from trimaran.settings import HomeOptions, options_of_home, read_file
+
+_HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
+
+
+def save_settings(home: Path, **settings: object) -> Path:
+    """Add or replace settings, and return the file. Neither a crash nor another command ever finds it empty."""
+    path = home / "config.toml"
+    home.mkdir(mode=0o700, parents=True, exist_ok=True)
+    document = tomlkit.parse(path.read_text(encoding="utf-8") if path.exists() else _HEADING)
+    document.update(settings)
+    write_durably(path.resolve(), tomlkit.dumps(document).encode(), mode=0o600)
+    return path
+
+
+def save_trackers(options: HomeOptions) -> Path | None:
+    """Save the trackers and a copy of their CA, so that later commands need no `--trackers`. Return the file; None if it
+    names trackers already."""
+    if not options.tracker_urls or "trackers" in read_file("", options.home):
+        return None
+    ca, kept = options.ca_file, kept_ca(options.home_folder)
+    if ca is not None and ca != kept:
+        write_durably(kept, ca.read_bytes())
+    insecure = {"insecure": True} if options.insecure else {}
+    return save_settings(options.home_folder, trackers=list(options.tracker_urls), **insecure)
+
+
+def replace_trackers(options: HomeOptions) -> None:
+    """Save other addresses of the same trackers, if the file names trackers."""
+    if "trackers" in read_file("", options.home):
+        save_settings(options.home_folder, trackers=list(options.tracker_urls))
+
+
+def save_new_addresses(options: HomeOptions) -> bool:
+    """Add the addresses in the options to the file, if they are new ones of its cluster. Return whether they are."""
+    saved = options_of_home(options.home_folder).tracker_urls
+    ca, kept = options.ca_file, kept_ca(options.home_folder)
+    is_same_cluster = ca is not None and kept.exists() and ca.read_bytes() == kept.read_bytes()
+    if not is_same_cluster or set(options.tracker_urls) <= set(saved):
+        return False
+    replace_trackers(replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, *saved]))))
+    return True
+
+
+def is_cluster_of_home(options: HomeOptions) -> bool:
+    """Whether the options lead to the cluster in the home's settings, at any address. True if those name none yet."""
+    saved = options_of_home(options.home_folder)
+    own_cas = [Path(each) for each in (saved.ca, kept_ca(options.home_folder)) if each]
+    if own := [each.read_bytes() for each in own_cas if each.exists()]:
+        return options.ca_file is not None and options.ca_file.read_bytes() in own
+    urls = replace(options, trackers=saved.trackers).tracker_urls
+    return not urls or set(options.tracker_urls) <= set(urls)

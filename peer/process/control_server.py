@@ -1,0 +1,161 @@
+"""The server for the calls of clients: on the control socket of a home, or on a socket of the process's own client.
+
+`trimaran/protocol.py` has the messages. Only the user who owns the home can connect to its socket (file mode 0600).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from peer.verbs.host import Host
+from peer.verbs.perform import perform
+from trimaran.errors import ErrorDocument, Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.protocol import (
+    HELLO,
+    LENGTH,
+    MESSAGE_BYTES_MAX,
+    Accepted,
+    Call,
+    Event,
+    Failure,
+    Result,
+    build,
+    encode_message,
+    other_version,
+    short_path,
+)
+
+UNSENT_BYTES_MAX: Final = 1 << 20  # while a client has not read so many bytes, it is sent no more progress
+BACKLOG: Final = 1024
+ANSWER_SECONDS_MAX: Final = 0.2  # how long a stopping server waits for the ends of calls
+
+
+class ControlServer:
+    """Has `host` perform the calls."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._build = build()  # now: an upgrade may replace the files while this process runs
+        self._listening: tuple[asyncio.Server, Path] | None = None
+        self._is_stopped = False
+        self.calls: set[asyncio.Task[None]] = set()  # that run now
+        self.count = 0  # of all calls so far
+
+    async def listen(self, path: Path) -> None:
+        """Accept calls on the socket of a home that this process has locked. Does nothing if it listens already."""
+        if self._listening is not None:
+            return
+        path.unlink(missing_ok=True)  # it can only be left from a killed process
+        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            with short_path(path) as short:
+                listener.bind(short)
+            # Before the socket listens, so that no other user can ever connect. (A umask would affect the files of all
+            # threads.)
+            path.chmod(0o600)
+            self._is_stopped = False
+            self._listening = (
+                await asyncio.start_unix_server(self._serve, sock=listener, backlog=BACKLOG),
+                path,
+            )
+        except BaseException:
+            listener.close()
+            raise
+
+    async def serve_socket(self, opened: socket.socket) -> None:
+        """Perform the one call that comes on a connected socket."""
+        await self._serve(*await asyncio.open_unix_connection(sock=opened))
+
+    async def stop(self) -> None:
+        """Accept no more calls, and cancel those that run. Their clients get the error `peer-stopped`."""
+        self._is_stopped = True
+        if self._listening is not None:
+            (server, path), self._listening = self._listening, None
+            server.close()
+            path.unlink(missing_ok=True)
+        if self.calls:  # the process may be stopping because of one of them, whose answer must still be sent
+            await asyncio.wait(self.calls, timeout=ANSWER_SECONDS_MAX)
+        for call in self.calls:
+            call.cancel()
+        await asyncio.gather(*self.calls, return_exceptions=True)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            call = await _read_call(reader)
+            if call is None or self._is_stopped:  # a call would start the engine again
+                return
+            answering = asyncio.create_task(self._answer(call, writer))
+            self.count += 1
+            self.calls.add(answering)
+            answering.add_done_callback(self.calls.discard)
+            closed_by_client = asyncio.create_task(_wait_for_end(reader))
+            try:
+                await asyncio.wait({answering, closed_by_client}, return_when=asyncio.FIRST_COMPLETED)
+                answering.cancel()
+                await asyncio.gather(answering, return_exceptions=True)
+            finally:
+                closed_by_client.cancel()
+
+    async def _answer(self, call: Call, writer: asyncio.StreamWriter) -> None:
+        def send(message: Struct) -> None:
+            if not writer.is_closing():
+                writer.write(encode_message(message))
+
+        def send_event(callback: str, value: Any) -> None:
+            unsent_bytes = writer.transport.get_write_buffer_size()
+            if unsent_bytes > MESSAGE_BYTES_MAX // 16:  # the client has stopped reading
+                writer.transport.abort()
+            elif callback != "on_progress" or unsent_bytes < UNSENT_BYTES_MAX:
+                send(Event(callback, value))
+
+        if call.verb == HELLO:
+            send(Result(self._host.is_peer_run))
+        elif call.build != self._build:
+            send(_failure(other_version(call.build, self._build)))
+        else:
+            send(Accepted(self._host.is_peer_run))
+            try:
+                send(Result(await perform(self._host, call.verb, call.arguments, send_event)))
+            except TrimaranError as error:
+                send(_failure(error))
+            except asyncio.CancelledError:
+                send(_failure(_peer_stopped()))
+                raise
+        with contextlib.suppress(ConnectionError):
+            await writer.drain()
+
+
+async def _read_call(reader: asyncio.StreamReader) -> Call | None:
+    with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, msgspec.DecodeError):
+        (length,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
+        if length <= MESSAGE_BYTES_MAX:
+            return msgspec.msgpack.decode(await reader.readexactly(length), type=Call)
+    return None
+
+
+async def _wait_for_end(reader: asyncio.StreamReader) -> None:
+    with contextlib.suppress(ConnectionError):
+        await reader.read(1)
+
+
+def _failure(error: TrimaranError) -> Failure:
+    return Failure(**asdict(ErrorDocument.of(error)), exit_code=error.exit_code)
+
+
+def _peer_stopped() -> TrimaranError:
+    return TrimaranError(
+        "The running peer was stopped before this was done.",
+        exit_code=Exit.UNFINISHED,
+        code="peer-stopped",
+        outcome="indefinite",
+        hint=f"What is complete is kept. Repeat this command, or first start the peer again: {command_line('start')}",
+    )

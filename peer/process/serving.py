@@ -1,0 +1,145 @@
+"""`ServingHost`, which answers other processes and the page while its engine runs; and the peer that stays, `run_peer`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from peer.background.tracker import running_tracker
+from peer.home.home import Home, HomeInUseError
+from peer.home.kept_account import sign_in_if_needed
+from peer.home.settings_file import is_cluster_of_home
+from peer.page.server import PageServer
+from peer.process.control_server import ControlServer
+from peer.session.local import LocalSession
+from peer.settings import NO_PEER_OPTIONS, PeerOptions
+from peer.verbs.groups import waiting_requests
+from peer.verbs.host import Host
+from trimaran.connection import is_peer_run
+from trimaran.errors import Exit, TrimaranError
+from trimaran.hints import command_line
+from trimaran.home import CONTROL_SOCKET
+from trimaran.reports import WaitingRequest
+from trimaran.settings import HomeOptions
+
+LOCK_SECONDS_MAX: Final = 10.0  # how long a starting peer waits for a command, or for a peer that is ending
+IDLE_SECONDS: Final = (
+    10.0  # a peer on demand ends after so long without calls and work; at most twice as long
+)
+RETRY_SECONDS: Final = 10.0
+
+
+class ServingHost(Host):
+    def __init__(self, options: HomeOptions, peer_options: PeerOptions = NO_PEER_OPTIONS) -> None:
+        super().__init__(options, peer_options)
+        self.control = ControlServer(self)
+        self.page = PageServer(self)
+
+    async def open_page(self) -> str:
+        await (await self.session()).start_engine()
+        return await self.page.open()
+
+    async def engine_started(self) -> None:
+        await self.control.listen(self.home.folder / CONTROL_SOCKET)
+
+    def access_ended(self) -> None:
+        self.page.end_access()
+
+    async def closing(self) -> None:
+        await self.control.stop()
+        await self.page.stop()
+
+
+async def run_peer(
+    options: HomeOptions,
+    peer_options: PeerOptions,
+    *,
+    is_on_demand: bool,
+    on_ready: Callable[[str, str], None],
+    on_request: Callable[[WaitingRequest], None],
+) -> None:
+    """Run the peer of a home, and its tracker if it has one, until cancelled. Raises what `user_error` translates.
+
+    `on_ready` gets the peer's id and its HOST:PORT. `on_request` gets each new request to join a group of the user.
+    """
+    host = ServingHost(options, peer_options)
+    host.is_peer_run, host.is_on_demand = True, is_on_demand
+    settings, requests_changed = host.settings, asyncio.Event()
+    await _lock(host.home)  # until the tracker has stopped, too
+    try:
+        async with running_tracker(options, map_port=settings.map_port) as (host.options, outside), host:
+            host.settings = replace(
+                settings,
+                trackers=host.options.tracker_urls,
+                tracker_report=outside.report,
+                on_join_requests=requests_changed.set,
+            )
+            session = await host.session()
+            if is_cluster_of_home(host.options):  # no other cluster gets the kept password
+                await sign_in_if_needed(session.login, session.register, settings.home)
+            peer_id = (await session.whoami()).peer_id
+            notes = asyncio.create_task(_note_requests(host, requests_changed, on_request))
+            try:
+                await session.serve_while(
+                    lambda: _until_unneeded(host, session, lambda listen: on_ready(peer_id, listen))
+                )
+            finally:
+                notes.cancel()
+    except asyncio.CancelledError:
+        pass  # Ctrl-C and SIGTERM are the usual end
+    finally:
+        host.home.unlock()
+
+
+async def _lock(home: Home) -> None:
+    deadline = time.monotonic() + LOCK_SECONDS_MAX
+    while True:
+        try:
+            return home.lock()
+        except HomeInUseError:
+            if await asyncio.to_thread(is_peer_run, home.folder) is not None or time.monotonic() > deadline:
+                raise _runs_already(home.folder) from None
+            await asyncio.sleep(0.05)
+
+
+async def _until_unneeded(host: ServingHost, session: LocalSession, on_ready: Callable[[str], None]) -> None:
+    on_ready(session.listen_address or "")
+    while True:
+        count, was_called = host.control.count, bool(host.control.calls)
+        await asyncio.sleep(IDLE_SECONDS)
+        is_used = was_called or host.control.count != count or host.page.has_tabs
+        if not (is_used or session.has_work() or host.stays):
+            return
+
+
+async def _note_requests(
+    host: Host, changed: asyncio.Event, on_request: Callable[[WaitingRequest], None]
+) -> None:
+    noted: list[WaitingRequest] = []
+    while True:
+        await changed.wait()
+        changed.clear()
+        try:
+            waiting = await waiting_requests(host)
+        except TrimaranError:  # no tracker answers, or the user has signed out
+            await asyncio.sleep(RETRY_SECONDS)
+            changed.set()
+            continue
+        for request in waiting:
+            if request not in noted:
+                on_request(request)
+        noted = waiting
+
+
+def _runs_already(home: Path) -> TrimaranError:
+    return TrimaranError(
+        f"A peer already runs in the home {home}.",
+        exit_code=Exit.CONFLICT,
+        code="home-in-use",
+        hint=f"Choose another home for this peer with --home, or stop the other one first: {command_line('stop')}",
+    )

@@ -1,0 +1,134 @@
+"""The settings of a peer: those with which its session opens, and those that it saves in the home."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from cluster.api.network.addresses import host_and_port
+from trimaran.errors import usage_error
+from trimaran.hints import command_line
+from trimaran.reports import Limits
+from trimaran.settings import HomeOptions
+from trimaran.values import parse_host_port, parse_rate, parse_urls
+
+ANY_ADDRESS: Final = "0.0.0.0:0"
+
+
+class LimitsChange(Struct, frozen=True, kw_only=True):
+    """New limits; None leaves a limit as it is."""
+
+    up_bytes_per_second: int | None = None
+    down_bytes_per_second: int | None = None
+
+    def apply_to(self, limits: Limits) -> Limits:
+        """Return the changed limits. Raises TrimaranError for a rate that is out of range."""
+        changed = replace(
+            limits, **{name: value for name, value in asdict(self).items() if value is not None}
+        )
+        changed.check()
+        return changed
+
+
+class FollowOptions(Struct, frozen=True, kw_only=True):
+    """Which files of a followed group arrive by themselves. Patterns are those of `.gitignore`; 0 is unlimited.
+
+    Saved in the home: fields keep their names, and new ones need a default."""
+
+    only: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    max_size_bytes: int = 0  # of a file
+    room_bytes: int = 0  # for all files of the group, with their old versions
+    keep_versions: int = 1  # old versions of each file that stay after their 30 days
+    from_now: bool = False  # only what is shared after the command
+
+
+class GuestAddress(Struct, frozen=True, kw_only=True):
+    """Where guest links are served. Saved in the home: fields keep their names, and new ones need a default."""
+
+    listen: str = ""  # HOST:PORT; "": all addresses, and any port, which then stays the same
+    url: str = ""  # the first part of each link; "": this machine's own address
+    certificate: str = ""  # path of a PEM file; "": without encryption
+    key: str = ""
+
+
+class PeerSettings(Struct, frozen=True, kw_only=True):
+    """The settings with which a session is opened."""
+
+    home: Path
+    trackers: tuple[str, ...]  # URLs
+    ca: Path | None = None
+    insecure: bool = False
+    listen: str = ANY_ADDRESS
+    # URLs under which other peers reach this one. Empty: the local addresses from which this machine reaches the
+    # trackers.
+    advertise: tuple[str, ...] = ()
+    up_bytes_per_second: int = 0
+    down_bytes_per_second: int = 0
+    memory_bytes: int = 128 << 20
+    map_port: bool = False  # ask the router to forward a port to this peer
+    # Called when the requests to join any group of the user may have changed.
+    on_join_requests: Callable[[], None] = lambda: None
+    # Returns what `status` says of the home's own tracker.
+    tracker_report: Callable[[], str] = lambda: ""
+    guests: GuestAddress | None = None  # None: as at the last start
+
+
+class PeerOptions(Struct, frozen=True, kw_only=True):
+    """The options of a command for a peer that it runs itself, as the user wrote them. Empty ones leave the default."""
+
+    listen: str = ""
+    advertise: str = ""
+    up: str = ""
+    down: str = ""
+    map_port: bool = False
+    guests: GuestAddress | None = None
+
+
+NO_PEER_OPTIONS: Final = PeerOptions()
+
+
+def peer_settings(options: HomeOptions, given: PeerOptions = NO_PEER_OPTIONS) -> PeerSettings:
+    """The settings that follow from the options. Raises TrimaranError, also if they name no tracker."""
+    trackers = options.tracker_urls
+    if not trackers:
+        raise usage_error(
+            "No tracker is known.",
+            f"If you were sent a link, use `{command_line('join')}`. If you know a cluster, name its nodes once with "
+            f"--trackers URL,URL,URL (or TRIMARAN_TRACKERS). To begin your own: {command_line('start')}",
+        )
+    plain = [url for url in trackers if url.startswith("http:")]
+    if plain and not options.insecure:
+        raise usage_error(f"{plain[0]} is not encrypted.", "Use https, or allow plain HTTP with --insecure.")
+    if given.listen:
+        parse_host_port(given.listen, "--listen")
+    return PeerSettings(
+        home=options.home_folder,
+        trackers=trackers,
+        ca=options.ca_file,
+        insecure=options.insecure,
+        listen=given.listen or ANY_ADDRESS,
+        advertise=_peer_addresses(given.advertise, insecure=options.insecure),
+        up_bytes_per_second=parse_rate(given.up or "0"),
+        down_bytes_per_second=parse_rate(given.down or "0"),
+        map_port=given.map_port,
+        guests=given.guests,
+    )
+
+
+def _peer_addresses(text: str, *, insecure: bool) -> tuple[str, ...]:
+    """The URLs of `--advertise`. Other peers connect to no other form."""
+    urls = parse_urls(text, insecure=insecure)
+    for url in urls:
+        try:
+            host_and_port(url, is_encrypted=not insecure)
+        except ValueError:
+            scheme = "http" if insecure else "https"
+            raise usage_error(
+                f"Other peers cannot use the address {url}.", f"Write it like {scheme}://host:7300."
+            ) from None
+    return urls

@@ -1,0 +1,107 @@
+"""One end of a swarm connection: it sends frames in order, without making the caller wait for a slow reader.
+
+`connections.py` creates a `SwarmConnection` for each peer of a swarm, and sends the news about pieces on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Final
+
+import aiohttp
+from aiohttp import web
+
+from cluster.api.tokens import Claims
+from peer.bitfield import PieceSet
+from peer.swarm.messages import Hello
+
+FRAMES_WAITING_MAX: Final = 512
+CLOSE_SECONDS: Final = 1.0
+# Of another peer, pings included. Trimaran sends at most 50 a second, and after a pause at most `FRAMES_WAITING_MAX` more.
+MESSAGES_PER_SECOND_MAX: Final = 100
+MESSAGES_AT_ONCE_MAX: Final = 2 * FRAMES_WAITING_MAX
+
+WebSocket = web.WebSocketResponse | aiohttp.ClientWebSocketResponse
+
+
+class FloodError(Exception):
+    """The other peer sent far more messages than the protocol needs."""
+
+
+class SwarmConnection:
+    """One end of a connection to another peer. `have` is the set of pieces that the other peer announced."""
+
+    def __init__(
+        self, socket: WebSocket, claims: Claims, hello: Hello, have: PieceSet, *, is_outgoing: bool
+    ) -> None:
+        self.peer_id = hello.peer_id
+        self.group = claims.group
+        self.user = claims.user
+        self.claims = claims
+        self.addresses = tuple(hello.addresses)
+        self.have = have
+        self.announced: PieceSet = 0  # the pieces of this peer that the other peer has been told of
+        self.is_outgoing = is_outgoing  # this peer opened the connection
+        self.is_leaving = False  # one of the two peers ends the connection on purpose
+        self.is_introduced = False  # other peers of the swarm have been told of this one
+        self.is_closed = False
+        self._socket = socket
+        self._frames: asyncio.Queue[bytes] = asyncio.Queue(FRAMES_WAITING_MAX)
+        self._messages = 0.0  # received, beyond those that the rate allowed
+        self._counted_at = 0.0
+        self._writer = asyncio.create_task(self._write())
+
+    def send(self, frame: bytes) -> None:
+        """Queue an encoded frame. If too many frames wait, close the connection: the other peer would act on old news."""
+        try:
+            self._frames.put_nowait(frame)
+        except asyncio.QueueFull:
+            self.close()
+
+    async def received_frames(self) -> AsyncIterator[bytes]:
+        """Yield the encoded frames of the other peer until the connection ends, and answer its pings. Raises FloodError."""
+        async for message in self._socket:
+            self._count_message()
+            if message.type is aiohttp.WSMsgType.PING:
+                await self._socket.pong(message.data)
+            elif message.type is aiohttp.WSMsgType.BINARY:
+                yield message.data
+            elif message.type is not aiohttp.WSMsgType.PONG:
+                return
+
+    def _count_message(self) -> None:
+        now = asyncio.get_running_loop().time()
+        self._messages = max(0.0, self._messages - (now - self._counted_at) * MESSAGES_PER_SECOND_MAX) + 1
+        self._counted_at = now
+        if self._messages > MESSAGES_AT_ONCE_MAX:
+            raise FloodError
+
+    def close(self) -> None:
+        """Close the connection without waiting for the other peer."""
+        if self.is_closed:
+            return
+        self.is_closed = True
+        self._writer.cancel()
+        closing = asyncio.create_task(close_socket(self._socket))
+        _closing.add(closing)
+        closing.add_done_callback(_closing.discard)
+
+    async def _write(self) -> None:
+        try:
+            while True:
+                await self._socket.send_bytes(await self._frames.get())
+        except (ConnectionError, aiohttp.ClientError, RuntimeError):
+            self.close()
+
+
+_closing: set[asyncio.Task[None]] = set()  # asyncio itself keeps no strong reference to a task
+
+
+async def close_socket(socket: WebSocket) -> None:
+    """Close a socket. Wait only briefly for the other side to confirm."""
+    try:
+        async with asyncio.timeout(CLOSE_SECONDS):
+            await socket.close()
+    except (TimeoutError, ConnectionError, aiohttp.ClientError, RuntimeError):
+        return

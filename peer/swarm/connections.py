@@ -1,0 +1,429 @@
+"""The swarm connections of this peer: WebSockets on which two peers of a swarm tell each other which pieces they have.
+
+The engine (`session/engine.py`) owns `SwarmConnections`, and receives its events. Downloads open connections, the piece
+server passes on incoming ones, and the share catalog closes them. Pieces have connections of their own (`client.py`).
+
+Two peers have one connection in each swarm that they share. Either of them may open it. Both then send a `hello` frame
+with a token for the group, and close the connection if the other's token is not valid. `messages.py` defines the frames.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import ssl
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final, Protocol
+
+import aiohttp
+from aiohttp import web
+
+from cluster.api.network.addresses import host_and_port
+from cluster.api.tasks import cancel_and_wait
+from cluster.api.tokens import Claims
+from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
+from peer.swarm.address_order import answering_first
+from peer.swarm.authorization import AccessRefusedError, Authorizer
+from peer.swarm.client import Endpoint
+from peer.swarm.connection import FloodError, SwarmConnection, WebSocket, close_socket
+from peer.swarm.connection_errors import connection_failure
+from peer.swarm.messages import (
+    Frame,
+    FrameError,
+    GoneFrame,
+    HaveFrame,
+    Hello,
+    PexFrame,
+    PexPeer,
+    TokenFrame,
+    decode,
+    encode,
+    frame_bytes_max,
+    have_frame,
+    have_mask,
+    swarm_path,
+)
+from peer.swarm.peer_exchange import PeerExchange
+from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, urgent_peers
+from peer.swarm.swarm import Swarm, Swarms
+
+log = logging.getLogger("trimaran.peer.swarm")
+
+CONNECT_SECONDS: Final = 5.0
+HELLO_SECONDS: Final = 5.0
+GOODBYE_SECONDS: Final = 0.1  # between the `gone` frame and the end of the connection
+STOP_SECONDS: Final = 0.3  # for all connections to end when this peer stops
+PING_SECONDS: Final = 20.0  # aiohttp closes a connection if the answer to a ping takes half as long
+MAINTENANCE_SECONDS: Final = 10.0
+SEEDER_CONNECTIONS_MAX: Final = 64  # connections between two seeders, in all swarms together
+
+
+class ConnectionEvents(Protocol):
+    """The receiver of news from connections. The methods run on the event loop, and must neither block nor raise."""
+
+    def on_connected(self, swarm: Swarm, connection: SwarmConnection) -> None: ...
+    def on_disconnected(self, swarm: Swarm, peer_id: str, *, reached: bool, leaving: bool) -> None: ...
+    def on_have(self, swarm: Swarm, connection: SwarmConnection, new: PieceSet) -> None: ...
+    def on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None: ...
+
+
+class PeerRefusedError(Exception):
+    """One of the two peers does not accept the connection."""
+
+
+class SwarmConnections:
+    """All connections of this peer, in all swarms."""
+
+    def __init__(
+        self,
+        *,
+        peer_id: str,
+        swarms: Swarms,
+        authorizer: Authorizer,
+        events: ConnectionEvents,
+        token: Callable[[str], str | None],
+        addresses: Callable[[], Iterable[str]],
+        tls: Callable[[], ssl.SSLContext] | None,
+    ) -> None:
+        self._peer_id = peer_id
+        self._swarms = swarms
+        self._authorizer = authorizer
+        self._events = events
+        self._token = token
+        self._addresses = addresses
+        self._tls = tls
+        self._peer_exchange = PeerExchange()
+        self._opening: dict[tuple[Swarm, str], asyncio.Task[None]] = {}
+        self._readers: set[asyncio.Task[None]] = set()  # of the connections that this peer opened
+        self._planned_news: set[tuple[Swarm, float]] = set()  # each with its delay in seconds
+        self._http: aiohttp.ClientSession | None = None
+        self._maintenance: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        self._http = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, force_close=True),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_SECONDS, sock_connect=CONNECT_SECONDS),
+            trust_env=False,
+            auto_decompress=False,
+            middlewares=(_refuse_redirects,),
+        )
+        self._maintenance = asyncio.create_task(self._maintain())
+
+    async def stop(self) -> None:
+        """Say goodbye on all connections, and end them."""
+        if self._maintenance is not None:
+            self._maintenance.cancel()
+        for swarm in self._swarms:
+            self.leave_swarm(swarm, "this peer is stopping")
+        await cancel_and_wait(*self._opening.values())
+        if self._readers:
+            await asyncio.wait(self._readers, timeout=STOP_SECONDS)
+        for reader in self._readers:
+            reader.cancel()
+        if self._http is not None:
+            await self._http.close()
+
+    # --- opening connections --------------------------------------------------------------------
+
+    def open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
+        """Start to connect. The result is `on_connected`, also for an existing connection, or `on_disconnected`."""
+        key = (swarm, endpoint.peer_id)
+        if key in self._opening or endpoint.peer_id == self._peer_id:
+            return
+        if (connection := swarm.connections.get(endpoint.peer_id)) is not None:
+            self._events.on_connected(swarm, connection)
+            return
+        task = asyncio.create_task(self._open(swarm, group, endpoint))
+        self._opening[key] = task
+        task.add_done_callback(lambda _: self._opening.pop(key, None))
+
+    async def _open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
+        """Try the addresses of a peer one after the other."""
+        reached = False
+        failures = swarm.connect_failures
+        failures.pop(endpoint.peer_id, None)
+        for address in await answering_first(endpoint.addresses, is_encrypted=self._tls is not None):
+            try:
+                async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
+                    connection = await self._connect(swarm, group, endpoint.peer_id, address)
+            except (PeerRefusedError, aiohttp.WSServerHandshakeError) as error:
+                reached = True
+                failures[endpoint.peer_id] = f"{address}: {connection_failure(error)}"
+                continue
+            except (OSError, aiohttp.ClientError, TimeoutError, ValueError) as error:
+                failures[endpoint.peer_id] = f"{address}: {connection_failure(error)}"
+                continue
+            failures.pop(endpoint.peer_id, None)
+            reader = asyncio.create_task(self._read(swarm, connection))
+            self._readers.add(reader)
+            reader.add_done_callback(self._readers.discard)
+            return
+        if endpoint.peer_id not in swarm.connections:
+            self._events.on_disconnected(swarm, endpoint.peer_id, reached=reached, leaving=False)
+
+    async def _connect(self, swarm: Swarm, group: str, peer_id: str, address: str) -> SwarmConnection:
+        token = self._token(group)
+        if token is None or self._http is None:
+            raise PeerRefusedError("this peer has no token for the group")
+        host_and_port(address, is_encrypted=self._tls is not None)  # raises ValueError for any other URL
+        socket = await self._http.ws_connect(
+            address + swarm_path(swarm.manifest_id, "link"),
+            headers={"Authorization": f"Bearer {token}"},
+            ssl=self._tls() if self._tls is not None else True,
+            server_hostname=peer_id if self._tls is not None else None,
+            max_msg_size=frame_bytes_max(swarm.manifest.pieces),
+            compress=0,
+            heartbeat=PING_SECONDS,
+            autoping=False,  # `SwarmConnection` answers and counts pings
+        )
+        return await self._greet(swarm, socket, peer_id, group, token, is_outgoing=True)
+
+    # --- accepting connections ------------------------------------------------------------------
+
+    async def accept(self, request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
+        """Answer a request for a connection, and return when the connection has ended. The caller has checked the token."""
+        peer_id = claims.peer_id
+        if not swarm.accepts_connection(peer_id) or self._is_redundant(swarm, peer_id, is_outgoing=False):
+            return web.Response(status=409, text="this peer has a link to you already, or too many links")
+        token = self._token(claims.group)
+        if token is None:
+            return web.Response(status=503, text="this peer has no valid token for the group")
+        socket = web.WebSocketResponse(
+            max_msg_size=frame_bytes_max(swarm.manifest.pieces),
+            compress=False,
+            heartbeat=PING_SECONDS,
+            autoping=False,
+        )
+        connection = None
+        swarm.accepting.add(peer_id)
+        try:
+            await socket.prepare(request)
+            with suppress(PeerRefusedError, TimeoutError, ConnectionError):
+                connection = await self._greet(swarm, socket, peer_id, claims.group, token, is_outgoing=False)
+        finally:
+            swarm.accepting.discard(peer_id)
+        if connection is not None:
+            self._peer_exchange.welcome(swarm, connection)
+            await self._read(swarm, connection)
+        return socket
+
+    # --- greeting: the same on both sides -------------------------------------------------------
+
+    async def _greet(
+        self, swarm: Swarm, socket: WebSocket, peer_id: str, group: str, token: str, *, is_outgoing: bool
+    ) -> SwarmConnection:
+        """Send our `hello`, check the other peer's, and add the connection to the swarm.
+
+        If this fails, the socket is closed. Raises PeerRefusedError, TimeoutError or ConnectionError.
+        """
+        try:
+            announced = swarm.have
+            bitmap = to_wire(announced, swarm.manifest.pieces)
+            await socket.send_bytes(encode(Hello(self._peer_id, token, list(self._addresses()), bitmap)))
+            async with asyncio.timeout(HELLO_SECONDS):
+                hello = await _receive_hello(socket)
+            claims, have = self._check_hello(swarm, hello, peer_id, group)
+            if self._is_redundant(swarm, peer_id, is_outgoing=is_outgoing):
+                raise PeerRefusedError("there is a connection to this peer already")
+            if without(announced, swarm.have):  # `reopen` closes only connections that are open
+                raise PeerRefusedError("this peer has lost pieces since it sent its hello")
+        except BaseException:
+            await close_socket(socket)
+            raise
+        connection = SwarmConnection(socket, claims, hello, have, is_outgoing=is_outgoing)
+        self._add(swarm, connection)
+        connection.announced = announced
+        _send_have(swarm, connection)  # pieces that were verified during the greeting
+        self._events.on_connected(swarm, connection)
+        return connection
+
+    def _check_hello(self, swarm: Swarm, hello: Hello, peer_id: str, group: str) -> tuple[Claims, PieceSet]:
+        """Return the rights and the pieces of the other peer. Raises PeerRefusedError if it may not take part."""
+        if hello.peer_id != peer_id:
+            raise PeerRefusedError("another peer answered")
+        if peer_id in swarm.banned:
+            raise PeerRefusedError("the peer is banned from this swarm")
+        try:
+            claims = self._authorizer.check(hello.token, peer_id, group)
+            have = from_wire(hello.have, swarm.manifest.pieces)
+        except (AccessRefusedError, BitfieldError) as error:
+            raise PeerRefusedError(str(error)) from error
+        if not self._authorizer.allows(claims, swarm.manifest_id):
+            raise PeerRefusedError("the peer's right was withdrawn")
+        return claims, have
+
+    def _is_redundant(self, swarm: Swarm, peer_id: str, *, is_outgoing: bool) -> bool:
+        """Return whether an existing connection should stay instead of a new one.
+
+        When two peers connect to each other at the same time, both keep the one that the lower peer_id opened. Otherwise
+        the new connection replaces the old one, which the other peer must have lost.
+        """
+        existing = swarm.connections.get(peer_id)
+        if existing is None or existing.is_outgoing is is_outgoing:
+            return False
+        return (self._peer_id < peer_id) is not is_outgoing
+
+    def _add(self, swarm: Swarm, connection: SwarmConnection) -> None:
+        existing = swarm.connections.get(connection.peer_id)
+        swarm.connections[connection.peer_id] = connection
+        if existing is not None:
+            existing.close()
+        swarm.seed_picker.peer_connected(connection.peer_id, connection.have)
+
+    # --- receiving ------------------------------------------------------------------------------
+
+    async def _read(self, swarm: Swarm, connection: SwarmConnection) -> None:
+        """Handle the frames of a connection until it ends. A frame that breaks the protocol ends it."""
+        peer_id = connection.peer_id
+        try:
+            async for data in connection.received_frames():
+                self._handle(swarm, connection, decode(data))
+        except (FrameError, AccessRefusedError, ConnectionError):
+            pass
+        except FloodError:
+            swarm.banned.add(peer_id)
+            log.warning("peer %s of user %s sent too many messages, and is banned", peer_id, connection.user)
+        finally:
+            connection.close()
+            if swarm.connections.get(peer_id) is connection:
+                del swarm.connections[peer_id]
+                swarm.seed_picker.peer_disconnected(peer_id)
+                self._events.on_disconnected(swarm, peer_id, reached=True, leaving=connection.is_leaving)
+
+    def _handle(self, swarm: Swarm, connection: SwarmConnection, frame: Frame) -> None:
+        if isinstance(frame, HaveFrame):
+            new = without(have_mask(frame, swarm.manifest.pieces), connection.have)
+            if new:
+                connection.have |= new
+                swarm.seed_picker.peer_has(connection.peer_id, new)
+                self._events.on_have(swarm, connection, new)
+                if connection.have == swarm.all_pieces:
+                    self._peer_exchange.introduce_second_seeder(swarm, connection)
+        elif isinstance(frame, PexFrame):
+            self._events.on_pex(swarm, connection, frame.peers)
+        elif isinstance(frame, TokenFrame):
+            connection.claims = self._authorizer.check(frame.token, connection.peer_id, connection.group)
+        elif isinstance(frame, GoneFrame):
+            connection.is_leaving = True
+            connection.close()
+        else:
+            raise FrameError("a second hello")
+
+    # --- sending --------------------------------------------------------------------------------
+
+    def push_have(self, swarm: Swarm) -> None:
+        """Announce the new pieces of a swarm: to some connected peers at once, to all others later."""
+        for delay in (URGENT_SECONDS, LATER_SECONDS):
+            if (swarm, delay) not in self._planned_news:
+                self._planned_news.add((swarm, delay))
+                asyncio.get_running_loop().call_later(delay, self._announce, swarm, delay)
+
+    def _announce(self, swarm: Swarm, delay: float) -> None:
+        self._planned_news.remove((swarm, delay))
+        connections = list(swarm.connections.values())
+        if delay == URGENT_SECONDS:
+            connections = urgent_peers(swarm.have, swarm.all_pieces, connections)
+        for connection in connections:
+            _send_have(swarm, connection)
+
+    def push_token(self, group: str) -> None:
+        """Send the renewed token of this peer on every connection of the group."""
+        token = self._token(group)
+        if token is None:
+            return
+        frame = encode(TokenFrame(token))
+        for swarm in self._swarms:
+            for connection in list(swarm.connections.values()):
+                if connection.group == group:
+                    connection.send(frame)
+
+    # --- closing --------------------------------------------------------------------------------
+
+    def leave_swarm(self, swarm: Swarm, reason: str) -> None:
+        """Say goodbye on the connections of a swarm, and close them."""
+        frame = encode(GoneFrame(reason[:200]))
+        for connection in list(swarm.connections.values()):
+            connection.send(frame)
+            asyncio.get_running_loop().call_later(GOODBYE_SECONDS, connection.close)
+
+    def reopen(self, swarm: Swarm) -> None:
+        """Close the connections of a swarm without a goodbye. The others connect again, and learn which pieces this peer
+        has now: a connection can only announce new pieces."""
+        for connection in list(swarm.connections.values()):
+            connection.close()
+
+    def drop_peer(self, swarm: Swarm, peer_id: str) -> None:
+        """Close the connection to a peer, if there is one."""
+        connection = swarm.connections.get(peer_id)
+        if connection is not None:
+            connection.is_leaving = True
+            connection.close()
+
+    def close_unauthorized(self) -> None:
+        """Close the connections to peers that no longer have the right to the file, or are banned."""
+        for swarm in self._swarms:
+            for connection in list(swarm.connections.values()):
+                if (
+                    self._swarms.offered_to(connection.claims, swarm.manifest_id) is None
+                    or connection.peer_id in swarm.banned
+                    or not self._authorizer.allows(connection.claims, swarm.manifest_id)
+                ):
+                    connection.close()
+
+    def _close_seeder_connections(self) -> None:
+        """Close the oldest connections between two seeders if there are too many.
+
+        Seeders need nothing from each other. They only tell newcomers of each other. Without this limit, two peers would keep a
+        connection for every file that they ever exchanged.
+        """
+        seeder_connections = [
+            connection
+            for swarm in self._swarms
+            if swarm.is_complete
+            for connection in swarm.connections.values()
+            if connection.have == swarm.all_pieces
+        ]
+        for connection in seeder_connections[:-SEEDER_CONNECTIONS_MAX]:
+            connection.close()
+
+    async def _maintain(self) -> None:
+        while True:
+            await asyncio.sleep(MAINTENANCE_SECONDS * random.uniform(0.8, 1.2))  # noqa: S311 - spreads the load
+            self.close_unauthorized()
+            self._close_seeder_connections()
+            for swarm in self._swarms:
+                self._peer_exchange.introduce_newcomers(swarm)
+
+
+def _send_have(swarm: Swarm, connection: SwarmConnection) -> None:
+    if new := without(swarm.have, connection.announced):
+        connection.announced |= new
+        connection.send(encode(have_frame(new, swarm.manifest.pieces)))
+
+
+async def _refuse_redirects(
+    request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Raise PeerRefusedError if a peer answers a request with a redirect. aiohttp would follow it to any server, and
+    `ws_connect` has no option against that."""
+    response = await handler(request)
+    if 300 <= response.status < 400:
+        response.close()
+        raise PeerRefusedError("the peer answered with a redirect")
+    return response
+
+
+async def _receive_hello(socket: WebSocket) -> Hello:
+    message = await socket.receive()
+    if message.type is not aiohttp.WSMsgType.BINARY:
+        raise PeerRefusedError("the peer sent no hello")
+    try:
+        frame = decode(message.data)
+    except FrameError as error:
+        raise PeerRefusedError(str(error)) from error
+    if not isinstance(frame, Hello):
+        raise PeerRefusedError("the peer sent no hello")
+    return frame

@@ -1,0 +1,209 @@
+"""`FileLinkTrackers`: answers what a running peer asks the trackers, where a file link takes the place of a cluster.
+
+`LinkSession` (`peer/session/by_link.py`) gives it to the engine. The peers of a link are all in one group, `GROUP`,
+which has one file. A group that has lost its cluster keeps its name and its files (`fallback.py`).
+`peer_search.py` finds the peers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import ssl
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+from typing import Final, Self
+
+import msgspec
+from msgspec import structs
+
+from cluster.api import problems
+from cluster.api import types as t
+from cluster.api.tokens import Claims, sign_token
+from cluster.client.errors import ApiProblem
+from cluster.client.watch_stream import Heartbeat
+from peer.home.state_db import ShareRecord
+from peer.manifest import piece_bytes_for
+from peer.trackerless.file_link import FileLink
+from peer.trackerless.keys import FileLinkKeys
+from peer.trackerless.meeting import MeetingPlace
+from peer.trackerless.peer_search import ADDRESSES_MAX, PeerSearch, user_of
+
+GROUP: Final = ""  # so commands print the name alone
+KEY_ID: Final = "link"
+TOKEN_MS: Final = 30 * 60_000
+# The peers of a link have no common clock, so their tokens are valid from a day before until a day after.
+CLOCK_DIFFERENCE_MS_MAX: Final = 86_400_000
+HEARTBEAT_SECONDS: Final = 0.5
+
+
+class KnownSwarms(msgspec.Struct, frozen=True, kw_only=True):
+    """What a peer knows when it starts without trackers."""
+
+    group: str = GROUP
+    files: Sequence[t.FileView] = ()
+    addresses: Sequence[str] = ()  # URLs of other peers
+    shares: Sequence[ShareRecord] = ()  # complete files in the user's own home
+
+    @classmethod
+    def of_link(cls, link: FileLink) -> KnownSwarms:
+        return cls(files=[_file_view(link)], addresses=link.addresses)
+
+
+class FileLinkTrackers:
+    """`context` returns the TLS context for connections to peers whose id is not known yet. For the event loop only."""
+
+    def __init__(
+        self,
+        keys: FileLinkKeys,
+        peer_id: str,
+        context: Callable[[], ssl.SSLContext],
+        known: KnownSwarms,
+        places: Sequence[MeetingPlace] = (),
+    ) -> None:
+        self._keys = keys
+        self.files = {file.name: file for file in known.files}
+        self._wanted: set[str] = set()  # names of the files whose peers were asked for
+        # The addresses in the link. This peer announces the addresses from which it reaches them.
+        self.trackers = list(known.addresses[:ADDRESSES_MAX])
+        self._search = PeerSearch(keys, peer_id, context, self.trackers, places)
+
+    async def close(self) -> None:
+        await self._search.close()
+
+    # --- peers ----------------------------------------------------------------------------------
+
+    async def show_swarm(self, group: str, name: str, *, manifest_id: str | None = None) -> t.SwarmAnswer:
+        if name in self.files:
+            self._wanted.add(name)
+        await self._search.find_first_peer()
+        return t.SwarmAnswer(
+            group=group, name=name, manifest_id=manifest_id or "", peers=list(self._search.peers.values())
+        )
+
+    async def watch(self, prefixes: Sequence[str], since: int) -> AsyncIterator[t.WatchMessage | Heartbeat]:
+        """Yield an event for each peer that is found, and heartbeats."""
+        told: dict[str, t.SwarmPeer] = {}
+        while True:
+            self._search.found.clear()
+            for peer_id, peer in list(self._search.peers.items()):
+                if told.get(peer_id) != peer:
+                    told[peer_id] = peer
+                    events = [_joined(self.files[name], peer) for name in self._wanted]
+                    yield t.WatchMessage(revision=0, events=events)
+            yield Heartbeat("", time.monotonic())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(HEARTBEAT_SECONDS):
+                    await self._search.found.wait()
+
+    async def report_peer(self, group: str, body: t.ReportBody, *, key: str | None = None) -> t.Done:
+        if body.fault == "unreachable":
+            self._search.forget(body.peer_id)
+        return t.Done()
+
+    async def announce(self, peer_id: str, body: t.AnnounceBody) -> t.AnnounceAnswer:
+        self._search.own_addresses = body.addresses
+        if not body.leaving:
+            self._search.visit_places()
+        return t.AnnounceAnswer(lease_seconds=1800, announce_seconds=600, whole_wanted=False, dropped=[])
+
+    async def check_peer(self, peer_id: str, addresses: Sequence[str]) -> t.PeerCheckAnswer:
+        raise _refusal(problems.NO_SUCH_ROUTE, "nobody can check it without trackers")
+
+    def relay_peer(self, tracker: str, peer_id: str) -> AsyncIterator[t.RelayMessage]:
+        raise _refusal(problems.NO_SUCH_ROUTE, "without trackers, nobody passes connections on")
+
+    # --- the file -------------------------------------------------------------------------------
+
+    async def publish_file(
+        self, group: str, name: str, body: t.FileBody, *, key: str | None = None
+    ) -> t.FileAnswer:
+        fields = structs.asdict(body)
+        del fields["replace"]
+        self.files[name] = t.FileView(
+            group=group, name=name, seeders=1, leechers=0, shared_by="", shared_at="", **fields
+        )
+        return t.FileAnswer(file=self.files[name])
+
+    async def show_file(self, group: str, name: str) -> t.FileAnswer:
+        if name not in self.files:
+            raise _refusal(problems.NOT_FOUND, f"this peer has not heard of a file {name}")
+        return t.FileAnswer(file=self.files[name])
+
+    async def list_files(self, group: str) -> t.FilesAnswer:
+        return t.FilesAnswer(files=list(self.files.values()))
+
+    # --- rights: whoever has the link has them, until the last peer ends ------------------------
+
+    async def put_peer(self, peer_id: str, csr_pem: str) -> t.PeerAnswer:
+        certificate = self._keys.authority.certify(csr_pem, peer_id)
+        return t.PeerAnswer(
+            peer_id=peer_id, certificate_pem=certificate.pem, expires_at=certificate.expires_at.isoformat()
+        )
+
+    async def issue_token(self, group: str, peer_id: str) -> t.TokenAnswer:
+        now_ms = time.time_ns() // 1_000_000
+        claims = Claims(
+            user=user_of(peer_id),
+            peer_id=peer_id,
+            group=group,
+            epoch=1,
+            issued_at_ms=now_ms - CLOCK_DIFFERENCE_MS_MAX,
+            expires_at_ms=now_ms + TOKEN_MS + CLOCK_DIFFERENCE_MS_MAX,
+        )
+        token = sign_token(claims, self._keys.token_key, KEY_ID)
+        return t.TokenAnswer(token=token, epoch=1, issued_at_ms=now_ms, expires_at_ms=now_ms + TOKEN_MS)
+
+    async def list_keys(self) -> t.KeysAnswer:
+        raw = self._keys.token_key.public_key().public_bytes_raw()
+        public_key = base64.urlsafe_b64encode(raw).decode()
+        return t.KeysAnswer(
+            keys=[t.SigningKeyView(key_id=KEY_ID, node_id="", public_key=public_key, valid_until_ms=None)]
+        )
+
+    async def list_revocations(self, group: str) -> t.RevocationsAnswer:
+        return t.RevocationsAnswer(revocations=[])
+
+    async def list_quarantine(self, group: str) -> t.QuarantineAnswer:
+        return t.QuarantineAnswer(peers=[])
+
+    def within(self, seconds: float) -> Self:
+        return self
+
+    def replace_session(self, session: str) -> None:
+        """There are no sessions."""
+
+
+def _joined(file: t.FileView, peer: t.SwarmPeer) -> t.WatchEvent:
+    return t.WatchEvent(
+        type="swarm.changed",
+        path=f"/groups/{file.group}/files/{file.name}/swarm/{peer.peer_id}",
+        value=msgspec.to_builtins(peer) | {"manifest_id": file.manifest_id},
+    )
+
+
+def _file_view(link: FileLink) -> t.FileView:
+    piece_bytes = piece_bytes_for(link.size_bytes)
+    return t.FileView(
+        group=GROUP,
+        name=link.name,
+        kind=link.kind,
+        size_bytes=link.size_bytes,
+        pieces=-(-link.size_bytes // piece_bytes),
+        piece_bytes=piece_bytes,
+        algorithm="sha256",
+        manifest_id=link.manifest_id,
+        seeders=0,
+        leechers=0,
+        shared_by="",
+        shared_at="",
+    )
+
+
+def _refusal(kind: problems.Kind, detail: str) -> ApiProblem:
+    return ApiProblem(
+        t.Problem(
+            type=kind.type, title=kind.title, status=kind.status, detail=detail, outcome=kind.outcome, hint=""
+        )
+    )

@@ -1,0 +1,118 @@
+"""The verbs for the user's account and the user's peers."""
+
+from __future__ import annotations
+
+import asyncio
+
+from cluster.api import types as t
+from peer.background.tracker import tracker_for_sign_in
+from peer.home.account import stored_sign_in
+from peer.home.identity import load_sign_in
+from peer.home.kept_account import forget_account, kept_account
+from peer.home.settings_file import is_cluster_of_home, save_new_addresses, save_trackers
+from peer.verbs import groups
+from peer.verbs.host import Host, performs
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.processes import restart_peer
+from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
+from trimaran.settings import HomeOptions
+from trimaran.verbs.account import Account, Peers
+
+
+@performs(Account.register)
+async def register(host: Host, user: str, password: str, invitation: str, on_note: OnNote) -> WhoReport:
+    session = await host.session()
+    await session.register(user, password, invitation)
+    try:
+        report = await session.login(user, password)
+    except TrimaranError as error:
+        error.message = f"The account {user} was created, but signing in failed: {error.message}"
+        raise
+    _save_cluster(host.options, on_note)
+    return report
+
+
+@performs(Account.login)
+async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> WhoReport:
+    home, kept = host.settings.home, _kept_password(host.options, user)
+    password = _given_or_kept(password, kept)
+    async with tracker_for_sign_in(home), host:
+        report = await sign_in_anywhere(host, user, password)
+    if kept not in (None, password):
+        forget_account(home)
+    _save_cluster(host.options, on_note)
+    await asyncio.to_thread(restart_peer, host.options)  # it may have failed for want of a session
+    return report
+
+
+async def sign_in_anywhere(host: Host, user: str, password: str) -> WhoReport:
+    return await host.here_or_in_peer(
+        lambda: sign_in(host, user, password), lambda peer: peer.account._sign_in(user, password)
+    )
+
+
+@performs(Account._sign_in)
+async def sign_in(host: Host, user: str, password: str) -> WhoReport:
+    return await (await host.session()).login(user, password)
+
+
+@performs(Account.logout)
+async def logout(host: Host) -> Done:
+    return Done(revision=await (await host.session()).logout())
+
+
+@performs(Account.whoami)
+async def whoami(host: Host) -> WhoReport:
+    return await (await host.session()).whoami()
+
+
+@performs(Account.saved)
+async def saved(host: Host) -> SavedAccount:
+    sign_in = load_sign_in(host.options.home_folder)
+    if sign_in is None:
+        return SavedAccount(user=None, keeps_password=False)
+    return SavedAccount(
+        user=sign_in.user, keeps_password=_kept_password(host.options, sign_in.user) is not None
+    )
+
+
+@performs(Account.change_password)
+async def change_password(host: Host, new_password: str, password: str | None) -> Done:
+    kept = _kept_password(host.options, stored_sign_in(host.options).user)
+    revision = await (await host.session()).change_password(_given_or_kept(password, kept), new_password)
+    if kept is not None:
+        forget_account(host.options.home_folder)  # from now on only the user knows the password
+    return Done(revision=revision)
+
+
+def _kept_password(options: HomeOptions, user: str) -> str | None:
+    """The password that the home keeps for this user. A user of that name in another cluster is another person."""
+    account = kept_account(options.home_folder)
+    if account is None or account.user != user or not is_cluster_of_home(options):
+        return None
+    return account.password
+
+
+def _given_or_kept(given: str | None, kept: str | None) -> str:
+    if (password := kept if given is None else given) is None:
+        raise usage_error("This home keeps no password for that user.", "Give it.", code="password-needed")
+    return password
+
+
+def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
+    if (file := save_trackers(options)) is not None:
+        on_note(f"The addresses of the trackers are saved in {file}.")
+    elif save_new_addresses(options):
+        on_note("The new addresses of the trackers are saved. A running peer uses them after its next start.")
+
+
+@performs(Peers.list)
+async def list_peers(host: Host) -> list[t.OwnPeerView]:
+    return (await groups.read(host, lambda at: at.list_peers())).peers
+
+
+@performs(Peers.remove)
+async def remove_peer(host: Host, peer_id: str) -> t.Done:
+    return await groups.write(
+        host, ("remove-peer", peer_id), lambda at, key: at.remove_peer(peer_id, key=key)
+    )

@@ -1,0 +1,112 @@
+"""The error that a user gets for any exception that ends a verb or a command: its message, its hint and its exit code.
+
+Owned here: errors of a tracker node, and the crash log for exceptions that nobody foresaw. `peer/errors.py` has refusals
+by trackers and errors of the operating system. `docs/reference/exit-codes.md` lists the exit codes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from datetime import UTC, datetime
+from pathlib import Path
+
+from cluster.api.certificates import CertificateError
+from cluster.api.safe_logs import without_secrets
+from cluster.client.errors import TrackerError
+from cluster.node.errors import ConfigError, NodeConflictError, NodeError, SnapshotError
+from cluster.service.authority import AuthorityError
+from peer.errors import sentence, translate_system_error, translate_tracker_error
+from trimaran.errors import Exit, TrimaranError, interrupted, not_utf8, usage_error
+from trimaran.hints import command_line
+
+
+def user_error(error: BaseException, home: Path) -> TrimaranError:
+    """The error to print for any exception. One that nobody foresaw is written to a crash log in `home`."""
+    if isinstance(error, BaseExceptionGroup):
+        return user_error(_most_helpful(error), home)
+    if isinstance(error, TrimaranError):
+        return error
+    if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
+        return interrupted()
+    if isinstance(error, TrackerError):
+        return translate_tracker_error(error)
+    if isinstance(error, UnicodeEncodeError):  # an argument that has to be sent to a tracker or a peer
+        return not_utf8(error)
+    if (of_node := _of_tracker_node(error)) is not None:
+        return of_node
+    if isinstance(error, OSError) and (known := translate_system_error(error)) is not None:
+        return known
+    return _crashed(error, home)
+
+
+def _most_helpful(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Of several exceptions: the first with a message for users, else the first."""
+    leaves: list[BaseException] = []
+    waiting: list[BaseException] = [group]
+    while waiting:
+        each = waiting.pop(0)
+        if isinstance(each, BaseExceptionGroup):
+            waiting.extend(each.exceptions)
+        else:
+            leaves.append(each)
+    return next((each for each in leaves if isinstance(each, TrimaranError)), leaves[0])
+
+
+def _of_tracker_node(error: BaseException) -> TrimaranError | None:
+    """The error for an exception from creating, joining or running a node; None for any other exception."""
+    message = sentence(str(error))
+    if isinstance(error, CertificateError):
+        return TrimaranError(
+            message,
+            exit_code=Exit.USAGE,
+            code="bad-certificate",
+            hint="Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
+        )
+    if isinstance(error, ConfigError):
+        has_no_node = error.field == "node_id"
+        return usage_error(
+            message,
+            f"Name an existing node's data folder with --data-dir. To make a new node: {command_line('tracker init', data_dir='DIR', node_id='ID')}"
+            if has_no_node
+            else "",
+        )
+    if isinstance(error, AuthorityError):
+        if error.denied:
+            return TrimaranError(message, exit_code=Exit.DENIED, code="denied", hint=error.hint)
+        return usage_error(message, error.hint)
+    if isinstance(error, NodeConflictError):
+        return TrimaranError(message, exit_code=Exit.CONFLICT, code="conflict", hint=error.hint)
+    if isinstance(error, SnapshotError):
+        return usage_error(message, "Nothing was changed. Name the file of another snapshot.")
+    if isinstance(error, NodeError):
+        return TrimaranError(
+            message,
+            exit_code=Exit.UNEXPECTED,
+            code="node-stopped",
+            hint="Every change that the node acknowledged is kept in its data folder.",
+        )
+    return None
+
+
+def _crashed(error: BaseException, home: Path) -> TrimaranError:
+    """Writes the traceback to a file in `home`, or in /tmp when `home` cannot be written."""
+    details = without_secrets("".join(traceback.format_exception(error)))
+    name = f"crash-{datetime.now(UTC):%Y%m%dT%H%M%S%fZ}.log"
+    hint = "No crash log could be written."
+    for folder in (home, Path("/tmp")):  # noqa: S108 - see above
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            (folder / name).touch(mode=0o600, exist_ok=False)
+            (folder / name).write_text(details, encoding="utf-8", errors="backslashreplace")
+        except OSError:
+            continue
+        hint = f"The details are in {folder / name}; please report them."
+        break
+    return TrimaranError(
+        f"Something unexpected happened ({type(error).__name__}).",
+        exit_code=Exit.UNEXPECTED,
+        code="unexpected",
+        outcome="indefinite",
+        hint=hint,
+    )

@@ -1,0 +1,370 @@
+"""The verbs that need no trackers: file links, the fallback of a group, and BitTorrent.
+
+The peer of a link or a fallback has a home of its own (`peer/trackerless/file_link_homes.py`), and so a `Host` of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+from urllib.parse import parse_qs
+
+from msgspec.structs import replace
+
+from cluster.api.group_links import LinkError
+from cluster.client.errors import TrackerError
+from peer.errors import path_as_utf8
+from peer.extras import install_command
+from peer.home.account import stored_sign_in
+from peer.home.home import Home, HomeInUseError
+from peer.session.by_link import LinkSession
+from peer.settings import PeerSettings
+from peer.torrent.messages import Download, Running
+from peer.torrent.process import download
+from peer.trackerless.dht import PUBLIC_NODES, Dht
+from peer.trackerless.fallback import load_fallback
+from peer.trackerless.file_link import parse_file_link
+from peer.trackerless.file_link_homes import (
+    FileLinkHome,
+    delete_unused_homes,
+    home_for_receiving,
+    home_for_sending,
+)
+from peer.trackerless.file_link_trackers import GROUP, KnownSwarms
+from peer.trackerless.meeting import MeetingPlace
+from peer.verbs import files
+from peer.verbs.host import Host, performs
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.formatting import format_count, format_size
+from trimaran.hints import command_line
+from trimaran.settings import HomeOptions
+from trimaran.values import parse_host_port, parse_rate
+from trimaran.verbs.groups import Groups
+
+LOOK_SECONDS: Final = 0.2
+ARRIVAL_SECONDS: Final = 2.0  # for the others to hear of a new copy, and to connect
+TRACKER_SECONDS_MAX: Final = 2.0
+TRACKER_CHECK_SECONDS: Final = 10.0
+
+
+async def _link_host(
+    host: Host, settings: PeerSettings, home: FileLinkHome, known: KnownSwarms, places: list[MeetingPlace]
+) -> Host:
+    await asyncio.to_thread(delete_unused_homes, settings.home)
+    linked = host.other(HomeOptions(home=str(home.folder)))
+    linked.settings = replace(settings, home=home.folder, trackers=(), insecure=False)
+    linked.make_session = functools.partial(
+        LinkSession, secret=home.secret, known=known, users_home=Home(settings.home), places=places
+    )
+    return linked
+
+
+async def _link_session(linked: Host) -> LinkSession:
+    session = await linked.session()
+    assert isinstance(session, LinkSession)
+    return session
+
+
+def _without_trackers(host: Host) -> PeerSettings:
+    up = parse_rate(host.peer_options.up or "0")
+    return PeerSettings(home=host.options.home_folder, trackers=(), up_bytes_per_second=up)
+
+
+def _places(
+    meeting: r.Meeting, on_note: r.OnNote, *, lan: bool = False, dht: bool = False
+) -> list[MeetingPlace]:
+    """The meeting places that the user chose, and those that a link names."""
+    places: list[MeetingPlace] = []
+    no_zeroconf = "Looking in the local network needs zeroconf, which is not installed."
+    if (meeting.lan or lan) and find_spec("zeroconf") is not None:
+        from peer.trackerless.lan import Lan  # noqa: PLC0415 - an optional extra
+
+        places.append(Lan())
+    elif meeting.lan:
+        raise usage_error(no_zeroconf, f"Install it: {install_command('lan')}")
+    elif lan:
+        on_note(f"{no_zeroconf} Install it: {install_command('lan')}")
+    if meeting.dht or dht:
+        places.append(
+            Dht([parse_host_port(each, "--dht-nodes") for each in meeting.dht_nodes] or PUBLIC_NODES)
+        )
+        on_note("The peers meet in the DHT. Strangers there see this machine's address, but not the file.")
+    return places
+
+
+async def _get(
+    linked: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
+) -> r.GetReport:
+    """Download with the peer of a link's home, which another command may run already."""
+    loop = asyncio.get_running_loop()
+
+    def from_thread(progress: r.Progress) -> None:
+        loop.call_soon_threadsafe(on_progress, progress)
+
+    return await linked.here_or_in_peer(
+        lambda: files.get(linked, group, name, to, choices, on_progress),
+        lambda peer: peer._get(group, name, to, choices, from_thread),
+    )
+
+
+# --- file links ---------------------------------------------------------------------------------
+
+
+@performs(Client.send)
+async def send(
+    host: Host,
+    path: Path,
+    on_ready: Callable[[r.SendReport], None],
+    valid_seconds: int | None,
+    exclude: tuple[str, ...],
+    takes_secrets: bool,
+    new_link: bool,
+    port: int | None,
+    addresses: tuple[str, ...],
+    map_port: bool,
+    meeting: r.Meeting,
+    on_progress: r.OnProgress,
+    on_note: r.OnNote,
+) -> None:
+    for address in addresses:
+        parse_host_port(address, "--address")
+    advertise = tuple(f"https://{address}" for address in addresses)
+    settings = replace(_without_trackers(host), advertise=advertise, map_port=map_port)
+    try:
+        home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
+        async with await _link_host(host, settings, home, KnownSwarms(), _places(meeting, on_note)) as linked:
+            session = await _start_on_port(linked, home, port)
+            shared = await session.share(
+                path,
+                GROUP,
+                None,
+                replace=False,
+                algorithm="sha256",
+                exclude=exclude,
+                takes_secrets=takes_secrets,
+                on_progress=on_progress,
+            )
+            link = session.link(shared.name, lan=meeting.lan, dht=meeting.dht)
+            if session.engine is not None and session.engine.port_mapping is not None:
+                on_note(session.engine.port_mapping.report)
+            on_ready(
+                r.SendReport(
+                    link=str(link),
+                    name=link.name,
+                    kind=link.kind,
+                    manifest_id=link.manifest_id,
+                    size_bytes=link.size_bytes,
+                    files=shared.files,
+                    addresses=link.addresses,
+                    left_out=shared.left_out,
+                    kept=shared.kept,
+                )
+            )
+            with suppress(TimeoutError):
+                async with asyncio.timeout(valid_seconds):
+                    await session.serve_while(
+                        lambda: _report_receivers(session, link.size_bytes, on_progress, on_note)
+                    )
+    except HomeInUseError:
+        raise TrimaranError(
+            f"Another command sends {path} already.",
+            exit_code=Exit.CONFLICT,
+            code="sent-already",
+            hint="It has shown the link. To make a new link, end that command first.",
+        ) from None
+
+
+async def _start_on_port(linked: Host, home: FileLinkHome, port: int | None) -> LinkSession:
+    """Start the peer that sends. Without `port`, on the one that it had before if that is free."""
+    wanted = home.port if port is None else port
+    linked.settings = replace(linked.settings, listen=f"0.0.0.0:{wanted or 0}")
+    session = await _link_session(linked)
+    try:
+        await session.start_engine()
+    except TrimaranError as error:
+        if error.code != "cannot-listen" or port is not None or not wanted:
+            raise
+        await linked.close()
+        return await _start_on_port(linked, home, 0)
+    if session.port != home.port:
+        await asyncio.to_thread(replace(home, port=session.port).save)
+    return session
+
+
+async def _report_receivers(
+    session: LinkSession, size_bytes: int, on_progress: r.OnProgress, on_note: r.OnNote
+) -> None:
+    shares: dict[str, float] = {}  # by address
+    while True:
+        for receiver in session.receivers():
+            who = receiver.address.removeprefix("https://") or receiver.peer_id[:12]
+            before, shares[who] = shares.get(who), receiver.share
+            if receiver.share == 1 and before != 1:
+                on_note(f"{who} has all of it.")
+            elif before is None:
+                on_note(f"{who} downloads it.")
+            state = r.State.COMPLETE if receiver.share == 1 else r.State.DOWNLOADING
+            done_bytes = round(receiver.share * size_bytes)
+            on_progress(
+                r.Progress(
+                    group="", name=who, state=state, done_bytes=done_bytes, size_bytes=size_bytes, peers=1
+                )
+            )
+        await asyncio.sleep(LOOK_SECONDS)
+
+
+@performs(Client.receive)
+async def receive(
+    host: Host,
+    link: str,
+    to: Path,
+    choices: r.GetChoices,
+    seed: bool,
+    meeting: r.Meeting,
+    on_ready: Callable[[r.GetReport], None],
+    on_progress: r.OnProgress,
+    on_note: r.OnNote,
+) -> r.GetReport:
+    try:
+        parsed = parse_file_link(link)
+    except LinkError as error:
+        raise usage_error(error.message, error.hint) from error
+    on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from whoever has it of those with this link.")
+    settings, places = _without_trackers(host), _places(meeting, on_note, lan=parsed.lan, dht=parsed.dht)
+    home = home_for_receiving(settings.home, parsed, to)
+    async with await _link_host(host, settings, home, KnownSwarms.of_link(parsed), places) as linked:
+        on_ready(report := await _get(linked, GROUP, parsed.name, to, choices, on_progress))
+        if not isinstance(session := linked.open_session, LinkSession):
+            return report  # another command passes it on
+        if seed:
+            own = session.link(parsed.name, lan=parsed.lan, dht=parsed.dht)
+            on_note(f"Complete. Sharing until Ctrl-C. A link that names this machine: {own}")
+            await session.serve_forever()
+        await _serve_others(session, on_note)
+        return report
+
+
+async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:
+    """Serve until no other peer downloads from this one, because the sender may leave."""
+
+    def unfinished() -> int:
+        return sum(receiver.is_here and receiver.share < 1 for receiver in session.receivers())
+
+    await asyncio.sleep(ARRIVAL_SECONDS)
+    if count := unfinished():
+        on_note(
+            f"Complete. {format_count(count, 'other')} still download{'s' if count == 1 else ''} it, also from this peer, "
+            "which ends after that. Ctrl-C ends it now; the file stays."
+        )
+    while unfinished():  # noqa: ASYNC110
+        await asyncio.sleep(LOOK_SECONDS)
+
+
+# --- a group whose trackers are lost ------------------------------------------------------------
+
+
+@performs(Groups.serve)
+async def serve_fallback(
+    host: Host, group: str, meeting: r.Meeting, on_ready: Callable[[str], None], on_note: r.OnNote
+) -> None:
+    async def until_trackers_work(session: LinkSession) -> None:
+        on_ready(session.listen_address or "")
+        while True:
+            await asyncio.sleep(TRACKER_CHECK_SECONDS)
+            await _refuse_while_trackers_work(host)
+
+    async with await _fallback_host(host, host.settings, group, _places(meeting, on_note)) as linked:
+        session = await _link_session(linked)
+        await session.serve_while(lambda: until_trackers_work(session))
+
+
+@performs(Client._get_without_trackers)
+async def get_without_trackers(
+    host: Host,
+    group: str,
+    name: str,
+    to: Path,
+    choices: r.GetChoices,
+    meeting: r.Meeting,
+    on_progress: r.OnProgress,
+    on_note: r.OnNote,
+) -> r.GetReport:
+    async with await _fallback_host(
+        host, _without_trackers(host), group, _places(meeting, on_note)
+    ) as linked:
+        return await _get(linked, group, name, to, choices, on_progress)
+
+
+async def _fallback_host(host: Host, settings: PeerSettings, group: str, places: list[MeetingPlace]) -> Host:
+    home, known = await asyncio.to_thread(
+        load_fallback, settings.home, stored_sign_in(host.options).user, group
+    )
+    await _refuse_while_trackers_work(host)
+    return await _link_host(host, settings, home, known, places)
+
+
+async def _refuse_while_trackers_work(host: Host) -> None:
+    """Trackers can remove members, and a peer without trackers would not notice that."""
+    with suppress(TrackerError):
+        async with host.trackers() as client:
+            if (await client.within(TRACKER_SECONDS_MAX).status()).quorum:
+                raise TrimaranError(
+                    "The trackers work, so the group needs no fallback.",
+                    exit_code=Exit.CONFLICT,
+                    code="trackers-work",
+                    hint=f"Share and download as usual: {command_line('start')}",
+                )
+
+
+# --- BitTorrent ---------------------------------------------------------------------------------
+
+
+@performs(Client._get_torrent)
+async def get_torrent(
+    host: Host, source: str, to: Path, down_bytes_per_second: int, on_progress: r.OnProgress
+) -> r.TorrentReport:
+    is_magnet = source.startswith("magnet:")
+    name = (
+        parse_qs(source.partition("?")[2]).get("dn", ["magnet link"])[0] if is_magnet else Path(source).name
+    )
+
+    def report_progress(running: Running) -> None:
+        rate, missing = running.rate_bytes_per_second, running.size_bytes - running.done_bytes
+        progress = r.Progress(
+            group="",
+            name=name,
+            state=running.state,
+            done_bytes=running.done_bytes,
+            size_bytes=running.size_bytes,
+            rate_bytes_per_second=rate,
+            seconds_left=missing / rate if rate else None,
+            peers=running.peers,
+            message=running.message,
+        )
+        on_progress(progress)
+
+    request = Download(
+        source=source,
+        folder=str(to),
+        home=path_as_utf8(host.options.home_folder),
+        down_bytes_per_second=down_bytes_per_second,
+        up_bytes_per_second=_without_trackers(host).up_bytes_per_second,
+    )
+    started = time.monotonic()
+    complete = await download(request, report_progress)
+    return r.TorrentReport(
+        path=complete.path,
+        size_bytes=complete.size_bytes,
+        verified=True,
+        seconds=time.monotonic() - started,
+        received_bytes=complete.received_bytes,
+        info_hash=complete.info_hash,
+    )

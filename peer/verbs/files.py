@@ -1,0 +1,262 @@
+"""The verbs for the files of groups: sharing, listing, downloading and following them, and their guest links."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Awaitable
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.client.errors import TrackerError
+from peer.settings import FollowOptions, LimitsChange
+from peer.verbs import groups
+from peer.verbs.host import Host, performs
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.values import parse_path_in_group, parse_shared_name
+from trimaran.verbs.files import Downloads, Files, GuestLinks
+
+GROUP_SECONDS_MAX: Final = 3.0  # how long `share` looks for its group before it goes on
+REVISION_SECONDS_MAX: Final = 1.0
+Count = Annotated[int, msgspec.Meta(ge=0)]
+
+
+@performs(Client.share)
+async def share(
+    host: Host,
+    path: Path,
+    group: str,
+    name: str | None,
+    replace: bool,
+    exclude: tuple[str, ...],
+    takes_secrets: bool | None,
+    watch: bool | None,
+    algorithm: Literal["sha256", "blake3"] | None,
+    creates_group: bool,
+    on_progress: r.OnProgress,
+) -> r.ShareReport:
+    session = await host.session()
+    path.stat()  # a mistyped path must create no group
+    if is_group_new := await _is_missing(host, group):
+        if not creates_group and (
+            own := [each.name for each in await groups.list_groups(host, True) if each.role]
+        ):
+            closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
+            raise TrimaranError(
+                f"There is no group {group}. You are in: {closest}.",
+                exit_code=Exit.NOT_FOUND,
+                code="new-group",
+            )
+        await groups.create(host, group)
+    report = await session.share(
+        path,
+        group,
+        name,
+        replace=replace,
+        algorithm=algorithm,
+        exclude=exclude,
+        takes_secrets=takes_secrets,
+        watch=watch,
+        on_progress=on_progress,
+    )
+    return msgspec.structs.replace(report, is_group_new=is_group_new)
+
+
+async def _is_missing(host: Host, group: str) -> bool:
+    try:
+        await groups.read(host, lambda at: at.within(GROUP_SECONDS_MAX).show_group(group))
+    except TrimaranError as error:
+        return error.code == "not-found"  # of other errors, sharing itself tells
+    return False
+
+
+@performs(Files.unshare)
+async def unshare(host: Host, shared: str) -> r.Done:
+    return r.Done(revision=await (await host.session()).unshare(*parse_shared_name(shared)))
+
+
+@performs(Files.forget)
+async def forget(host: Host, group: str) -> int:
+    return await (await host.session()).forget_group(group)
+
+
+@performs(Files.remove)
+async def remove(host: Host, shared: str) -> t.Done:
+    group, name = parse_shared_name(shared)
+    return await groups.write(
+        host, ("remove", group, name), lambda at, key: at.remove_file(group, name, key=key)
+    )
+
+
+@performs(Files.list)
+async def list_files(host: Host, group: str) -> list[t.FileView]:
+    return (await groups.read(host, lambda at: at.list_files(group))).files
+
+
+async def show_file(host: Host, shared: str) -> t.FileView:
+    return (await groups.read(host, lambda at: at.show_file(*parse_shared_name(shared)))).file
+
+
+@performs(Files.info)
+async def info(host: Host, shared: str) -> r.FileInfo:
+    file = await show_file(host, shared)
+    peers = (await groups.read(host, lambda at: at.show_swarm(file.group, file.name))).peers
+    return msgspec.convert(msgspec.to_builtins(file) | {"peers": peers}, r.FileInfo, from_attributes=True)
+
+
+@performs(Files.list_folder)
+async def list_folder(host: Host, shared: str) -> list[r.FolderFile]:
+    group, name, path = parse_path_in_group(shared)
+    listed = await (await host.session()).list_folder(group, name, gives_up=not host.stays)
+    return [file for file in listed if not path or f"{file.path}/".startswith(f"{path}/")]
+
+
+# --- downloads ----------------------------------------------------------------------------------
+
+
+@performs(Client._get)
+async def get(
+    host: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
+) -> r.GetReport:
+    r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
+    report = await (await host.session()).get(
+        group,
+        name,
+        to,
+        down_bytes_per_second=choices.down_bytes_per_second,
+        checksum=choices.checksum,
+        replace=choices.replace,
+        umask=choices.umask,
+        only=tuple(choices.only),
+        gives_up=not host.stays,
+        on_progress=on_progress,
+    )
+    return msgspec.structs.replace(report, group=group, name=name)
+
+
+@performs(Client.ps)
+async def ps(host: Host) -> list[r.PsRow]:
+    return await (await host.session()).ps()
+
+
+@performs(Downloads.pause)
+async def pause(host: Host, shared: str) -> r.Done:
+    return await _done(host, (await host.session()).pause(*parse_shared_name(shared)))
+
+
+@performs(Downloads.resume)
+async def resume(host: Host, shared: str) -> r.Done:
+    return await _done(host, (await host.session()).resume(*parse_shared_name(shared)))
+
+
+@performs(Downloads.cancel)
+async def cancel(host: Host, shared: str) -> r.Done:
+    return await _done(host, (await host.session()).cancel(*parse_shared_name(shared)))
+
+
+async def _done(host: Host, change: Awaitable[None]) -> r.Done:
+    """Make a change that concerns only this peer. The trackers are asked first: the change may end this process."""
+    revision = None
+    with suppress(TrackerError):
+        async with host.trackers() as trackers:
+            revision = (await trackers.within(REVISION_SECONDS_MAX).status()).revision
+    await change
+    return r.Done(revision=revision)
+
+
+@performs(Downloads.verify)
+async def verify(host: Host, shared: str) -> r.PsRow:
+    row = await (await host.session()).verify(*parse_shared_name(shared))
+    if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
+        raise TrimaranError(
+            f"{shared} has changed on this machine: {row.reason or row.state.value}.",
+            exit_code=Exit.INTEGRITY,
+            code="integrity",
+            hint="If you changed it on purpose, share it again. If not, download it with --replace: only wrong pieces "
+            "are downloaded.",
+        )
+    return row
+
+
+@performs(Client.limits)
+async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_second: int | None) -> r.Limits:
+    change = LimitsChange(
+        up_bytes_per_second=up_bytes_per_second, down_bytes_per_second=down_bytes_per_second
+    )
+    return await (await host.session()).limits(None if change == LimitsChange() else change)
+
+
+# --- followed groups ----------------------------------------------------------------------------
+
+
+@performs(Client.follow)
+async def follow(
+    host: Host,
+    group: str,
+    to: Path | None,
+    only: tuple[str, ...],
+    exclude: tuple[str, ...],
+    max_size_bytes: Count,
+    room_bytes: Count,
+    keep_versions: Count,
+    from_now: bool,
+) -> r.FollowReport:
+    session = await host.session()
+    present = {report.group: report.folder for report in await session.followed()}
+    options = FollowOptions(
+        only=only,
+        exclude=exclude,
+        max_size_bytes=max_size_bytes,
+        room_bytes=room_bytes,
+        keep_versions=keep_versions,
+        from_now=from_now,
+    )
+    return await session.follow(
+        group, to or Path(present.get(group, f"~/Trimaran/{group}")).expanduser(), options
+    )
+
+
+@performs(Client.unfollow)
+async def unfollow(host: Host, group: str) -> None:
+    await (await host.session()).unfollow(group)
+
+
+@performs(Client.followed)
+async def followed(host: Host) -> list[r.FollowReport]:
+    return await (await host.session()).followed()
+
+
+# --- guest links --------------------------------------------------------------------------------
+
+
+@performs(GuestLinks.create)
+async def create_link(
+    host: Host,
+    shared: str,
+    valid_seconds: t.ValidSeconds,
+    torrent: Path | None,
+    metalink: Path | None,
+    seed: bool,
+    on_progress: r.OnProgress,
+) -> r.GuestLinkReport:
+    group, name = parse_shared_name(shared)
+    if seed and torrent is None:
+        raise usage_error("--seed needs a torrent.", "Add: --torrent FILE")
+    return await (await host.session()).make_guest_link(
+        group, name, valid_seconds, torrent=torrent, metalink=metalink, seed=seed, on_progress=on_progress
+    )
+
+
+@performs(GuestLinks.list)
+async def list_links(host: Host) -> list[r.GuestLinkReport]:
+    return await (await host.session()).guest_links()
+
+
+@performs(GuestLinks.end)
+async def end_link(host: Host, link: str) -> r.GuestLinkReport:
+    return await (await host.session()).end_guest_link(link)

@@ -1,0 +1,190 @@
+"""The verbs for this machine: starting and stopping its peer, its status, and its page."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from datetime import datetime
+from typing import Final
+
+from msgspec.structs import asdict
+
+from cluster.api import types as t
+from cluster.api.tracker_health import health_in_words
+from cluster.client.errors import TrackerError
+from peer.background.at_login import do_not_start_at_login, start_at_login
+from peer.background.peer import start_with_own_port, stop_peer
+from peer.background.tracker import create_tracker, outside_url
+from peer.errors import not_signed_in, translate_tracker_error
+from peer.home.identity import load_sign_in
+from peer.home.kept_account import keep_new_account, kept_account
+from peer.home.settings_file import save_settings, save_trackers
+from peer.verbs import groups
+from peer.verbs.host import Host, call_peer, performs
+from state_machine.limits import USER_NAME_CHARS_MAX
+from state_machine.names import name_fault
+from trimaran.client import Client
+from trimaran.connection import is_peer_run
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.hints import command_line
+from trimaran.home import KEEP_RUNNING, has_tracker, lock_holder, other_homes
+from trimaran.reports import OnNote, StartReport, Status, TrackerCount
+from trimaran.settings import HomeOptions, options_of_home, read_file, uses_cluster_of_home
+
+TRACKER_SECONDS_MAX: Final = 3.0
+NO_TRACKER: Final = (
+    "No tracker answers. Running downloads continue; sharing and joining must wait. "
+    f"If the trackers have moved, ask an admin of your group for a new link, and type: {command_line('join')}"
+)
+
+
+@performs(Client.start)
+async def start(
+    host: Host,
+    name: str | None,
+    listen: str | None,
+    tracker_port: int | None,
+    map_port: bool,
+    at_login: bool,
+    on_note: OnNote,
+) -> StartReport:
+    options, home = host.options, host.options.home_folder
+    note_unused_name(options, name, on_note)
+    if map_port and "map_port" not in read_file("", options.home):
+        save_settings(home, map_port=True)
+    for other in other_homes(home) if uses_cluster_of_home(options) else []:
+        try:
+            await keep_running(options_of_home(other))
+        except TrimaranError as error:
+            on_note(f"The peer of another cluster, in {other}, did not start: {error.message}")
+        if at_login:
+            start_at_login(other)
+    if load_sign_in(home) is None and kept_account(home) is None:
+        options = _prepare_account(options, name, tracker_port)
+    has_started = await keep_running(options, listen)
+    login_file = str(start_at_login(home)) if at_login else None
+    return StartReport(
+        **asdict(await call_peer(options, Client.status)),
+        started=has_started,
+        has_tracker=has_tracker(home),
+        outside_url=outside_url(options_of_home(home)) if has_tracker(home) else None,
+        login_file=login_file,
+    )
+
+
+def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int | None) -> HomeOptions:
+    """Choose a password, and create the home's tracker. Return the options with it. The peer registers when it starts."""
+    home = options.home_folder
+    if options.tracker_urls and not has_tracker(home):
+        raise not_signed_in()
+    if name is None:
+        raise name_needed(
+            f"If you were sent a link, use `{command_line('join')}`. Else: {command_line('start')}"
+        )
+    if fault := name_fault(name, "name"):  # before a tracker is made for an account that it would refuse
+        raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")
+    if len(name) > USER_NAME_CHARS_MAX:
+        raise usage_error(f"A name has at most {USER_NAME_CHARS_MAX} characters.", "Choose a shorter name.")
+    if not has_tracker(home):
+        options = create_tracker(options, tracker_port)
+        save_trackers(options)
+    keep_new_account(home, name)
+    return options
+
+
+def name_needed(hint: str) -> TrimaranError:
+    return usage_error(
+        "This home has no account yet, and a new one needs your name.", hint, code="name-needed"
+    )
+
+
+def note_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) -> None:
+    sign_in = load_sign_in(options.home_folder)
+    if name and sign_in is not None and sign_in.user != name:
+        on_note(f"This home has the account {sign_in.user} already, so --name does not count.")
+
+
+async def keep_running(options: HomeOptions, listen: str | None = None) -> bool:
+    """See to it that a peer of this version runs until `stop`. Return whether it had to be started."""
+    if await asyncio.to_thread(is_peer_run, options.home_folder):
+        try:
+            with suppress(ConnectionRefusedError):
+                await call_peer(options, Client._stay)
+                return False
+        except TrimaranError as error:
+            if error.code != "other-version":
+                raise
+            await stop_peer(options.home_folder)
+    await start_with_own_port(options, listen)
+    return True
+
+
+@performs(Client._stay)
+async def stay(host: Host) -> None:
+    if host.is_on_demand:  # a peer that the user or a service runs is left to them
+        (host.options.home_folder / KEEP_RUNNING).touch()
+
+
+@performs(Client.stop)
+async def stop(host: Host) -> bool:
+    was_running = False
+    for home in (*other_homes(host.options.home_folder), host.options.home_folder):
+        do_not_start_at_login(home)
+        was_running |= await stop_peer(home)
+    return was_running
+
+
+@performs(Client.status)
+async def status(host: Host) -> Status:
+    home = host.options.home_folder
+    if (sign_in := load_sign_in(home)) is None:
+        first_steps = f"If you were sent a link, use `{command_line('join')}`. To begin without one: {command_line('start')}"
+        raise not_signed_in(None if host.options.tracker_urls else first_steps)
+    own = await (await host.session()).status()
+    peer = lock_holder(home) if host.is_peer_run else None
+    nodes: dict[str, bool] = {}  # for each tracker, whether it answers
+    names, requests, is_signed_in = None, [], True
+    try:
+        async with host.account() as account:
+            quick = account.trackers.within(TRACKER_SECONDS_MAX)
+            nodes = {node.id: node.reachable for node in (await quick.status()).nodes}
+            names = [group.name for group in (await quick.list_own_groups()).groups if group.role]
+        requests = await groups.waiting_requests(host)
+    except TrimaranError as error:
+        is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
+    return Status(
+        user=sign_in.user,
+        signed_in=is_signed_in,
+        peer_id=own.peer_id,
+        pid=peer.pid if peer else None,
+        since=datetime.fromtimestamp(round(peer.since_seconds)).astimezone().isoformat() if peer else None,
+        listen=own.listen,
+        page=(await host.open_page()).partition("#")[0] if peer and own.listen else None,
+        groups=names,
+        reachable=own.reachable,
+        reachability=own.reachability,
+        trackers=TrackerCount(answering=sum(nodes.values()), all=len(nodes)) if nodes else None,
+        trackers_health=health_in_words(nodes, may_invite=has_tracker(home)) if nodes else NO_TRACKER,
+        requests=requests,
+    )
+
+
+@performs(Client.trackers)
+async def trackers(host: Host) -> t.StatusAnswer:
+    try:
+        async with host.trackers() as client:
+            return await client.within(TRACKER_SECONDS_MAX).status()
+    except TrackerError as error:
+        raise translate_tracker_error(error) from error
+
+
+@performs(Client.open_page)
+async def open_page(host: Host) -> str:
+    return await host.open_page()
+
+
+@performs(Client._serve)
+async def serve(host: Host, stands_for_peer_run: bool) -> None:
+    session = await host.session()
+    host.is_peer_run |= stands_for_peer_run
+    await session.serve_forever()

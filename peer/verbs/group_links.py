@@ -1,0 +1,92 @@
+"""The verbs for group links: making, listing and ending them. `join.py` uses a link."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+from cluster.api import types as t
+from cluster.api.group_links import GroupLink, hash_of, new_secret, pin_of
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from peer.verbs import groups
+from peer.verbs.host import Host, performs
+from state_machine.limits import GROUP_LINK_USES_MAX
+from trimaran import reports as r
+from trimaran.errors import usage_error
+from trimaran.hints import command_line
+from trimaran.verbs.groups import GroupLinks
+
+_ANSWER_SECONDS_MAX = 3.0
+_LOOPBACK = ("//127.", "//localhost", "//[::1]")
+
+
+@performs(GroupLinks.create)
+async def create(host: Host, group: str, uses: int, valid_seconds: int, ask: bool | None) -> r.GroupLink:
+    ask = uses > 1 if ask is None else ask
+    async with host.account() as account:
+        if account.ca is None:
+            raise usage_error(
+                "This cluster has no CA of its own, and links need one.",
+                f"The other person can ask to join: {command_line('group join', group)}",
+                code="no-ca",
+            )
+        if not 1 <= uses <= GROUP_LINK_USES_MAX:
+            raise usage_error(f"A link can be used 1 to {GROUP_LINK_USES_MAX} times.", "Nothing was done.")
+        tracker = await _tracker_for_link(account.trackers)
+        link = GroupLink(tracker, group, new_secret(), pin_of(await account.trackers.show_ca()))
+        body = t.GroupLinkBody(
+            secret_hash=hash_of(link.secret), uses=uses, valid_seconds=valid_seconds, ask=ask
+        )
+        answer = await account.trackers.create_link(group, body)
+    return r.GroupLink(
+        id=answer.link_id,
+        link=str(link),
+        group=group,
+        uses=uses,
+        ask=ask,
+        made_by=account.user,
+        expires_at=answer.expires_at,
+        makes_accounts=answer.makes_accounts,
+    )
+
+
+async def _tracker_for_link(trackers: TrackerClient) -> str:
+    """Return the first known URL that leads to a running node. The settings may also name former nodes."""
+    status = await trackers.status()
+    running = {node.id: node.address for node in status.nodes if node.reachable}
+    silent = {node.address for node in status.nodes if not node.reachable}
+    # Other machines cannot use a loopback address. If there is no other, the link works on this machine.
+    urls = sorted(trackers.trackers, key=lambda url: any(part in url for part in _LOOPBACK))
+    for url in (url for url in urls if url not in silent):
+        # A router's address is among the node's names. It cannot be tried: many routers forward only from outside.
+        if url in running.values() or urlsplit(url).hostname in status.names:
+            return url
+        with suppress(TrackerError):
+            there = await trackers.within(_ANSWER_SECONDS_MAX).status(at=url)
+            if there.cluster_id == status.cluster_id and there.node in running:
+                return url
+    return urls[0]
+
+
+@performs(GroupLinks.list)
+async def list_links(host: Host, group: str) -> list[r.GroupLink]:
+    return [
+        r.GroupLink(
+            id=link.link_id,
+            group=group,
+            uses=link.uses_left + link.used,
+            used=link.used,
+            ask=link.ask,
+            made_by=link.made_by,
+            expires_at=link.expires_at,
+        )
+        for link in (await groups.read(host, lambda at: at.list_links(group))).links
+    ]
+
+
+@performs(GroupLinks.revoke)
+async def revoke(host: Host, group: str, link_id: str) -> t.LinksEndedAnswer:
+    return await groups.write(
+        host, ("unlink", group, link_id), lambda at, key: at.revoke_link(group, link_id, key=key)
+    )

@@ -1,0 +1,183 @@
+"""The verbs for groups and their people. They need only the trackers."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from typing import TypeVar
+
+from cluster.api import types as t
+from cluster.client.client import MemberChange, TrackerClient
+from cluster.client.errors import HistoryGone
+from cluster.client.watch_stream import Heartbeat
+from peer.home.account import stored_sign_in
+from peer.home.other_homes import forget_group
+from peer.verbs.host import Host, performs
+from trimaran.errors import usage_error
+from trimaran.hints import command_line
+from trimaran.reports import Change, GroupSettings, WaitingRequest
+from trimaran.verbs.groups import Groups
+
+A = TypeVar("A")
+
+
+async def write(host: Host, action: tuple[str, ...], call: Callable[[TrackerClient, str], Awaitable[A]]) -> A:
+    """Change something at the trackers. `call` gets the idempotency key of `action`: the verb and its objects."""
+    async with host.account() as account:
+        return await account.write(action, lambda key: call(account.trackers, key))
+
+
+async def read(host: Host, call: Callable[[TrackerClient], Awaitable[A]]) -> A:
+    async with host.account() as account:
+        return await call(account.trackers)
+
+
+@performs(Groups.create)
+async def create(host: Host, group: str) -> t.Done:
+    return await write(host, ("create", group), lambda at, key: at.create_group(group, key=key))
+
+
+@performs(Groups.list)
+async def list_groups(host: Host, own: bool) -> list[t.GroupView]:
+    return (await read(host, TrackerClient.list_own_groups if own else TrackerClient.list_groups)).groups
+
+
+@performs(Groups.show)
+async def show(host: Host, group: str) -> t.GroupAnswer:
+    return await read(host, lambda at: at.show_group(group))
+
+
+@performs(Groups.members)
+async def members(host: Host, group: str) -> t.GroupAnswer:
+    return await read(host, lambda at: at.list_members(group))
+
+
+@performs(Groups.join)
+async def join(host: Host, group: str) -> t.Done:
+    return await write(host, ("join", group), lambda at, key: at.request_join(group, key=key))
+
+
+@performs(Groups.withdraw)
+async def withdraw(host: Host, group: str) -> t.Done:
+    user = stored_sign_in(host.options).user
+    return await write(
+        host, ("withdraw", group), lambda at, key: at.delete_join_request(group, user, key=key)
+    )
+
+
+@performs(Groups.leave)
+async def leave(host: Host, group: str) -> t.Done:
+    user = stored_sign_in(host.options).user
+    done = await write(host, ("leave", group), lambda at, key: at.remove_member(group, user, key=key))
+    forget_group(host.options.home_folder, group)
+    return done
+
+
+@performs(Groups.delete)
+async def delete(host: Host, group: str) -> t.Done:
+    done = await write(host, ("delete", group), lambda at, key: at.delete_group(group, key=key))
+    forget_group(host.options.home_folder, group)
+    return done
+
+
+@performs(Groups.requests)
+async def requests(host: Host, group: str) -> list[t.JoinRequestView]:
+    return (await read(host, lambda at: at.list_join_requests(group))).requests
+
+
+async def waiting_requests(host: Host) -> list[WaitingRequest]:
+    """The open requests to join the groups whose admin or owner the user is."""
+    return [
+        WaitingRequest(group=group.name, user=request.user)
+        for group in await list_groups(host, own=True)
+        if group.role in ("owner", "admin")
+        for request in await requests(host, group.name)
+    ]
+
+
+@performs(Groups.reject)
+async def reject(host: Host, group: str, user: str) -> t.Done:
+    return await write(
+        host, ("reject", group, user), lambda at, key: at.delete_join_request(group, user, key=key)
+    )
+
+
+@performs(Groups.reject_all)
+async def reject_all(host: Host, group: str) -> t.Done:
+    return await write(host, ("reject-all", group), lambda at, key: at.reject_all_requests(group, key=key))
+
+
+@performs(Groups.kick)
+async def kick(host: Host, group: str, user: str) -> t.LinksEndedAnswer:
+    if user == stored_sign_in(host.options).user:
+        raise usage_error(
+            "You cannot remove yourself. Nothing was changed.",
+            f"To leave the group: {command_line('group leave', group)}",
+        )
+    return await write(host, ("kick", group, user), lambda at, key: at.remove_member(group, user, key=key))
+
+
+def _changes_member(change: MemberChange) -> Callable[[Host, str, str], Awaitable[t.Done]]:
+    async def perform(host: Host, group: str, user: str) -> t.Done:
+        return await write(
+            host, (change, group, user), lambda at, key: at.put_member(group, user, change, key=key)
+        )
+
+    return perform
+
+
+performs(Groups.accept)(_changes_member("accept"))
+performs(Groups.promote)(_changes_member("promote"))
+performs(Groups.demote)(_changes_member("demote"))
+performs(Groups.transfer)(_changes_member("transfer"))
+
+
+@performs(Groups.log)
+async def log(host: Host, group: str) -> list[t.LogView]:
+    return (await read(host, lambda at: at.group_log(group))).entries
+
+
+@performs(Groups.quarantine)
+async def quarantine(host: Host, group: str) -> list[t.QuarantinedPeer]:
+    return (await read(host, lambda at: at.list_quarantine(group))).peers
+
+
+@performs(Groups.lift_quarantine)
+async def lift_quarantine(host: Host, group: str, peer_id: str) -> t.Done:
+    action = ("quarantine", group, peer_id)
+    return await write(host, action, lambda at, key: at.lift_quarantine(group, peer_id, key=key))
+
+
+@performs(Groups.settings)
+async def settings(host: Host, group: str) -> GroupSettings:
+    answer = await read(host, lambda at: at.list_revocations(group))
+    return GroupSettings(guest_links=answer.guest_links, fallback=bool(answer.fallback_secret))
+
+
+@performs(Groups.allow_guest_links)
+async def allow_guest_links(host: Host, group: str, allowed: bool) -> t.Done:
+    action = ("guest-links", group, str(allowed))
+    return await write(host, action, lambda at, key: at.allow_guest_links(group, allowed, key=key))
+
+
+@performs(Groups.allow_fallback)
+async def allow_fallback(host: Host, group: str, allowed: bool) -> t.Done:
+    action = ("fallback", group, str(allowed))
+    return await write(host, action, lambda at, key: at.allow_fallback(group, allowed, key=key))
+
+
+@performs(Groups.watch)
+async def watch(host: Host, on_change: Callable[[Change], None]) -> None:
+    async with host.account() as account:
+        while True:
+            with suppress(HistoryGone):
+                revision = (await account.trackers.list_own_groups()).revision
+                on_change(Change())
+                async with aclosing(account.trackers.watch(["/groups"], revision)) as messages:  # type: ignore[type-var]
+                    async for message in messages:
+                        for event in () if isinstance(message, Heartbeat) else message.events:
+                            match event.path.split("/"):
+                                case ["", "groups", group, "files", name, *_]:
+                                    on_change(Change(group=group, name=name))
+                                case ["", "groups", group, *_]:
+                                    on_change(Change(group=group))

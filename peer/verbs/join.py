@@ -1,0 +1,170 @@
+"""The verb `join`: entering a group with a link, or adding a tracker with one.
+
+It finds the home for the link's cluster, and checks that this cluster answers. Only then it sends the link's secret
+(`link_use.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cluster.api.group_links import GroupLink, Link, LinkError, TrackerLink, parse_link
+from cluster.api.tracker_health import health_in_words
+from cluster.api.types import StatusAnswer
+from cluster.client.errors import TrackerError
+from cluster.node.config import load_config
+from peer.background.peer import start_with_own_port, stop_peer
+from peer.home.account import signed_in, stored_sign_in, tracker_client
+from peer.home.other_homes import forget_group, note_group
+from peer.verbs.first_steps import TRACKER_SECONDS_MAX, keep_running, note_unused_name
+from peer.verbs.host import Host, performs
+from peer.verbs.link_use import has_ca_of, use_link
+from trimaran.client import Client
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.hints import command_line, shell_line
+from trimaran.home import first_home, has_tracker, home_of_group, is_kept_running, other_homes, tracker_folder
+from trimaran.reports import JoinReport, NewTracker, OnNote, SharedFile
+from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
+
+ADMITTED_SECONDS_MAX: Final = 20.0
+POLL_SECONDS: Final = 0.2
+
+
+@performs(Client.join)
+async def join(
+    host: Host, link: str, name: str | None, takes_group_name: bool, tracker_port: int | None, on_note: OnNote
+) -> JoinReport:
+    try:
+        parsed = parse_link(link)
+    except LinkError as error:
+        raise usage_error(error.message, error.hint) from None
+    first = host.options
+    if host.is_peer_run:  # the page asks
+        if isinstance(parsed, TrackerLink):
+            raise usage_error(
+                "This link adds a tracker, which restarts the peer.",
+                f"Type in a terminal: {command_line('join')}",
+            )
+        if (first_folder := first_home(first.home_folder)) != first.home_folder:
+            first = options_of_home(first_folder)
+    options = await _home_for(first, parsed)
+    home = options.home_folder
+    if isinstance(parsed, TrackerLink):
+        _check_has_no_tracker(home)
+    elif home == first.home_folder and not takes_group_name:
+        await _check_name_is_free(first, parsed.group)
+    if not host.is_peer_run:
+        note_unused_name(options, name, on_note)
+    known = set(options.tracker_urls)
+    options, asked = await use_link(host, options, parsed, name, tracker_port, on_note)
+    if isinstance(parsed, TrackerLink):
+        return JoinReport(user=stored_sign_in(options).user, tracker=await _run_new_tracker(options))
+    is_own_process = host.is_peer_run and home == host.options.home_folder
+    if set(options.tracker_urls) != known and is_kept_running(home) and not is_own_process:
+        await stop_peer(home)  # it may know only addresses that the tracker has left
+    await keep_running(options)
+    is_named = await _let_name_lead_to(home, first, parsed.group, on_note)
+    return await _report(options, parsed, asked=asked, home=None if is_named else str(home))
+
+
+async def _home_for(first: HomeOptions, link: Link) -> HomeOptions:
+    """The options with the home that belongs to the link's cluster; with a new one if there is none yet."""
+    if not first.tracker_urls:
+        return first
+    homes = [first, *map(options_of_home, other_homes(first.home_folder))]
+    if not any(has_ca_of(each, link) for each in homes):
+        for each in homes:
+            with suppress(TrackerError):
+                async with tracker_client(each) as client:
+                    await client.within(TRACKER_SECONDS_MAX).status()  # updates the CA after a rotation
+    if not uses_cluster_of_home(first):
+        return first
+    new = options_of_home(first.home_folder / "clusters" / link.pin)
+    return next((each for each in homes if has_ca_of(each, link)), new)
+
+
+async def _may_have_group(options: HomeOptions, group: str) -> bool:
+    """False only if the trackers say that the user is not in a group of this name, and does not ask to join it."""
+    with suppress(TrackerError, TrimaranError):
+        async with signed_in(options) as account:
+            own = await account.trackers.within(TRACKER_SECONDS_MAX).list_own_groups()
+            return any(each.name == group for each in own.groups)
+    return True
+
+
+async def _check_name_is_free(first: HomeOptions, group: str) -> None:
+    """A group of the first cluster takes its name from a group of another one. Only a person may agree to that."""
+    present = home_of_group(first.home_folder, group)
+    if present != first.home_folder and await _may_have_group(options_of_home(present), group):
+        raise usage_error(
+            f"You have a group {group} in another cluster, and this link would take its name.",
+            f"Nothing was done. To agree, type on a terminal: {command_line('join')}",
+            code="group-name-taken",
+        )
+
+
+async def _let_name_lead_to(home: Path, first: HomeOptions, group: str, on_note: OnNote) -> bool:
+    """Let the group's name lead to the home that has joined it, and return whether it does.
+
+    No link takes a name away from a group unasked, because shared files would go to the wrong people.
+    """
+    present = home_of_group(first.home_folder, group)
+    if present == home:
+        return True
+    if home == first.home_folder:
+        forget_group(present, group)
+        on_note(f"From now on, commands for your other group {group} need: {shell_line('--home', present)}")
+        return True
+    if present == first.home_folder and not await _may_have_group(first, group):
+        note_group(home, group)
+        return True
+    on_note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
+    return False
+
+
+async def _report(options: HomeOptions, link: GroupLink, *, asked: bool, home: str | None) -> JoinReport:
+    async with signed_in(options) as account:
+        report = JoinReport(user=account.user, group=link.group, asked=asked, home=home)
+        if asked:
+            return report
+        shown = await account.trackers.list_members(link.group)
+        listed = await account.trackers.list_files(link.group)
+    files = msgspec.convert(listed.files, list[SharedFile], from_attributes=True)
+    return msgspec.structs.replace(report, role=shown.role, members=shown.member_count, files=files)
+
+
+def _check_has_no_tracker(home: Path) -> None:
+    if has_tracker(home):
+        raise TrimaranError(
+            "This home has a tracker already.",
+            exit_code=Exit.CONFLICT,
+            code="has-tracker",
+            hint="Use the link on another machine: a second tracker helps only where it can fail alone.",
+        )
+
+
+async def _run_new_tracker(options: HomeOptions) -> NewTracker:
+    """Start the peer with the tracker that was just created, and wait until the cluster has admitted the tracker."""
+    await stop_peer(options.home_folder)
+    await start_with_own_port(options)
+    config = load_config(tracker_folder(options.home_folder), environment={})
+    status: StatusAnswer | None = None
+    async with tracker_client(options) as client:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ADMITTED_SECONDS_MAX):
+                while status is None or not status.ready:
+                    await asyncio.sleep(POLL_SECONDS)
+                    with suppress(TrackerError):
+                        status = await client.status(at=config.http)
+    return NewTracker(
+        tracker=config.node_id,
+        address=config.http,
+        raft=str(config.raft),
+        admitted=status is not None and status.ready,
+        health=health_in_words({node.id: node.reachable for node in status.nodes}) if status else "",
+    )

@@ -1,0 +1,39 @@
+"""The page takes a link of another cluster, and lists the groups of all."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from testkit.browser import Browser
+from testkit.people import Person
+from testkit.ports import free_base_port
+
+pytestmark = pytest.mark.slow
+
+
+async def test_a_link_to_another_cluster_is_pasted_on_the_page(browser: Browser, tmp_path: Path) -> None:
+    people = ana, dan = Person(tmp_path / "ana"), Person(tmp_path / "dan")
+    try:
+        for person, group in zip(people, ("choir", "crew"), strict=True):
+            port = str(free_base_port(1))
+            person.answer("start", "--name", person.home.name, "--listen", "0.0.0.0:0", "--base-port", port)
+            (tmp_path / f"{group}.txt").write_text(group)
+            person.answer("share", str(tmp_path / f"{group}.txt"), "--group", group)
+        page = await browser.open(dan.answer("open", "--print")["address"])
+        await page.get_by_role("link", name="New group").click()
+        await page.get_by_label("Link, or name of the group to join").fill(
+            ana.answer("invite", "choir")["link"]
+        )
+        await page.get_by_role("button", name="Join").click()
+        await page.get_by_role("button", name="Get choir.txt").wait_for()
+        await page.get_by_role("link", name="crew").click()
+        await page.get_by_text("crew.txt").wait_for()
+        await page.get_by_role("link", name="choir").wait_for()
+
+        assert [group["name"] for group in dan.answer("group", "list")] == ["crew", "choir"]
+        assert [each["groups"] for each in dan.answer("status")["other_clusters"]] == [["choir"]]
+    finally:
+        for person in people:
+            person.run("stop")

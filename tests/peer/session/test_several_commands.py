@@ -1,0 +1,379 @@
+"""Several commands use one home at once: from several terminals, in one process and through the control socket."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import socket
+import stat
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import trimaran
+from peer.process.serving import ServingHost
+from peer.session.local import LocalSession
+from testkit.peers.sessions import Peers, get, open_session, options_of, serve, share
+from testkit.trackers.in_memory import PASSWORD
+from testkit.waiting import until
+from trimaran.connection import is_peer_run
+from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError
+from trimaran.protocol import Call, build, encode_message
+from trimaran.reports import GetReport, Progress, State
+from trimaran.settings import HomeOptions
+from trimaran_cli.client import CommandClient
+
+SIZE = 8 << 20
+SLOW = 1 << 20
+
+
+async def under_way(session: LocalSession) -> None:
+    async with asyncio.timeout(10):
+        while not any(row.done_bytes for row in await session.ps()):
+            await asyncio.sleep(0.01)
+
+
+@pytest.fixture
+async def two(peers: Peers, tmp_path: Path) -> tuple[LocalSession, LocalSession]:
+    """ada, who shares hull.bin, and ben."""
+    source = tmp_path / "hull.bin"
+    source.write_bytes(os.urandom(SIZE))
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await share(ada, source)
+    return ada, ben
+
+
+async def test_a_waiting_get_reports_that_its_download_was_paused(
+    two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    await under_way(ben)
+    await ben.pause("boats", "hull.bin")
+    with pytest.raises(TrimaranError) as error:
+        await waiting
+    assert error.value.exit_code is Exit.UNFINISHED
+    assert "was paused" in error.value.message
+    assert "trimaran resume boats/hull.bin" in error.value.hint
+
+
+async def test_a_waiting_get_reports_that_its_download_was_cancelled(
+    two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    await under_way(ben)
+    await ben.cancel("boats", "hull.bin")
+    with pytest.raises(TrimaranError) as error:
+        await waiting
+    assert error.value.exit_code is Exit.UNFINISHED
+    assert "was cancelled" in error.value.message
+    assert "kept" not in error.value.hint
+    assert list((tmp_path / "there").iterdir()) == []
+
+
+@pytest.mark.parametrize("verb", ["cancel", "pause"])
+async def test_cancel_and_pause_are_answered_although_they_end_the_process_that_runs_the_peer(
+    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path, verb: str
+) -> None:
+    """The `get` that runs the peer ends when its download is cancelled. It must finish the cancelling first."""
+    _, ben = two
+    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    await under_way(ben)
+    ending = in_thread(getattr(trimaran.connect(peers.folder / "ben").downloads, verb), "boats/hull.bin")
+    with pytest.raises(TrimaranError, match="by another command"):
+        await waiting
+    await peers.close(ben)
+    await ending
+    assert len(list((tmp_path / "there").iterdir())) == (verb == "pause")
+
+
+async def test_get_waits_while_its_download_is_verified(
+    two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
+    await under_way(ben)
+    await ben.verify("boats", "hull.bin")
+    report = await waiting
+    assert Path(report.path).stat().st_size == SIZE
+
+
+async def test_one_of_several_waiting_gets_may_be_interrupted(
+    two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    first = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
+    await under_way(ben)
+    second = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
+    progress: list[Progress] = []
+    second.cancel()
+    third = asyncio.create_task(
+        get(ben, "hull.bin", tmp_path / "there", down=4 << 20, on_progress=progress.append)
+    )
+    await until(lambda: progress)
+    first.cancel()
+    report = await third
+    assert Path(report.path).stat().st_size == SIZE
+
+
+async def test_several_gets_of_one_file_make_one_download(
+    two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    ada, ben = two
+    reports = await asyncio.gather(
+        *(get(ben, "hull.bin", tmp_path / "there", down=4 << 20) for _ in range(3))
+    )
+    assert {report.path for report in reports} == {str(tmp_path / "there/hull.bin")}
+    assert list((tmp_path / "there").iterdir()) == [tmp_path / "there/hull.bin"]
+    assert (await ada.ps())[0].uploaded_bytes < 1.5 * SIZE
+    assert len(await ben.ps()) == 1
+
+
+async def test_get_refuses_another_folder_than_the_one_its_download_has(
+    two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    await under_way(ben)
+    with pytest.raises(TrimaranError) as error:
+        await get(ben, "hull.bin", tmp_path / "elsewhere")
+    assert error.value.exit_code is Exit.CONFLICT
+    assert str(tmp_path / "there") in error.value.message
+    assert "trimaran cancel boats/hull.bin" in error.value.hint
+    assert not (tmp_path / "elsewhere").exists()
+    waiting.cancel()
+    await asyncio.gather(waiting, return_exceptions=True)
+    (tmp_path / "link").symlink_to(tmp_path / "there")
+    report = await get(ben, "hull.bin", tmp_path / "link")  # another path of the same folder
+    assert Path(report.path).stat().st_size == SIZE
+
+
+async def test_a_complete_file_stays_complete_when_its_user_is_removed_from_the_group(
+    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    await get(ben, "hull.bin", tmp_path / "there")
+    reply = await peers.trackers.call("DELETE", "/v1/groups/boats/members/ben", session=peers.owner)
+    assert reply.status == 200, reply.body
+    async with asyncio.timeout(10):
+        while (row := (await ben.ps())[0]).state is State.COMPLETE:
+            await asyncio.sleep(0.02)
+    assert (row.state, row.done_bytes) == (State.WAITING, SIZE)
+    assert "no longer a member" in row.reason
+    await peers.close(ben)
+    ben = await open_session(peers.settings("ben"))
+    try:
+        assert (await ben.ps())[0].done_bytes == SIZE
+    finally:
+        await ben.close()
+
+
+# --- over the socket ------------------------------------------------------------------------------
+
+
+def in_thread(call: Callable[..., Any], *positional: Any, **named: Any) -> asyncio.Task[Any]:
+    return asyncio.create_task(asyncio.to_thread(call, *positional, **named))
+
+
+async def test_verbs_have_the_same_results_through_the_socket(
+    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    serving = await serve(ben)
+    client = trimaran.connect(peers.folder / "ben")
+    assert await in_thread(client.account.whoami) == await ben.whoami()
+    assert await in_thread(client.limits) == await ben.limits(None)
+    progress: list[Progress] = []
+    report = await in_thread(
+        client.get, "boats/hull.bin", tmp_path / "there", checksum=True, on_progress=progress.append
+    )
+    assert report.sha256
+    assert progress[-1].size_bytes == SIZE
+    assert (await in_thread(client.downloads.verify, "boats/hull.bin")).state is State.COMPLETE
+    assert [row.path for row in await in_thread(client.ps)] == [report.path]
+    assert (await in_thread(client.files.unshare, "boats/hull.bin")).revision > 0
+    with pytest.raises(NotFoundError):
+        await in_thread(client.downloads.pause, "boats/hull.bin")
+    serving.cancel()
+
+
+@pytest.mark.parametrize("way", ["callback", "close"])
+async def test_a_cancelled_get_has_paused_its_download_when_it_returns(
+    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path, way: str
+) -> None:
+    _, ben = two
+    serving = await serve(ben, is_peer_run=True)
+    client = trimaran.connect(peers.folder / "ben")
+
+    def on_progress(progress: Progress) -> None:
+        if progress.done_bytes and way == "callback":
+            raise ConnectionResetError("the caller's own")
+        if progress.done_bytes:
+            client.close()
+
+    with pytest.raises(ConnectionResetError if way == "callback" else TrimaranError):
+        await in_thread(
+            client.get,
+            "boats/hull.bin",
+            tmp_path / "there",
+            down_bytes_per_second=SLOW,
+            on_progress=on_progress,
+        )
+    assert [row.state for row in await ben.ps()] == [State.PAUSED]
+    serving.cancel()
+
+
+async def test_stopping_peer_run_ends_waiting_calls_and_the_next_start_continues(
+    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    _, ben = two
+    serving = await serve(ben, is_peer_run=True)
+    client = trimaran.connect(peers.folder / "ben")
+    waiting = in_thread(client.get, "boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW)
+    await under_way(ben)
+    serving.cancel()
+    await peers.close(ben)
+    with pytest.raises(UnfinishedError) as error:
+        await waiting
+    assert error.value.code == "peer-stopped"
+    ben = await peers.open("ben")
+    serving = await serve(ben)
+    await until(lambda: (tmp_path / "there/hull.bin").exists())
+    serving.cancel()
+
+
+async def test_waiting_commands_continue_when_the_command_that_ran_the_peer_ends(
+    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+) -> None:
+    """One of them runs the peer then, and the others use it."""
+    _, ben = two
+    first = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    await under_way(ben)
+    progress: list[list[Progress]] = [[], [], []]
+
+    def command(progress: list[Progress]) -> GetReport:
+        with CommandClient(options_of(peers.settings("ben"))) as client:
+            return client.get(
+                "boats/hull.bin",
+                tmp_path / "there",
+                down_bytes_per_second=4 << 20,
+                on_progress=progress.append,
+            )
+
+    commands = [in_thread(command, each) for each in progress]
+    await until(lambda: all(progress))
+    first.cancel()
+    await asyncio.wait({first})
+    before = [len(each) for each in progress]
+    await peers.close(ben)
+    reports = await asyncio.gather(*commands)
+    assert {Path(each.path).stat().st_size for each in reports} == {SIZE}
+    assert all(len(each) > count for each, count in zip(progress, before, strict=True)), (
+        "one showed no more progress"
+    )
+
+
+async def test_only_a_repeatable_verb_is_repeated(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
+    ada, calls = await peers.open("ada"), []
+    await ada.start_engine()
+
+    async def never_ends(*arguments: str) -> None:
+        calls.append(arguments)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(ada, "unshare", never_ends)
+    monkeypatch.setattr(ada, "whoami", never_ends)
+    with CommandClient(options_of(peers.settings("ada"))) as client:
+        unsharing, whoami = (
+            in_thread(client.files.unshare, "boats/hull.bin"),
+            in_thread(client.account.whoami),
+        )
+        await until(lambda: len(calls) == 2)
+        await peers.close(ada)
+        with pytest.raises(TrimaranError) as error:
+            await unsharing
+        assert (error.value.code, error.value.outcome) == ("peer-stopped", "indefinite")
+        assert (await whoami).user == "ada"
+
+
+async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(peers: Peers) -> None:
+    ada = await peers.open("ada")
+    await ada.start_engine()
+    reader, writer = await asyncio.open_unix_connection(peers.folder / "ada/control.sock")
+    # After this answer, the server has also accepted the first connection.
+    assert await in_thread(is_peer_run, peers.folder / "ada") is False
+    await peers.close(ada)
+    writer.write(encode_message(Call("client.ps", {}, build())))
+    assert await reader.read() == b""
+    writer.close()
+
+
+async def test_an_unexpected_error_of_the_running_peer_leaves_a_crash_log(
+    peers: Peers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada = await peers.open("ada")
+    await ada.start_engine()
+    monkeypatch.setattr(ada, "ps", lambda: {}["defect"])
+    with pytest.raises(TrimaranError) as error:
+        await in_thread(trimaran.connect(peers.folder / "ada").ps)
+    assert (error.value.exit_code, error.value.code, error.value.outcome) == (
+        Exit.UNEXPECTED,
+        "unexpected",
+        "indefinite",
+    )
+    (log,) = (peers.folder / "ada").glob("crash-*.log")
+    assert str(log) in error.value.hint
+    assert "KeyError: 'defect'" in log.read_text()
+
+
+async def test_only_the_owner_may_use_the_socket_and_other_files_keep_their_modes(tmp_path: Path) -> None:
+    modes: set[int] = set()
+
+    async def write_files() -> None:
+        for number in itertools.count():
+            (file := tmp_path / f"{number}").touch()
+            modes.add(stat.S_IMODE(file.stat().st_mode))
+            await asyncio.sleep(0)
+
+    before = os.umask(0o022)
+    writing = asyncio.create_task(write_files())
+    try:
+        server = ServingHost(HomeOptions(home=str(tmp_path))).control
+        for _ in range(20):
+            await server.listen(tmp_path / "control.sock")
+            assert stat.S_IMODE((tmp_path / "control.sock").stat().st_mode) == 0o600
+            assert await in_thread(is_peer_run, tmp_path) is False
+            await server.stop()
+    finally:
+        writing.cancel()
+        os.umask(before)
+    assert modes == {0o644}
+
+
+async def test_signing_in_through_a_running_peer_keeps_its_socket(peers: Peers) -> None:
+    ada = await peers.open("ada")
+    await ada.start_engine()
+    socket_file = (peers.folder / "ada/control.sock").stat().st_ino
+    with CommandClient(options_of(peers.settings("ada"))) as client:
+        for _ in range(2):
+            session = ada.identity.sign_in
+            await in_thread(client.account.login, "ada", PASSWORD)
+            assert ada.identity.sign_in is not session
+    assert (peers.folder / "ada/control.sock").stat().st_ino == socket_file
+
+
+async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    home = tmp_path / ("long" * 30)  # longer than the kernel allows for a socket
+    home.mkdir()
+    with socket.socket(socket.AF_UNIX) as stale:
+        monkeypatch.chdir(home)
+        stale.bind("control.sock")
+    server = ServingHost(HomeOptions(home=str(home))).control
+    await server.listen(home / "control.sock")
+    assert await in_thread(is_peer_run, home) is False
+    await server.stop()
+    assert not (home / "control.sock").exists()

@@ -1,0 +1,174 @@
+"""Swarm connections: frames arrive in order, slow readers delay nobody, and peers tell each other of further peers."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from cluster.api.tokens import Claims
+from peer.swarm.connection import FRAMES_WAITING_MAX, SwarmConnection
+from peer.swarm.messages import Hello, encode
+from testkit.peers.sessions import Peers, get, share
+from testkit.waiting import until
+
+FRAME = 64 << 10
+CLAIMS = Claims(user="ana", peer_id="p" * 20, group="crew", epoch=1, issued_at_ms=0, expires_at_ms=1)
+
+
+@asynccontextmanager
+async def connected() -> AsyncIterator[tuple[SwarmConnection, aiohttp.ClientWebSocketResponse]]:
+    """Return a connection, and the socket at its other end."""
+    made: asyncio.Future[SwarmConnection] = asyncio.get_running_loop().create_future()
+    over = asyncio.Event()
+
+    async def serve(request: web.BaseRequest) -> web.StreamResponse:
+        socket = web.WebSocketResponse(compress=False, timeout=0.2)
+        await socket.prepare(request)
+        made.set_result(SwarmConnection(socket, CLAIMS, Hello("p" * 20, "", [], b""), 0, is_outgoing=False))
+        await over.wait()
+        return socket
+
+    runner = web.ServerRunner(web.Server(serve), shutdown_timeout=0.1)
+    await runner.setup()
+    site = web.TCPSite(runner, "127.0.0.1", 0)
+    await site.start()
+    host, port = runner.addresses[0][:2]
+    async with aiohttp.ClientSession() as session:
+        reader = await session.ws_connect(f"http://{host}:{port}/", compress=0, max_msg_size=1 << 20)
+        connection = await made
+        try:
+            yield connection, reader
+        finally:
+            connection.close()
+            over.set()
+            await reader.close()
+            await runner.cleanup()
+
+
+async def test_a_reader_that_pauses_loses_nothing_and_delays_no_other_connection() -> None:
+    async with asyncio.timeout(30), connected() as (slow, slow_reader), connected() as (quick, quick_reader):
+        frames = [number.to_bytes(4, "big") * (FRAME // 4) for number in range(FRAMES_WAITING_MAX)]
+        for frame in frames:
+            slow.send(frame)
+            quick.send(frame[:4])
+        for frame in frames:
+            assert await quick_reader.receive_bytes() == frame[:4]
+        for frame in frames:
+            assert await slow_reader.receive_bytes() == frame
+        slow.send(b"and on")
+        assert await slow_reader.receive_bytes() == b"and on"
+
+
+async def test_the_connection_to_a_peer_that_never_reads_is_closed() -> None:
+    async with asyncio.timeout(30), connected() as (connection, reader):
+        sent = 0
+        transport = reader._response.connection.transport  # type: ignore[union-attr]
+        assert transport is not None
+        transport.pause_reading()
+        while not connection.is_closed:
+            connection.send(bytes(FRAME))
+            sent += 1
+            assert sent < 10 * FRAMES_WAITING_MAX, "it grows without end"
+            await asyncio.sleep(0)
+        assert sent > FRAMES_WAITING_MAX
+        transport.resume_reading()
+        with_close = 0
+        while (await reader.receive()).type is aiohttp.WSMsgType.BINARY:
+            with_close += 1
+        assert with_close < sent
+
+
+async def test_connected_peers_and_newcomers_are_told_of_each_other(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.swarm.connections.MAINTENANCE_SECONDS", 0.1)
+    source = tmp_path / "hull.bin"
+    source.write_bytes(os.urandom(100_000))
+    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
+    await share(ada, source)
+    heard: dict[str, set[str]] = {"ben": set(), "cleo": set()}
+    for name, who in (("ben", ben), ("cleo", cleo)):
+        monkeypatch.setattr(
+            await who.start_engine(),
+            "on_pex",
+            lambda swarm, connection, told, to=name: heard[to].update(each.peer_id for each in told),
+        )
+    bens, cleos = (await ben.whoami()).peer_id, (await cleo.whoami()).peer_id
+    await get(ben, "hull.bin", tmp_path / "bens")
+    (swarm,) = (await ada.start_engine()).swarms
+    await until(lambda: bens in swarm.connections and swarm.connections[bens].is_introduced)
+    await get(cleo, "hull.bin", tmp_path / "cleos")
+    await until(lambda: bens in heard["cleo"], 5)
+    await until(lambda: cleos in heard["ben"], 5)
+
+
+@pytest.mark.parametrize(
+    ("bound", "connections"),
+    [
+        ("peer.strategy.peer_list.LEECHER_CONNECTIONS_ACCEPTED_MAX", 1),
+        ("peer.swarm.swarm.CONNECTIONS_PER_SWARM_MAX", 2),
+    ],
+)
+async def test_a_connection_that_is_being_accepted_counts_toward_the_limit(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str, connections: int
+) -> None:
+    """Many peers may come at once. (Ben also has a connection to ada, who is a seeder.)"""
+    monkeypatch.setattr(bound, connections)
+    source = tmp_path / "hull.bin"
+    source.write_bytes(os.urandom(3_000_000))
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    manifest_id = (await share(ada, source)).manifest_id
+    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "bens", down=100_000))
+    engine = await ben.start_engine()
+    await until(lambda: any(swarm.connections for swarm in engine.swarms))
+    tokens = []
+    for name in ("cleo", "dan"):
+        agent = (await (await peers.open(name)).start_engine()).agent
+        await agent.ensure_token("boats")
+        tokens.append(agent.credentials.token("boats"))
+    (address,) = engine.agent.announcer.addresses
+    url = f"{address}/v1/swarms/{manifest_id}/link"
+    async with aiohttp.ClientSession() as session:
+        cleos, dans = ({"Authorization": f"Bearer {token}"} for token in tokens)
+        silent = await session.ws_connect(url, headers=cleos)
+        with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
+            await session.ws_connect(url, headers=dans)
+        assert refused.value.status == 409
+        await silent.close()
+        await until(lambda: not any(swarm.accepting for swarm in engine.swarms))
+        await (await session.ws_connect(url, headers=dans)).close()
+    getting.cancel()
+    await asyncio.gather(getting, return_exceptions=True)
+
+
+async def test_a_peer_that_floods_a_connection_with_pings_is_banned(peers: Peers, tmp_path: Path) -> None:
+    source = tmp_path / "hull.bin"
+    source.write_bytes(os.urandom(100_000))
+    ada, mal = await peers.open("ada"), await peers.open("mal")
+    manifest_id = (await share(ada, source)).manifest_id
+    agent = (await mal.start_engine()).agent
+    token = await agent.ensure_token("boats")
+    mals = (await mal.whoami()).peer_id
+    url = f"http://{ada.listen_address}/v1/swarms/{manifest_id}/link"
+    headers = {"Authorization": f"Bearer {token}"}
+    async with asyncio.timeout(20), aiohttp.ClientSession() as session:
+        connection = await session.ws_connect(url, headers=headers, autoping=False)
+        await connection.send_bytes(encode(Hello(mals, token, [], b"\0")))
+        await connection.receive_bytes()
+        await connection.ping(b"one")
+        assert (await connection.receive()).data == b"one"
+        with suppress(ConnectionError):
+            for _ in range(20_000):
+                await connection.ping()
+        (swarm,) = (await ada.start_engine()).swarms
+        await until(lambda: mals in swarm.banned and mals not in swarm.connections)
+        with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
+            await session.ws_connect(url, headers=headers)
+        assert refused.value.status == 403

@@ -1,0 +1,216 @@
+"""Programs that use the library from an installed wheel, beside their own `cluster.py` and `peer.py`."""
+
+from __future__ import annotations
+
+import filecmp
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from testkit.people import ROOT, Person
+from testkit.ports import free_base_port
+from testkit.processes import wait_until
+from testkit.wheel import install_wheel
+from trimaran.home import lock_holder
+
+pytestmark = pytest.mark.slow
+
+
+@dataclass
+class Programmer:
+    person: Person
+    python: Path
+    folder: Path
+
+    def start(self, program: str, **variables: str) -> subprocess.Popen[str]:
+        (self.folder / "program.py").write_text(program)
+        environment = {name: value for name, value in self.person.environment.items() if name != "PYTHONPATH"}
+        return subprocess.Popen(
+            [self.python, "-W", "error", "program.py"],
+            cwd=self.folder,
+            env=environment | variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+
+    def run(self, program: str, **variables: str) -> str:
+        """Return when the program has ended, and no other process holds its output."""
+        process = self.start(program, **variables)
+        out, errors = process.communicate(timeout=240)
+        assert (process.returncode, errors) == (0, "")
+        assert not (self.folder / "ran").exists(), "a file of the program's folder was imported"
+        return out
+
+
+@pytest.fixture(scope="module")
+def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return install_wheel(tmp_path_factory.mktemp("installed"))
+
+
+@pytest.fixture(scope="module")
+def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+    ana = Person(tmp_path_factory.mktemp("ana") / "home")
+    ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+    (large := ana.home.with_name("large")).write_bytes(os.urandom(8 << 20))
+    ana.answer("share", str(large), "--group", "crew")
+    yield ana
+    ana.run("stop")
+
+
+@pytest.fixture
+def ben(ana: Person, python: Path, tmp_path: Path) -> Iterator[Programmer]:
+    """An admin of `crew` whose peer does not run."""
+    person, folder = Person(tmp_path / "home"), tmp_path / "work"
+    name = f"ben{os.urandom(3).hex()}"
+    person.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
+    ana.answer("group", "promote", "crew", name)
+    person.answer("stop")
+    shutil.copytree(
+        Path(sysconfig.get_path("stdlib"), "json"), folder / "model", ignore=lambda *_: ["__pycache__"]
+    )
+    (folder / "model/weights.bin").write_bytes(bytes(range(256)) * 4096)
+    for module in ("cluster", "peer", "state_machine", "aiohttp", "trimaran_cli"):
+        (folder / f"{module}.py").write_text(f"open({str(folder / 'ran')!r}, 'w')")
+    yield Programmer(person, python, folder)
+    person.run("stop")
+    Person(folder / "home-of-ben").run("stop")
+
+
+SHARE_AND_GET = """
+from pathlib import Path
+
+import trimaran
+from trimaran.reports import Progress, SharedFile
+
+seen: list[Progress] = []
+size: int = trimaran.share("model", group="crew", on_progress=seen.append).size_bytes
+path: str = trimaran.get("crew/model", to=Path("models")).path
+assert trimaran.get("crew/large").received_bytes == 8 << 20
+with trimaran.connect() as client:
+    files: list[SharedFile] = client.files.list()
+    assert {file.name: file.size_bytes for file in files}["model"] == size
+    try:
+        client.groups.kick("crew", client.account.whoami().user)
+    except trimaran.TrimaranError as error:
+        print(path, error.code)
+"""
+
+
+@pytest.mark.parametrize("has_peer", [True, False])
+def test_a_program_shares_and_gets_a_folder(ana: Person, ben: Programmer, has_peer: bool) -> None:
+    if has_peer:
+        ben.person.answer("start")
+    printed = ben.run(SHARE_AND_GET, PYTHONPATH=f"{ben.folder}:")
+    assert printed == f"{ben.folder / 'models/model'} usage\n"
+    names = [path.name for path in (ben.folder / "model").iterdir()]
+    assert (
+        filecmp.cmpfiles(ben.folder / "model", ben.folder / "models/model", names, shallow=False)[0] == names
+    )
+    assert lock_holder(ben.person.home) is not None, "the peer stays, because it shares"
+
+
+def test_mypy_accepts_the_program_and_finds_a_wrong_one(python: Path, tmp_path: Path) -> None:
+    (tmp_path / "right.py").write_text(SHARE_AND_GET)
+    (tmp_path / "wrong.py").write_text('import trimaran\ntrimaran.get("a/b", too="c").pathh\ntrimaran.gett')
+    (tmp_path / "peer.py").write_text("")
+    mypy = [
+        sys.executable,
+        "-P",
+        "-m",
+        "mypy",
+        "--strict",
+        "--python-executable",
+        python,
+        "right.py",
+        "wrong.py",
+    ]
+    found = subprocess.run(mypy, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+    assert re.findall(r"^(\S+): error", found, re.MULTILINE) == ["wrong.py:2", "wrong.py:2", "wrong.py:3"], (
+        found
+    )
+
+
+def test_the_examples_of_the_reference_run(ben: Programmer) -> None:
+    page = (ROOT / "docs/reference/python.md").read_text(encoding="utf-8")
+    examples = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    assert len(examples) >= 5
+    ben.run("\n".join(examples))
+    assert (ben.folder / "ben/model/weights.bin").exists()
+
+
+def test_threads_forks_and_a_running_loop_share_one_peer_which_then_ends(ben: Programmer) -> None:
+    ben.run("""
+import asyncio, multiprocessing, os, trimaran
+from concurrent.futures import ThreadPoolExecutor
+
+client = trimaran.connect()
+
+def peer_id(_=None):
+    return client.account.whoami().peer_id
+
+def fail(_):
+    with client:
+        client.files.info("crew/none")
+
+async def in_a_notebook():
+    return peer_id()
+
+with ThreadPoolExecutor(3) as threads:  # each of them finds no peer
+    ids = set(threads.map(peer_id, range(3)))
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    ids |= set(pool.map(peer_id, range(4)))
+    try:
+        pool.map(fail, [0])
+    except trimaran.errors.NotFoundError:
+        ids.add(asyncio.run(in_a_notebook()))
+    else:
+        raise AssertionError
+assert len(ids) == 1
+os.umask(0o027)
+assert os.stat(client.get("crew/large").path).st_mode & 0o777 == 0o640
+try:
+    os.waitpid(-1, os.WNOHANG)
+    raise AssertionError("the program has a child")
+except ChildProcessError:
+    pass
+""")
+    wait_until(lambda: lock_holder(ben.person.home) is None, 120, "the end of the peer", [])
+
+
+def test_ctrl_c_cancels_a_call_and_the_next_one_continues(ben: Programmer) -> None:
+    process = ben.start("""
+import trimaran
+
+try:
+    trimaran.get("crew/large", down_bytes_per_second=1 << 19, on_progress=lambda at: at.done_bytes and print(flush=True))
+except KeyboardInterrupt:
+    print(trimaran.connect().ps()[0].state, trimaran.get("crew/large").reused_bytes > 0)
+""")
+    assert process.stdout is not None
+    process.stdout.readline()
+    process.send_signal(signal.SIGINT)
+    assert process.communicate(timeout=120)[0].split() == ["paused", "True"]
+
+
+def test_a_client_of_another_version_says_so(ben: Programmer) -> None:
+    ben.person.answer("start")
+    ben.run("""
+import trimaran
+
+trimaran.__version__ = "9.0.0"
+try:
+    trimaran.connect().ps()
+    raise AssertionError
+except trimaran.errors.ConflictError as error:
+    assert error.code == "other-version" and "9.0.0" in error.message and error.hint.endswith("trimaran start")
+""")

@@ -1,0 +1,56 @@
+"""The declarations of the verbs agree with the functions that perform them. Errors and arguments need no peer."""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import peer.verbs.perform  # noqa: F401 - loads all performers
+import trimaran
+from peer.verbs.host import PERFORMERS
+from trimaran.errors import Exit, TrimaranError, UsageError
+from trimaran.verbs.verb import VERBS
+
+
+def test_each_verb_has_one_function_with_its_parameters() -> None:
+    assert VERBS.keys() == PERFORMERS.keys()
+    for name, verb in VERBS.items():
+        _, *declared = inspect.signature(verb.method).parameters
+        _, *performed = inspect.signature(PERFORMERS[name]).parameters.values()
+        assert sorted(declared) == sorted(each.name for each in performed), name
+        assert all(each.default is each.empty for each in performed), f"{name} has a second default"
+        assert verb.types, name
+
+
+@pytest.mark.parametrize("exit_code", [each for each in Exit if 1 < each < 130])
+def test_an_error_has_the_class_of_its_exit_code_and_can_be_pickled(exit_code: Exit) -> None:
+    error = TrimaranError("It broke.", exit_code=exit_code, code="c", hint="Mend it.", details=("a",))
+    copy = pickle.loads(pickle.dumps(error))
+    assert type(copy) is type(error) is not TrimaranError
+    assert (str(copy), copy.exit_code, copy.code, copy.hint, copy.details) == (
+        "It broke.",
+        exit_code,
+        "c",
+        "Mend it.",
+        ("a",),
+    )
+
+
+@pytest.mark.parametrize("path", ["", 3, None, b"bytes", "odd\udcff", "~nobody-at-all/x"])
+def test_a_wrong_path_is_refused_before_a_peer_starts(tmp_path: Path, path: str) -> None:
+    with pytest.raises(UsageError):
+        trimaran.connect(tmp_path / "home").share(path, "crew")
+    assert not (tmp_path / "home").exists()
+
+
+def test_the_library_loads_nothing_of_the_engine() -> None:
+    script = "import sys, trimaran; trimaran.connect('/nowhere'); print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
+    packages = {name.partition(".")[0] for name in loaded.split()}
+    assert "trimaran" in packages
+    assert not packages & {"peer", "cluster", "state_machine", "trimaran_cli", "aiohttp", "asyncio", "rich"}

@@ -1,0 +1,153 @@
+"""The tracker of `start` lets in only invited people and machines, and a link that it refuses changes nothing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cluster.api import certificates
+from cluster.api.group_links import new_secret, parse_link
+from cluster.api.types import JoinBody
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError, UnknownOutcome
+from peer.process.serving import ServingHost
+from peer.verbs.link_use import use_link
+from testkit.people import Person
+from trimaran.settings import options_of_home
+from trimaran_cli.common_options import CommonOptions
+
+
+@pytest.fixture(scope="module")
+def link(ana: Person) -> str:
+    ana.answer("group", "create", "crew")
+    return str(ana.answer("invite", "crew", "--uses", "9", "--no-ask")["link"])
+
+
+@pytest.fixture(scope="module")
+def ben(link: str, person: Callable[[str], Person]) -> Person:
+    ben = person("ben")
+    ben.answer("join", link, "--name", "ben")
+    return ben
+
+
+def stranger(ana: Person, link: str) -> TrackerClient:
+    return TrackerClient([parse_link(link).tracker], ca=ana.home / "ca.pem")
+
+
+async def ask_for_the_cas_key(ana: Person, link: str) -> None:
+    request = certificates.make_request(certificates.new_key(), "x")
+    addresses = {"http": "https://127.0.0.1:1", "raft": "127.0.0.1:2"}
+    body = JoinBody(
+        id="x", secret=parse_link(link).secret, csr_pem=request, peer_ca_csr_pem=request, **addresses
+    )
+    async with stranger(ana, link) as client:
+        await client.join_node(body)
+
+
+async def test_a_stranger_gets_no_account(ana: Person, link: str) -> None:
+    async with stranger(ana, link) as client:
+        with pytest.raises(TrackerError, match="invitation"):
+            await client.register("mal", "any-password")
+
+
+def test_the_link_of_a_plain_member_makes_no_account(ben: Person, person: Callable[[str], Person]) -> None:
+    ben.answer("group", "create", "band")
+    made = ben.run("invite", "band")
+    (sent,) = (word for word in made.stdout.split() if "/join#" in word)
+    assert person("cho").refusal("join", sent, "--name", "cho")[0] == 4
+    assert "only for people who have an account" in made.stdout
+
+
+@pytest.mark.parametrize("group", ["party", "crew"])  # a member enters his group with any secret
+def test_the_address_of_a_forged_link_is_not_kept(ben: Person, link: str, group: str) -> None:
+    forged = parse_link(link)._replace(tracker="https://127.0.0.66:9", group=group, secret=new_secret())
+    ben.run("join", str(forged))
+    assert "127.0.0.66" not in (ben.home / "config.toml").read_text()
+
+
+async def test_a_member_takes_a_working_address_only_from_a_real_link(ben: Person, link: str) -> None:
+    settings = ben.home / "config.toml"
+    before, common = settings.read_text(), options_of_home(ben.home)
+    moved = parse_link(link)._replace(tracker=re.sub(r"//[^:]+", "//localhost", parse_link(link).tracker))
+    assert (
+        await use_link(ServingHost(common), common, moved._replace(secret=new_secret()), None, None, print)
+    )[0] == common
+    assert settings.read_text() == before
+    await use_link(ServingHost(common), common, moved, None, None, print)
+    assert moved.tracker in settings.read_text()
+
+
+def test_a_refused_link_leaves_a_signed_out_home_its_account(ben: Person, link: str) -> None:
+    account = (ben.home / "account.json").read_bytes()
+    ben.answer("stop")
+    (ben.home / "session.json").unlink()
+    ben.refusal("join", str(parse_link(link)._replace(group="party")), "--name", "ben")
+    assert (ben.home / "account.json").read_bytes() == account
+    assert ben.answer("join", link)["user"] == "ben"
+
+
+async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person, tmp_path: Path) -> None:
+    sent = ana.answer("invite", "--tracker")["link"]
+    assert Person(tmp_path / "home").refusal("join", sent, "--name", "ana")[0] == 5
+    assert [path.name for path in (tmp_path / "home").rglob("*") if path.suffix != ".log"] == []
+    await ask_for_the_cas_key(ana, sent)
+    assert [(act["action"], act["outcome"]) for act in ana.answer("cluster", "log")["acts"][:2]] == [
+        ("join_node", "done"),
+        ("create_tracker_link", "done"),
+    ]
+
+
+@pytest.mark.usefixtures("link")
+@pytest.mark.parametrize(
+    ("words", "call"),
+    [(["crew"], "register_by_link"), (["crew", "--ask"], "register_by_link"), (["--tracker"], "join_node")],
+)
+async def test_after_a_lost_answer_the_same_link_goes_on(
+    ana: Person, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: list[str], call: str
+) -> None:
+    sent, name = parse_link(ana.answer("invite", *words)["link"]), f"user{words[-1]}"
+    common, send = CommonOptions(home=str(tmp_path)), getattr(TrackerClient, call)
+
+    async def lose_answer(*arguments: Any) -> None:
+        await send(*arguments)
+        raise UnknownOutcome("the connection broke")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(TrackerClient, call, lose_answer)
+        with pytest.raises(UnknownOutcome):
+            await use_link(ServingHost(common), common, sent, name, None, print)
+    assert not (tmp_path / "config.toml").exists()
+    _, asked = await use_link(ServingHost(common), common, sent, name, None, print)
+    assert asked == ("--ask" in words)
+    assert (tmp_path / "session.json").exists()
+    assert not list(tmp_path.glob("joining-*"))
+
+
+async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person) -> None:
+    made = ana.answer("invite", "--tracker")
+    assert datetime.fromisoformat(made["expires_at"]) <= datetime.now(UTC) + timedelta(hours=1)
+    assert made["id"] in [each["id"] for each in ana.answer("invite", "--tracker", "--list")]
+    assert ana.answer("invite", "--tracker", "--revoke", made["id"])["links_ended"] == 1
+    with pytest.raises(TrackerError, match="does not count"):
+        await ask_for_the_cas_key(ana, made["link"])
+
+
+def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) -> None:
+    sent = ana.answer("invite", "--tracker")["link"]
+    node = ["--node-id", "n7", "--http", "127.0.0.1:1", "--raft", "127.0.0.1:2"]
+    made = Person(tmp_path / "home").answer(
+        "tracker", "init", "--join", sent, *node, "--data-dir", str(tmp_path / "n7")
+    )
+    assert made["cluster_id"] == ana.answer("cluster", "status")["cluster_id"]
+
+
+async def test_a_tracker_link_does_not_yield_the_key_of_a_later_ca(ana: Person) -> None:
+    sent = ana.answer("invite", "--tracker")["link"]
+    ana.answer("cluster", "ca", "rotate")
+    with pytest.raises(TrackerError, match="does not count"):
+        await ask_for_the_cas_key(ana, sent)

@@ -1,0 +1,76 @@
+"""Acts that cannot be undone ask first, on a terminal."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from testkit.people import Person
+from trimaran_cli.cli.main import dispatch
+
+
+def groups_of(person: Person) -> set[str]:
+    return {group["name"] for group in person.answer("group", "list")}
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "group delete crew",
+        "group leave crew",
+        "group transfer crew ben",
+        "group links crew off",
+        "remove crew/film",
+        "cancel crew/film",
+        "unshare crew",
+        "peer remove abc",
+        "cluster remove n2",
+        "cluster users delete ben",
+        "cluster operators revoke ben",
+        "cluster reset-password ben",
+        "cluster ca rotate",
+        "tracker recover --data-dir .",
+    ],
+)
+def test_only_the_command_line_spares_the_question(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("TRIMARAN_YES", "1")
+    monkeypatch.setenv("TRIMARAN_NEW_PASSWORD", "correct horse battery")
+    (tmp_path / "config.toml").write_text("yes = true\n")
+    (tmp_path / "cluster.json").touch()  # for `tracker recover`
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
+    words = [*command.split(), "--home", str(tmp_path), "--json"]
+    assert dispatch(words) == 2
+    assert '[y/N] {"error":{"code":"declined"' in capsys.readouterr().err
+    dispatch([*words, "--yes"])  # fails later, because there is no cluster
+    said = capsys.readouterr().err
+    assert "[y/N]" not in said
+    assert "--yes" not in said
+
+
+@pytest.mark.parametrize(
+    "command", ["remove crew", "cancel crew", "tracker recover", "tracker recover --data-dir nowhere"]
+)
+def test_a_command_that_cannot_work_asks_nothing(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
+    assert dispatch([*command.split(), "--home", str(tmp_path)]) == 2
+    assert "[y/N]" not in capsys.readouterr().err
+
+
+def test_a_group_is_deleted_and_a_mistyped_one_created_only_after_a_yes(ana: Person, tmp_path: Path) -> None:
+    (note := tmp_path / "note").write_text("hello")
+    assert "[y/N]" not in ana.on_terminal("share", str(note), "-g", "crew")  # the first group is no typo
+    assert "You are in: crew" in ana.on_terminal("share", str(note), "-g", "crwe", typed="n\n")
+    assert "Nothing was done" in ana.on_terminal("group", "delete", "crew", typed="\n")
+    assert ana.refusal("share", "typo", "-g", "family")[0] == 3
+    assert groups_of(ana) == {"crew"}
+    ana.on_terminal("share", str(note), "-g", "family", typed="y\n")
+    ana.on_terminal("group", "delete", "crew", typed="yes\n")
+    assert groups_of(ana) == {"family"}

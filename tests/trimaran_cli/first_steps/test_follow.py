@@ -1,0 +1,68 @@
+"""`follow`, with two homes: what arrives, what is held back, and what a kick and a restart change."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from testkit.people import Person
+from testkit.ports import free_ports
+from testkit.waiting import until
+
+
+@pytest.mark.slow
+async def test_a_followed_group_survives_what_people_do(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    notes, film, crew = tmp_path / "notes.txt", tmp_path / "film.mkv", tmp_path / "crew"
+
+    def share(path: Path, content: bytes) -> None:
+        path.write_bytes(content)
+        ana.answer("share", str(path), "--group", "followed", "--replace")
+
+    share(notes, b"first")
+    link = ana.answer("invite", "followed", "--uses", "2", "--no-ask")["link"]
+    ben = person("ben")
+    (port,) = free_ports(1)
+    ben.home.mkdir()
+    (ben.home / "config.toml").write_text(f'listen = "127.0.0.1:{port}"\n')
+    ben.answer("join", link, "--name", "ben")
+    ben.answer("follow", "followed", str(crew), "--exclude", "*.iso")
+
+    async def reported(is_right: Callable[[dict[str, Any]], bool]) -> None:
+        async def is_reported() -> bool:
+            return is_right(ben.answer("follow")[0])
+
+        await until(is_reported, 30.0, "the report is right")
+
+    await reported(lambda report: report["here"] == 1)
+
+    # A new version in the middle of the old one, and a restart in the middle of the new one, which a third replaces.
+    ben.answer("peer", "limits", "--down", "200K")
+    old, new = os.urandom(8 << 20), os.urandom(8 << 20)
+    share(film, old)
+    await reported(lambda report: report["coming"] == 1)
+    share(film, os.urandom(8 << 20))
+    await reported(lambda report: report["coming"] == 1)
+    ben.answer("stop")
+    share(film, new)
+    (crew / "notes.txt").write_text("mine")
+    share(notes, b"second")
+    ben.answer("start")
+    ben.answer("peer", "limits", "--down", "0")
+    changed = [{"name": "notes.txt", "why": "you changed it", "is_chosen": False}]
+    await reported(lambda report: (report["here"], report["held_back"]) == (1, changed))
+    assert (crew / "film.mkv").read_bytes() == new
+    assert (crew / "notes.txt").read_text() == "mine"
+
+    ana.answer("group", "kick", "followed", "ben")
+    await reported(lambda report: "no longer a member" in report["reason"])
+    assert {path.name for path in crew.iterdir()} == {".trimaran", "film.mkv", "notes.txt"}
+
+    ben.answer("unfollow", "followed")
+    assert ben.answer("follow") == []
+    assert {path.name for path in crew.iterdir()} == {".trimaran", "film.mkv", "notes.txt"}

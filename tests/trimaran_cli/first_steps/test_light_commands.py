@@ -1,0 +1,62 @@
+"""What a command may leave out or repeat, and what it tells a plain member."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from testkit.earlier_build import MISSING, unpack
+from testkit.people import Person
+from testkit.ports import free_base_port
+
+
+def test_several_paths_go_to_the_only_group(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    a, b, c, other_a = paths = [tmp_path / name for name in ("a", "b", "c", "other/a")]
+    for path in paths:
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(str(path))
+    assert ana.refusal("share", str(a)) == (2, "You are in no group yet.")
+    ana.answer("group", "create", "crew")
+    assert "same name" in ana.refusal("share", str(a), str(other_a), "--replace")[1]
+    assert ana.refusal("share", str(a), "without", "quotes")[0] == 3
+    assert ana.answer("files") == []
+    ana.answer("share", str(other_a))
+    done = ana.run("share", str(b), str(a), str(c), "--json")
+    assert (done.returncode, [json.loads(line)["name"] for line in done.stdout.splitlines()]) == (
+        5,
+        ["b", "c"],
+    )
+
+    ben = person("ben")
+    ben.variables["XDG_CONFIG_HOME"] = str(tmp_path)
+    ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+    assert [file["name"] for file in ben.answer("files")] == ["a", "b", "c"]
+    assert "invite --tracker" in ana.run("status").stdout
+    assert "invite --tracker" not in ben.run("status").stdout, "it would fail"
+    said = ben.run("start", "--at-login").stdout
+    assert str(next(tmp_path.glob("systemd/user/*.service"))) in said
+    assert "loginctl enable-linger" in said
+
+    ana.answer("group", "create", "choir")
+    assert ana.refusal("share", str(a)) == (2, "You are in several groups: choir, crew.")
+
+
+@pytest.mark.slow
+def test_after_an_upgrade_start_replaces_the_peer(person: Callable[[str], Person], tmp_path: Path) -> None:
+    if unpack(tmp_path / "earlier", level=2) is None:
+        pytest.skip(MISSING)
+    now = person("old")
+    earlier = Person(now.home, python_path=str(tmp_path / "earlier"))
+    before = earlier.answer(
+        "start", "--name", "old", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
+    )
+    error = json.loads(now.run("ps", "--json").stderr)["error"]
+    assert (error["code"], error["hint"].endswith("trimaran start")) == ("other-version", True)
+    assert now.answer("start")["pid"] != before["pid"]
+    assert now.answer("ps") == []
+    assert "version" in earlier.refusal("ps")[1]

@@ -1,0 +1,58 @@
+"""From one tracker to three: whoever has the first one sends a line to each of the other machines."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from cluster.api.tracker_health import health_in_words
+from testkit.people import Person
+from testkit.ports import free_base_port, free_ports
+
+
+@pytest.mark.slow
+def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], Person]) -> None:
+    ben, cho = person("ben"), person("cho")
+    for each in (ben, cho):
+        (port,) = free_ports(1)
+        each.home.mkdir()
+        (each.home / "config.toml").write_text(
+            f'listen = "0.0.0.0:{port}"\nbase_port = {free_base_port(1)}\n'
+        )
+
+    link = ana.answer("invite", "--tracker")["link"]
+    assert ben.answer("join", link, "--name", "ben")["admitted"]
+    assert ben.refusal("join", link)[0] == 5  # it has a tracker
+    assert cho.refusal("join", link, "--name", "cho")[0] == 4  # the link was used
+
+    # Ben's tracker came by a link, too, and can make one as well.
+    assert cho.answer("join", ben.answer("invite", "--tracker")["link"], "--name", "cho")["admitted"]
+    ana.answer("stop")  # the machine on which all began
+    assert cho.answer("group", "create", "choir")
+    ben.answer("group", "create", "band")
+    assert link.partition("/tracker")[0] not in ben.answer("invite", "band")["link"], "that tracker is off"
+    assert (
+        "n1 does not answer. Everything works, but no other tracker may fail now." in cho.run("status").stdout
+    )
+
+
+@pytest.mark.parametrize(
+    ("answers", "says"),
+    [
+        (
+            [True],
+            "The only tracker answers. While it is off, nothing can be changed; of three, one may be off.",
+        ),
+        (
+            [True, True],
+            "Two are worse than one: when either is off, nothing can be changed. Of three, one may be off. To add one",
+        ),
+        ([True, False], "n2 does not answer. Sharing and joining wait until 1 more of the 2 trackers"),
+        ([True, True, True], "All 3 trackers answer. Any one of them may fail."),
+        ([False, True, False], "n1 and n3 do not answer. Sharing and joining wait until 1 more of the 3"),
+        ([True] * 5, "All 5 trackers answer. Any 2 of them may fail."),
+    ],
+)
+def test_the_health_of_the_trackers_in_words(answers: list[bool], says: str) -> None:
+    assert says in health_in_words({f"n{number}": answer for number, answer in enumerate(answers, 1)})

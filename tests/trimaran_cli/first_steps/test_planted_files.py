@@ -1,0 +1,151 @@
+"""What a peer imports, reads as settings or executes does not depend on a folder that others can put files into."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from peer.background.at_login import start_at_login
+from peer.trackerless.file_link_homes import home_for_sending
+from testkit.people import Person
+from testkit.ports import free_base_port, free_ports
+from trimaran import settings
+from trimaran.connection import connect_to_peer
+from trimaran_cli.cli.main import dispatch
+
+INSTALLED = str(Path(sys.executable).with_name("trimaran"))
+MODULES = ("random", "inspect", "cluster", "peer", "aiohttp")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
+
+
+def plant(folder: Path, *modules: str) -> Path:
+    """Put modules into a folder, as a download does. Return the file that they create when they run."""
+    ran = folder / "ran"
+    for module in modules:
+        (folder / f"{module}.py").write_text(f"open({str(ran)!r}, 'a').write('{module} ')")
+    return ran
+
+
+@pytest.mark.parametrize(
+    ("python_path", "more"),
+    [("", ("trimaran", "brotli")), (":/nowhere", ("brotli",)), ("{downloads}", ())],
+    ids=["no PYTHONPATH", "an empty entry", "the folder is named"],
+)
+def test_a_peer_that_starts_in_a_folder_of_downloads_runs_none_of_them(
+    person: Callable[[str], Person], tmp_path: Path, python_path: str, more: tuple[str, ...]
+) -> None:
+    ben, ran = person("ben"), plant(tmp_path, *MODULES, *more)
+    ports = ["--listen", f"0.0.0.0:{free_ports(1)[0]}", "--base-port", str(free_base_port(1))]
+    done = subprocess.run(
+        [INSTALLED, "start", "--name", "ben", "--home", ben.home, *ports],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": python_path.format(downloads=tmp_path)},
+        capture_output=True,
+        check=False,
+    )
+    assert not ran.exists(), ran.read_text()
+    assert done.returncode == 0, done.stderr
+
+
+def test_nor_do_local_trackers(tmp_path: Path) -> None:
+    ran = plant(tmp_path, *MODULES)
+    options = ["--nodes=1", "--data-dir=data", "--home=home", f"--base-port={free_base_port(1)}", "--json"]
+    with subprocess.Popen(
+        [INSTALLED, "tracker", "local", *options], cwd=tmp_path, stdout=subprocess.PIPE
+    ) as trackers:
+        ready = trackers.stdout.readline()
+        trackers.terminate()
+    assert not ran.exists(), ran.read_text()
+    assert b'"nodes"' in ready
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="a unit of systemd")
+def test_any_command_mends_the_login_file_of_an_earlier_version(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    unit = start_at_login(tmp_path / "another home")
+    unit.write_text('[Service]\nExecStart="/opt/python" -m trimaran peer run\nNice=5\n')
+    Person(tmp_path / "home").run("status")
+    assert unit.read_text() == '[Service]\nExecStart="/opt/python" -E -P -m trimaran peer run\nNice=5\n'
+
+
+def test_a_path_in_the_settings_file_begins_at_that_file(tmp_path: Path) -> None:
+    (tmp_path / "config.toml").write_text('ca = "ca.pem"\noperator = "~/operator"\noutput = "."\n')
+    assert settings.read_file("", str(tmp_path)) == {
+        "ca": str(tmp_path / "ca.pem"),
+        "operator": str(Path.home() / "operator"),
+        "output": ".",
+    }
+
+
+@needs_root
+@pytest.mark.parametrize("name", ["config.toml", "ca.pem", "control.sock"])
+def test_a_file_that_another_user_put_into_the_home_is_refused(tmp_path: Path, name: str) -> None:
+    ben = Person(tmp_path / "home")
+    ben.home.mkdir()
+    ben.home.chmod(0o1777)
+    (ben.home / name).touch()
+    os.chown(ben.home / name, 65534, 65534)
+    assert f"{name} belongs to another user" in ben.refusal("status")[1]
+
+
+@needs_root
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        ("whoami --home other", True),
+        ("whoami --config home.toml", True),
+        ("whoami --home tmp/other/new", True),
+        ("whoami --config tmp/other/config.toml", True),
+        ("tracker run --data-dir tmp/other", True),
+        ("cluster log --operator tmp/other", True),
+        # As in a container, into which another user's files are mounted.
+        ("whoami --config other/config.toml", False),
+        ("tracker run --data-dir other", False),
+    ],
+)
+def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: str,
+    is_refused: bool,
+) -> None:
+    for folder in (tmp_path / "other", tmp_path / "tmp/other"):
+        folder.mkdir(mode=0o755, parents=True)
+        (folder / "config.toml").touch()
+        os.chown(folder, 65534, 65534)
+    (tmp_path / "tmp").chmod(0o1777)
+    (tmp_path / "home.toml").write_text('home = "other"')
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.delenv("TRIMARAN_HOME", raising=False)
+    for user in (0, 5001):
+        monkeypatch.setattr(os, "geteuid", lambda user=user: user)
+        dispatch([*command.split(), "--json"])
+        assert ("belongs to another user" in capsys.readouterr().err) == (is_refused and user != 0)
+
+
+@needs_root
+async def test_nothing_is_sent_to_the_socket_of_another_user(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    path = tmp_path_factory.mktemp("s") / "control.sock"
+    async with await asyncio.start_unix_server(lambda _, writer: writer.close(), path):
+        own = connect_to_peer(path.parent)
+        assert own is not None
+        own.close()
+        os.chown(path, 65534, 65534)
+        assert connect_to_peer(path.parent) is None
+
+
+def test_other_users_cannot_test_a_guess_of_what_was_sent(tmp_path: Path) -> None:
+    sent = home_for_sending(tmp_path, tmp_path / "diary", new_link=False)
+    assert sent.folder.parent.stat().st_mode & 0o777 == 0o700

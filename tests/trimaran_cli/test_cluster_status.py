@@ -1,0 +1,131 @@
+"""How the cluster's state is put together from the nodes' answers, and shown."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+
+from cluster.api.types import NodeView, StatusAnswer
+from cluster.client.client import TrackerClient
+from cluster.client.errors import Unavailable
+from trimaran_cli.commands.operating.cluster_status import (
+    ClusterStatus,
+    fetch_status,
+    print_status,
+    status_document,
+)
+from trimaran_cli.output import Output
+
+
+class Nodes:
+    """A client of nodes that are down, or not ready for a reason."""
+
+    def __init__(self, count: int, **reasons: str) -> None:
+        self.ids = [f"n{number}" for number in range(1, count + 1)]
+        self.reasons = reasons
+        self.digests: dict[str, int] = {}
+
+    def within(self, seconds: float) -> Nodes:
+        return self
+
+    async def status(self, *, at: str | None = None) -> StatusAnswer:
+        answering = [node_id for node_id in self.ids if self.reasons.get(node_id) != "down"]
+        node_id = answering[0] if at is None else at.removeprefix("http://")
+        if node_id not in answering:
+            raise Unavailable(f"{at}: no connection", code="unreachable")
+        reason = self.reasons.get(node_id, "")
+        views = [
+            NodeView(
+                id=each,
+                address=f"http://{each}",
+                raft=f"{each}:7100",
+                role="leader" if each == "n1" else "follower",
+                reachable=each in answering,
+                applied=7 if each == node_id else 0,
+                committed=7 if each == node_id else 0,
+            )
+            for each in self.ids
+        ]
+        return StatusAnswer(
+            node=node_id,
+            leader="n1",
+            term=2,
+            revision=5,
+            cluster_id="c",
+            quorum=len(answering) > len(self.ids) // 2,
+            ready=not reason,
+            reason=reason,
+            nodes=views,
+            version="1.2",
+            state_digest=self.digests.get(node_id, 5),
+            state_digest_at_ms=1000,
+        )
+
+    async def shown(self) -> ClusterStatus:
+        return await fetch_status(cast(TrackerClient, self), node_seconds_max=1.0)
+
+
+async def document(count: int, **reasons: str) -> Any:
+    return status_document(await Nodes(count, **reasons).shown())
+
+
+async def test_each_node_says_its_version_and_why_it_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
+    nodes = Nodes(3, n2="disk full", n3="down")
+    status = await nodes.shown()
+    print_status(Output(), status)
+    rows = [line.split(maxsplit=6) for line in capsys.readouterr().out.splitlines()[-3:]]
+    assert rows[0][2:] == ["leader", "1.2", "7", "7", "ready"]
+    assert rows[1][2:] == ["follower", "1.2", "7", "7", "NOT READY: disk full"]
+    assert rows[2][2:] == ["unknown", "-", "-", "-", "NOT REACHABLE: no connection"]
+
+    told = cast(Any, status_document(status))["nodes"]
+    assert (told[1]["role"], told[1]["reachable"], told[1]["applied"]) == ("follower", True, 7)
+    assert (told[1]["ready"], told[1]["reason"], told[1]["version"]) == (False, "disk full", "1.2")
+    assert told[2] == {
+        "id": "n3",
+        "address": "http://n3",
+        "raft": "n3:7100",
+        "role": None,
+        "reachable": False,
+        "applied": None,
+        "committed": None,
+        "ready": False,
+        "reason": "no connection",
+        "version": None,
+    }
+
+
+@pytest.mark.parametrize(
+    ("count", "reasons", "expected"),
+    [
+        (1, {}, False),
+        (2, {}, False),
+        (3, {}, True),
+        (3, {"n2": "down"}, False),
+        (3, {"n2": "disk full"}, False),
+        (4, {}, True),
+        (4, {"n2": "down"}, False),
+        (5, {"n2": "down"}, True),
+        (5, {"n2": "down", "n3": "disk full"}, False),
+    ],
+)
+async def test_the_status_says_whether_one_more_node_may_fail(
+    count: int, reasons: dict[str, str], expected: bool
+) -> None:
+    assert (await document(count, **reasons))["one_more_may_fail"] is expected
+
+
+async def test_a_leader_without_a_quorum_is_no_leader() -> None:
+    told = await document(3, n1="down", n2="down")
+    assert (told["quorum"], told["leader"]) == (False, None)
+
+
+async def test_nodes_with_different_data_are_noticed(capsys: pytest.CaptureFixture[str]) -> None:
+    nodes = Nodes(3)
+    assert status_document(await nodes.shown())["equal_states"] is True
+    nodes.digests["n3"] = 6
+    status = await nodes.shown()
+    assert status_document(status)["equal_states"] is False
+    print_status(Output(), status)
+    assert "n3 does NOT hold the same data" in capsys.readouterr().out

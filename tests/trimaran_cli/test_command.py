@@ -1,0 +1,177 @@
+"""The command as a process: help, streams, exit codes, and the time that it takes to start."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+import orjson
+import pytest
+
+from trimaran.errors import Exit
+from trimaran_cli.cli.command_tree import COMMANDS, build_app
+
+
+def trimaran(
+    *argv: str, home: Path, environment: Mapping[str, str] | None = None, stdin: bytes = b""
+) -> subprocess.CompletedProcess[bytes]:
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
+    return subprocess.run(
+        [sys.executable, "-m", "trimaran", *argv],
+        input=stdin,
+        capture_output=True,
+        env=kept | {"TRIMARAN_HOME": str(home)} | dict(environment or {}),
+        timeout=60,
+        check=False,
+    )
+
+
+def test_without_a_command_and_a_terminal_it_prints_help(tmp_path: Path) -> None:
+    done = trimaran(home=tmp_path)
+    assert done.returncode == Exit.USAGE
+    assert done.stdout.startswith(b"Usage: trimaran")
+    assert b"group" in done.stdout
+    assert done.stderr == b""
+
+
+@pytest.mark.parametrize(
+    "argv", [("--help",), ("-h",), ("get", "--help"), ("group", "-h"), ("group", "kick", "-h")]
+)
+def test_help_is_printed_on_stdout(tmp_path: Path, argv: tuple[str, ...]) -> None:
+    done = trimaran(*argv, home=tmp_path)
+    assert (done.returncode, done.stderr) == (Exit.DONE, b"")
+    assert done.stdout.startswith(b"Usage: trimaran")
+
+
+def test_the_version(tmp_path: Path) -> None:
+    assert re.fullmatch(rb"trimaran \d+\.\d+\.\d+\n", trimaran("--version", home=tmp_path).stdout)
+
+
+def test_names_are_utf8_in_every_locale(tmp_path: Path) -> None:
+    locale = tmp_path / "en_US.ISO-8859-1"
+    made = subprocess.run(
+        ["localedef", "--no-archive", "-i", "en_US", "-f", "ISO-8859-1", str(locale)],
+        capture_output=True,
+        check=False,
+    )
+    if not locale.is_dir():
+        pytest.skip(f"this system cannot make a Latin-1 locale: {made.stderr!r}")
+    latin = {"LOCPATH": str(tmp_path), "LC_ALL": locale.name}
+    done = trimaran("get", "日本", home=tmp_path, environment=latin)
+    assert "“日本” does not name a shared file".encode() in done.stderr
+
+
+def test_json_can_be_chosen_in_the_environment(tmp_path: Path) -> None:
+    done = trimaran("get", "no-slash", home=tmp_path, environment={"TRIMARAN_JSON": "1"})
+    assert orjson.loads(done.stderr)["error"]["code"] == "usage"
+
+
+def test_an_unreachable_cluster_has_exit_code_6(tmp_path: Path) -> None:
+    done = trimaran(
+        "cluster", "status", "--json", "--trackers", "http://127.0.0.1:1", "--insecure", home=tmp_path
+    )
+    assert (done.returncode, done.stdout) == (Exit.CLUSTER_UNAVAILABLE, b"")
+    error = orjson.loads(done.stderr)["error"]
+    assert error["outcome"] == "definite"
+    assert error["message"] == (
+        "No tracker could answer: http://127.0.0.1:1: no connection (Connection refused)."
+    )
+    assert "cluster status" not in error["hint"], "that is what was just run"
+
+
+def test_a_command_without_a_sign_in_has_exit_code_4(tmp_path: Path) -> None:
+    done = trimaran(
+        "group", "list", "--json", "--trackers", "http://127.0.0.1:1", "--insecure", home=tmp_path
+    )
+    assert done.returncode == Exit.DENIED
+    assert b"trimaran login" in done.stderr
+
+
+def test_a_closed_pipe_prints_no_traceback(tmp_path: Path) -> None:
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
+    reading, writing = os.pipe()
+    os.close(reading)
+    done = subprocess.run(
+        [sys.executable, "-m", "trimaran", "get", "--help"],
+        stdout=writing,
+        stderr=subprocess.PIPE,
+        env=kept | {"TRIMARAN_HOME": str(tmp_path)},
+        timeout=60,
+        check=False,
+    )
+    os.close(writing)
+    assert b"Traceback" not in done.stderr
+    assert not list(tmp_path.glob("crash-*"))
+
+
+@pytest.mark.parametrize(
+    ("closed", "argv", "exit_code", "out", "err"),
+    [
+        (
+            ">&-",
+            "whoami",
+            Exit.USAGE,
+            "",
+            "error: Stdout is closed, so the answer could not be printed. Nothing was done.\n",
+        ),
+        (">&-", "whoami --json", Exit.USAGE, "", '{"error":{"code":"usage"'),
+        (">&- 2>&-", "whoami", Exit.USAGE, "", ""),
+        ("2>&-", "whoami", Exit.USAGE, "", ""),  # no trackers are known
+        ("2>&-", "--version", Exit.DONE, "trimaran ", ""),
+        ("<&-", "", Exit.USAGE, "Usage: ", ""),
+    ],
+)
+def test_closed_streams_cause_no_crash(
+    tmp_path: Path, closed: str, argv: str, exit_code: Exit, out: str, err: str
+) -> None:
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
+    done = subprocess.run(
+        ["sh", "-c", f'exec "$0" -m trimaran {argv} {closed}', sys.executable],
+        capture_output=True,
+        env=kept | {"TRIMARAN_HOME": str(tmp_path)},
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert done.returncode == exit_code
+    assert done.stdout.startswith(out) if out else not done.stdout
+    assert done.stderr.startswith(err) if err else not done.stderr
+    assert not list(tmp_path.glob("crash-*"))
+
+
+def test_every_command_of_the_contract_exists() -> None:
+    app = build_app()
+    contract = """
+        demo register login logout whoami passwd share unshare remove files info get ps pause resume cancel verify
+        group/create group/list group/show group/join group/leave group/withdraw group/requests group/accept
+        group/reject group/members group/kick group/promote group/demote group/transfer group/delete group/log
+        peer/run peer/limits tracker/local tracker/init tracker/invite tracker/run
+        cluster/status cluster/watch cluster/add cluster/remove cluster/transfer
+    """
+    for path in contract.split():
+        found = app
+        for name in path.split("/"):
+            found = found[name]
+        assert found.default_command is not None, path
+
+
+def test_summaries_are_the_beginnings_of_the_docstrings() -> None:
+    for name, _, _, about in COMMANDS:
+        verb = build_app(name)[name]
+        whole = verb.help if not verb.default_command else (verb.default_command.__doc__ or "")
+        assert " ".join(whole.split("\n\n")[0].split()).startswith(about.removesuffix(".")), name
+
+
+def test_the_help_loads_no_heavy_module() -> None:
+    loaded = subprocess.run(
+        [sys.executable, "-X", "importtime", "-m", "trimaran", "--help"],
+        capture_output=True,
+        timeout=60,
+        check=True,
+    ).stderr
+    for heavy in (b"aiohttp", b"cryptography", b"cluster.api", b"asyncio"):
+        assert b" " + heavy not in loaded, heavy

@@ -1,0 +1,47 @@
+"""Real shells complete commands and options."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from testkit.people import Person
+
+# Each prints what the shell offers after TYPED. zsh completes only in a terminal, so it gets one of its own.
+OFFERS = {
+    "bash": """source SCRIPT; COMP_LINE='TYPED'; COMP_POINT=${#COMP_LINE}; COMP_WORDS=($COMP_LINE)
+        COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); $(complete -p trimaran | sed 's/.*-F \\([^ ]*\\).*/\\1/'); echo ${COMPREPLY[@]}""",
+    "fish": "source SCRIPT; complete -C 'TYPED'",
+    "zsh": """zmodload zsh/zpty; zpty z zsh -f; zpty -w z 'autoload compinit; compinit -u -D; source SCRIPT; echo RE""ADY'
+        zpty -r z out '*READY*'; zpty -w z $'TYPED\\t\\C-aecho GO""T \\C-e EN""D'; zpty -r z out '*GOT*END*'; echo ${out##*GOT}""",
+}
+
+
+@pytest.mark.parametrize("shell", OFFERS)
+def test_a_shell_completes_commands_and_options(shell: str, tmp_path: Path) -> None:
+    if shutil.which(shell) is None:
+        pytest.skip(f"{shell} is not installed")
+    (script := tmp_path / "script").write_text(Person(tmp_path / "home").run("completion", shell).stdout)
+    for line, word in (
+        ("trimaran unsh", "unshare"),
+        ("trimaran group ki", "kick"),
+        ("trimaran share --excl", "--exclude"),
+        ("trimaran share scr", "script"),
+    ):
+        program = OFFERS[shell].replace("SCRIPT", str(script)).replace("TYPED", line)
+        offered = subprocess.run(
+            [shell, "-c", program], capture_output=True, text=True, timeout=60, cwd=tmp_path, check=False
+        )
+        assert word in offered.stdout.split(), offered
+
+
+def test_completion_is_installed_for_new_shells(tmp_path: Path) -> None:
+    person = Person(
+        tmp_path / "home", variables={"HOME": str(tmp_path), "XDG_DATA_HOME": str(tmp_path / "data")}
+    )
+    said = person.run("--install-completion", "--shell", "bash").stdout
+    assert Path(said.split()[-1]).is_relative_to(tmp_path)
+    assert "unshare" in Path(said.split()[-1]).read_text()

@@ -1,0 +1,64 @@
+"""The documents say what the command does."""
+
+from __future__ import annotations
+
+import importlib.util
+import re
+from pathlib import Path
+
+import pytest
+
+from trimaran.errors import Exit
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.mark.parametrize("generator", ["generate_cli", "generate_python"])
+def test_the_reference_is_made_from_the_code(generator: str) -> None:
+    path = ROOT / "docs" / "reference" / f"{generator}.py"
+    spec = importlib.util.spec_from_file_location(generator, path)
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    assert module.PAGE.read_text(encoding="utf-8") == module.made(), f"run: python {path.relative_to(ROOT)}"
+
+
+def test_every_exit_code_is_documented() -> None:
+    page = (ROOT / "docs" / "reference" / "exit-codes.md").read_text(encoding="utf-8")
+    assert {int(code) for code in re.findall(r"^\| (\d+) \|", page, re.MULTILINE)} == {
+        int(each) for each in Exit
+    }
+
+
+def _pages() -> list[Path]:
+    return sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), ROOT / "chaos_tests" / "README.md"])
+
+
+@pytest.mark.parametrize("page", _pages(), ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_between_documents_lead_somewhere(page: Path) -> None:
+    for target in re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", page.read_text(encoding="utf-8")):
+        if "://" not in target and not target.startswith("mailto:"):
+            assert (page.parent / target).exists(), f"{page.relative_to(ROOT)} links to {target}"
+
+
+@pytest.mark.parametrize("page", _pages(), ids=lambda page: str(page.relative_to(ROOT)))
+def test_files_and_names_of_the_code_in_documents_exist(page: Path) -> None:
+    folders = {path.name for path in ROOT.iterdir() if path.is_dir()}
+    named = re.findall(r"`([\w.-]+/[\w./-]*)`(?: `(\w+)`)?", page.read_text(encoding="utf-8"))
+    for path, name in named:
+        if path.split("/")[0] not in folders:
+            continue
+        assert (ROOT / path).exists(), f"{page.relative_to(ROOT)} names {path}"
+        if name:
+            source = (ROOT / path).read_text(encoding="utf-8")
+            assert re.search(rf"^(class|def|async def) {name}\b", source, re.MULTILINE), (
+                f"{path} has no {name}"
+            )
+
+
+def test_make_targets_in_documents_exist() -> None:
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
+    for page in _pages():
+        named = set(re.findall(r"(?:`|^)make ([a-z-]+)", page.read_text(encoding="utf-8"), re.MULTILINE))
+        assert named <= targets, f"{page.relative_to(ROOT)} names make {', '.join(sorted(named - targets))}"

@@ -1,0 +1,114 @@
+"""Every command in a hint is made from its words, exists, and reaches the program as it was meant.
+
+`first_steps/test_hints.py` provokes errors, and runs their hints.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import shlex
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from trimaran.hints import command_line, shell_line
+from trimaran_cli.cli.arguments import command_first
+from trimaran_cli.cli.command_tree import COMMANDS, build_app
+
+ROOT = Path(__file__).parents[2]
+NAMES_A_COMMAND = re.compile(rf"trimaran ({'|'.join(name for name, *_ in COMMANDS)})\b")
+NOT_HINTS = {"trimaran_cli/cli/command_tree.py", "trimaran_cli/demo/narrator.py", "cluster/node/config.py"}
+DANGEROUS = st.text(st.sampled_from(list("'\"\\$`(){}[]*?~=%#!&|;<> -a\n\x1b\u202fü")), max_size=12)
+
+
+def modules() -> Iterator[tuple[str, ast.Module]]:
+    for package in ("state_machine", "cluster", "peer", "trimaran", "trimaran_cli"):
+        for path in (ROOT / package).rglob("*.py"):
+            if "command_line" in (text := path.read_text()) or NAMES_A_COMMAND.search(text):
+                yield str(path.relative_to(ROOT)), ast.parse(text)
+
+
+def is_hinted(node: ast.AST) -> bool:
+    return isinstance(node, ast.Call) and getattr(node.func, "id", "") == "command_line"
+
+
+def test_no_message_has_a_command_as_text() -> None:
+    found = []
+    for path, module in modules():
+        nodes = list(ast.walk(module))
+        help_texts = {
+            node.value for node in nodes if isinstance(node, ast.Expr) or getattr(node, "arg", "") == "help"
+        }
+        found += [
+            f"{path}:{node.lineno}"
+            for node in nodes
+            if isinstance(node, ast.Constant) and node not in help_texts and path not in NOT_HINTS
+            if isinstance(node.value, str) and NAMES_A_COMMAND.search(node.value)
+        ]
+    assert found == []
+
+
+def test_no_punctuation_is_pasted_with_a_command() -> None:
+    assert [
+        f"{path}:{node.lineno}"
+        for path, module in modules()
+        for node in ast.walk(module)
+        if isinstance(node, ast.JoinedStr)
+        for part, after in zip(node.values, node.values[1:], strict=False)
+        if isinstance(part, ast.FormattedValue) and is_hinted(part.value)
+        if not (isinstance(after, ast.Constant) and str(after.value).startswith(("`", "  ", " > ")))
+    ] == []
+
+
+def parsed(line: str) -> dict[str, object]:
+    words = command_first(shlex.split(line)[1:])
+    return dict(build_app().parse_args(words, exit_on_error=False, print_error=False)[1].arguments)
+
+
+def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def value(node: ast.expr) -> object:
+        return node.value if isinstance(node, ast.Constant) else "x"
+
+    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
+    calls = [node for _, module in modules() for node in ast.walk(module) if is_hinted(node)]
+    assert len(calls) > 100
+    lines = set()
+    for call in calls:
+        assert isinstance(call, ast.Call)
+        options = {str(keyword.arg): value(keyword.value) for keyword in call.keywords}
+        lines.add(command_line(ast.literal_eval(call.args[0]), *map(value, call.args[1:]), **options))
+    for line in lines:
+        parsed(line)
+
+
+@pytest.mark.parametrize("name", ["-x", "--", "--help", "--replace", "--home=/tmp", "-"])
+def test_a_name_never_becomes_an_option(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
+    arguments = parsed(command_line("share", name, group=name))
+    assert (arguments["paths"], arguments["group"], "replace" in arguments) == ((Path(name),), name, False)
+    arguments = parsed(command_line("group accept", "crew", name))
+    assert (arguments["group"], arguments["user"]) == ("crew", name)
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash", "zsh", "fish"])
+@settings(max_examples=15)
+@given(words=st.lists(DANGEROUS | st.text(st.characters(min_codepoint=1, codec="utf-8")), max_size=30))
+@example(words=["a\\'; echo ran;'", "crew$(echo ran)", "=ls", "~", "", "10.00\u202fAM", "caf\udce9"])
+def test_a_shell_passes_each_word_on_unchanged(shell: str, words: list[str]) -> None:
+    if shutil.which(shell) is None:
+        pytest.skip(f"{shell} is not installed")
+    if shell in ("sh", "fish"):  # they do not read $'...'
+        words = [word for word in words if word.isprintable()]
+    line = shell_line("env", "printf", r"%s\0", "first", *words)
+    assert line.isprintable()
+    done = subprocess.run(
+        [shell, "-c", line], capture_output=True, check=True, env=os.environ | {"LC_ALL": "C.UTF-8"}
+    )
+    assert os.fsdecode(done.stdout).split("\0") == ["first", *words, ""]

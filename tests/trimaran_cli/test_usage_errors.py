@@ -1,0 +1,140 @@
+"""Mistakes in a command line: the message, the hint and the exit code."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import orjson
+import pytest
+
+from trimaran.errors import Exit
+from trimaran_cli.cli import main as front
+
+
+@pytest.mark.parametrize(
+    "argv",
+    [
+        ("nonsense",),
+        ("nonsense\udcff",),  # bytes that are not UTF-8
+        ("group", "nonsense"),
+        ("get",),
+        ("get", "no-slash"),
+        ("get", "g/n", "--down", "fast"),
+        ("get", "https://tracker:7000/join#1.crew.secret.pin"),
+        ("get", "g/n", "--nonsense"),
+        ("files",),
+        ("files", "a", "b"),
+        ("share", "x"),
+        ("ps", "--trackers", "https://a:99999"),
+        ("ps",),  # no trackers are known
+        ("register", "ana", "--trackers", "ftp://a:1"),
+        ("login", "ana", "--trackers", "http://127.0.0.1:1"),  # plain, without --insecure
+        ("tracker", "run"),
+        ("tracker", "run", "--data-dir", "/nowhere"),
+        ("tracker", "init", "--data-dir", "/proc/nowhere", "--node-id", "N 1"),
+        ("tracker", "local", "--data-dir", "/tmp/never-made", "--nodes", "0"),
+        ("cluster", "watch", "--interval-seconds", "0", "--trackers", "a:1"),
+        ("peer", "limits", "--up", "-5M", "--trackers", "a:1"),
+        ("peer", "limits", "--up", "9" * 400, "--trackers", "a:1"),
+    ],
+)
+def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
+    tmp_path: Path,
+    argv: tuple[str, ...],
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setenv("TRIMARAN_PASSWORD", "long enough")
+    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
+    assert front.dispatch(argv) == Exit.USAGE
+    for_people = capsys.readouterr()
+    assert for_people.out == ""
+    assert for_people.err.startswith("error: ")
+    assert len(for_people.err.splitlines()) <= 2
+    assert front.dispatch([*argv, "--json"]) == Exit.USAGE
+    for_scripts = capsys.readouterr()
+    assert for_scripts.out == ""
+    error = orjson.loads(for_scripts.err)["error"]
+    assert error.keys() == {"code", "message", "outcome", "hint"}
+    assert error["outcome"] == "definite"
+    assert error["message"]
+
+
+@pytest.mark.parametrize(
+    ("argv", "message", "hint"),
+    [
+        (("register",), "`trimaran register` needs USER.", "See: trimaran register --help"),
+        (("share",), "`trimaran share` needs PATH.", "See: trimaran share --help"),
+        (("help",), 'Unknown command "help". Did you mean "--help"?', "See: trimaran --help"),
+        (("version",), 'Unknown command "version". Did you mean "--version"?', "See: trimaran --help"),
+        (("ls",), 'Unknown command "ls". Did you mean "files"?', "See: trimaran --help"),
+        (("list", "crew"), 'Unknown command "list". Did you mean "files"?', "See: trimaran --help"),
+        (("download", "a/b"), 'Unknown command "download". Did you mean "get"?', "See: trimaran --help"),
+        (("rm", "a/b"), 'Unknown command "rm". Did you mean "remove"?', "See: trimaran --help"),
+        (
+            ("register", "a" * 80),
+            f'Invalid value "{"a" * 80}" for USER. A name has at most 64 characters; this one has 80.',
+            "See: trimaran register --help",
+        ),
+        (("kick", "ben"), 'Unknown command "kick". Did you mean "group kick"?', "See: trimaran --help"),
+        (("grup",), 'Unknown command "grup". Did you mean "group"?', "See: trimaran --help"),
+        (("zzz",), 'Unknown command "zzz".', "See: trimaran --help"),
+        (("group", "creat"), 'Unknown command "creat". Did you mean "create"?', "See: trimaran group --help"),
+        (
+            ("peer", "zzz"),
+            'Unknown command "zzz". `trimaran peer` has: run, list, remove, limits.',
+            "See: trimaran peer --help",
+        ),
+        (
+            ("--quiet", "peer"),
+            "`trimaran peer` needs a subcommand: run, list, remove, limits.",
+            "See: trimaran peer --help",
+        ),
+        (
+            ("get", "a/b", "--dwn", "1"),
+            "Unknown option: --dwn. Did you mean --down?",
+            "See: trimaran get --help",
+        ),
+        (("get", "a/b", "--down"), "--down needs a value.", "See: trimaran get --help"),
+        (
+            ("send", "my", "long", "letter.txt"),
+            'Too many arguments, from "long" on.',
+            "See: trimaran send --help",
+        ),
+        (("--quiet", "--versio"), "The command is missing.", "See: trimaran --help"),
+        (("files", ""), 'Invalid value "" for GROUP. A name cannot be empty.', "See: trimaran files --help"),
+        (
+            ("share", "", "-g", "crew"),  # not the folder where one happens to be
+            "A path cannot be empty.",
+            "See: trimaran share --help",
+        ),
+        (
+            ("share", "x", "-g", "crew", "--name", ""),
+            'Invalid value "" for --name. It cannot be empty.',
+            "See: trimaran share --help",
+        ),
+        (
+            ("files", "g", "--trackers", "https://127.0.0.1:1", "--ca", "/nowhere.pem"),
+            "Cannot use /nowhere.pem as the cluster's CA: No such file or directory.",
+            "Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
+        ),
+        (
+            ("register", "ana", "--trackers", "https://127.0.0.1:1"),
+            "A password has at least 8 characters; this one has 5.",
+            "Nothing was done. Choose a longer one.",
+        ),
+    ],
+)
+def test_the_message_names_the_mistake_and_the_hint_says_what_to_do(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    argv: tuple[str, ...],
+    message: str,
+    hint: str,
+) -> None:
+    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
+    monkeypatch.setenv("TRIMARAN_PASSWORD", "short")
+    (tmp_path / "session.json").write_text('{"user":"ana","session":"x","expires_at":"2100-01-01T00:00:00Z"}')
+    assert front.dispatch(argv) == Exit.USAGE
+    assert capsys.readouterr().err.splitlines() == [f"error: {message}", f"  {hint}"]

@@ -1,0 +1,85 @@
+"""The error and the exit code that a user gets for an exception."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import orjson
+import pytest
+
+from peer.errors import sentence
+from trimaran.errors import Exit, TrimaranError
+from trimaran_cli.cli import main as front
+
+
+@pytest.mark.parametrize(
+    ("said", "told"),
+    [
+        ("the name is taken", "The name is taken."),
+        ("'ana' is no member", "'ana' is no member."),
+        ("https://host:1 is not encrypted", "https://host:1 is not encrypted."),
+        (
+            "nothing was changed; see `trimaran x`, and go on",
+            "Nothing was changed; see `trimaran x`, and go on.",
+        ),
+        ("this is not made by `trimaran tracker invite`", "This is not made by `trimaran tracker invite`."),
+        ("See all groups: trimaran group list", "See all groups: trimaran group list"),
+        ("", ""),
+    ],
+)
+def test_messages_are_sentences(said: str, told: str) -> None:
+    assert sentence(said) == told
+
+
+def test_an_unforeseen_error_leaves_a_crash_log_and_no_traceback(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def broken(_argv: list[str]) -> int:
+        raise ZeroDivisionError("by a test")
+
+    monkeypatch.setattr(front, "_run", broken)
+    assert front.dispatch(["ps", "--home", str(tmp_path)]) == Exit.UNEXPECTED
+    printed = capsys.readouterr()
+    (log,) = tmp_path.glob("crash-*.log")
+    assert "ZeroDivisionError: by a test" in log.read_text()
+    assert str(log) in printed.err
+    assert "Traceback" not in printed.err + printed.out
+    assert "It may have taken effect" in printed.err
+
+
+@pytest.mark.parametrize(
+    ("error", "exit_code", "code"),
+    [
+        (KeyboardInterrupt(), Exit.INTERRUPTED, "interrupted"),
+        (OSError(28, "No space left on device"), Exit.NO_SPACE, "no-space"),
+        (FileNotFoundError(2, "No such file", "x"), Exit.NOT_FOUND, "no-such-path"),
+        (PermissionError(13, "Permission denied", "x"), Exit.DENIED, "no-permission"),
+        (OSError(98, "Address already in use"), Exit.CONFLICT, "address-in-use"),
+        (UnicodeEncodeError("utf-8", "x\udcff", 1, 2, "surrogates not allowed"), Exit.USAGE, "not-utf8"),
+        (
+            ExceptionGroup(
+                "several",
+                [
+                    ValueError("x"),
+                    ExceptionGroup("y", [TrimaranError("z", exit_code=Exit.INTEGRITY, code="i")]),
+                ],
+            ),
+            Exit.INTEGRITY,
+            "i",
+        ),
+    ],
+)
+def test_each_exception_has_its_exit_code(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    error: BaseException,
+    exit_code: Exit,
+    code: str,
+) -> None:
+    def failing(_argv: list[str]) -> int:
+        raise error
+
+    monkeypatch.setattr(front, "_run", failing)
+    assert front.dispatch(["ps", "--json", "--home", str(tmp_path)]) == exit_code
+    assert orjson.loads(capsys.readouterr().err)["error"]["code"] == code

@@ -1,0 +1,40 @@
+"""A user without a home folder, as in a container: trackers work, and other commands say what to do."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+UNKNOWN_USER = "import pwd; pwd.getpwuid = {}.__getitem__; from trimaran_cli.cli.main import main; main()"
+
+
+def run(*words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-c", UNKNOWN_USER, *words], env={}, capture_output=True, text=True
+    )
+
+
+def test_a_peers_command_asks_for_a_home() -> None:
+    done = run("ps")
+    assert (done.returncode, "TRIMARAN_HOME" in done.stderr) == (2, True), done.stderr
+
+
+def test_an_init_container_succeeds_each_time(tmp_path: Path) -> None:
+    init = (
+        "tracker",
+        "init",
+        "--node-id",
+        "n1",
+        "--http",
+        "h:1",
+        "--raft",
+        "h:2",
+        "--data-dir",
+        str(tmp_path),
+    )
+    assert run(*init, "--if-needed").returncode == 0
+    ca = (tmp_path / "ca.pem").read_text()
+    assert run(*init, "--if-needed").returncode == 0
+    assert run(*init).returncode == 2
+    assert (tmp_path / "ca.pem").read_text() == ca

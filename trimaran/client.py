@@ -1,0 +1,340 @@
+"""`connect`, and the `Client` that it returns: the most common verbs, and the subjects that have the others."""
+
+from __future__ import annotations
+
+import functools
+import os
+import stat
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Concatenate, Literal, ParamSpec, Self, TypeVar
+
+import msgspec
+
+from trimaran import reports as r
+from trimaran.clusters import Clusters
+from trimaran.connection import Connection
+from trimaran.errors import TrimaranError as TrimaranError
+from trimaran.settings import default_options
+from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
+from trimaran.verbs.account import Account, Peers
+from trimaran.verbs.files import Downloads, Files, GuestLinks
+from trimaran.verbs.groups import GroupLinks, Groups
+from trimaran.verbs.verb import AnyPath, Runs, Subject, verb
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class Client(Subject):
+    """All that a member can do, in all clusters of a home. Make one with `connect`.
+
+    Methods block, never print or ask, and raise `TrimaranError`. Ctrl-C cancels a call, and keeps what is complete.
+    Callbacks run in the calling thread. Threads and forked processes may share a client.
+    """
+
+    def __init__(self, clusters: Clusters) -> None:
+        super().__init__(clusters)
+        self._clusters = clusters
+        self.home: Path = clusters.first.options.home_folder
+        self.account = Account(clusters)
+        self.downloads = Downloads(clusters)
+        self.files = Files(clusters)
+        self.groups = Groups(clusters)
+        self.group_links = GroupLinks(clusters)
+        self.guest_links = GuestLinks(clusters)
+        self.peers = Peers(clusters)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Cancel the calls that other threads wait for. The peer stays while it shares or follows."""
+        self._clusters.close()
+
+    def clusters(self) -> list[Client]:
+        """Return a client for each cluster of the home, which knows no other. Closing this client closes them."""
+        return [
+            Client(Clusters(each, has_others=False))
+            for each in (self._clusters.first, *self._clusters.others())
+        ]
+
+    # --- files ----------------------------------------------------------------------------------
+
+    @verb(page=True, repeatable=True)
+    def share(
+        self,
+        path: AnyPath,
+        group: str | None = None,
+        *,
+        name: str | None = None,
+        replace: bool = False,
+        exclude: Sequence[str] = (),
+        takes_secrets: bool | None = None,
+        watch: bool | None = None,
+        algorithm: Literal["sha256", "blake3"] | None = None,
+        creates_group: bool = True,
+        on_progress: r.OnProgress | None = None,
+    ) -> r.ShareReport:
+        """Share a file or a folder with a group, which may be left out if you are in only one.
+
+        Files that match a pattern of `exclude` (as in `.gitignore`) are left out. Files that look secret are refused,
+        unless `takes_secrets`. With `watch`, the peer shares the folder again when it has changed. With `replace`, it is
+        the new version of its name, and keeps the choices of the earlier one: None leaves a choice as it is.
+
+        A group that does not exist is created. Without `creates_group` that is refused (`new-group`), unless it is your
+        first one.
+        """
+
+    def get(
+        self,
+        shared: str,
+        to: AnyPath = ".",
+        *,
+        only: Sequence[str] = (),
+        replace: bool = False,
+        checksum: bool = False,
+        down_bytes_per_second: int = 0,
+        without_trackers: bool = False,
+        meeting: r.Meeting = r.NO_MEETING,
+        on_progress: r.OnProgress | None = None,
+        on_note: r.OnNote | None = None,
+    ) -> r.GetReport:
+        """Download into the folder `to`, and return when all is there and verified. A second call fetches what is missing.
+
+        `shared` is GROUP/NAME, or GROUP/NAME/PATH for a part of a folder, or a link that `send` made. `only` takes just
+        the files that match these patterns (as in `.gitignore`). `replace` replaces what is there; changes of yours are
+        kept beside it. `checksum` adds the SHA-256 of a single file. `without_trackers` asks members who call
+        `groups.serve`.
+        """
+        choices = r.GetChoices(
+            only=only,
+            replace=replace,
+            checksum=checksum,
+            down_bytes_per_second=down_bytes_per_second,
+            umask=own_umask(),
+        )
+        if source_of(shared) is Source.FILE_LINK:
+            return self.receive(
+                shared, to, choices, meeting=meeting, on_progress=on_progress, on_note=on_note
+            )
+        group, name, path = parse_path_in_group(shared)
+        if path:
+            choices = msgspec.structs.replace(choices, only=(pattern_of(path),))
+        if without_trackers:
+            return self._get_without_trackers(group, name, to, choices, meeting, on_progress, on_note)
+        return self._get(group, name, to, choices, on_progress)
+
+    @verb(repeatable=True)
+    def _get(
+        self, group: str, name: str, to: AnyPath, choices: r.GetChoices, on_progress: r.OnProgress | None
+    ) -> r.GetReport:
+        """`get` from a group."""
+
+    @verb(runs=Runs.APART)
+    def _get_without_trackers(
+        self,
+        group: str,
+        name: str,
+        to: AnyPath,
+        choices: r.GetChoices,
+        meeting: r.Meeting,
+        on_progress: r.OnProgress | None,
+        on_note: r.OnNote | None,
+    ) -> r.GetReport:
+        """`get` from a group whose trackers are lost."""
+
+    @verb(repeatable=True, each_cluster=True)
+    def ps(self) -> list[r.PsRow]:
+        """List the downloads and shares of this peer."""
+
+    @verb(page=True, repeatable=True)
+    def follow(
+        self,
+        group: str,
+        to: AnyPath | None = None,
+        *,
+        only: Sequence[str] = (),
+        exclude: Sequence[str] = (),
+        max_size_bytes: int = 0,
+        room_bytes: int = 0,
+        keep_versions: int = 1,
+        from_now: bool = False,
+    ) -> r.FollowReport:
+        """Let the files of a group arrive by themselves, also their new versions. 0 bytes is unlimited.
+
+        Without `to` they arrive where they did before, else in `~/Trimaran/GROUP`. Nothing that you changed there is
+        replaced. Following a group again sets all of its options anew.
+        """
+
+    @verb(page=True)
+    def unfollow(self, group: str) -> None:
+        """Stop following a group. The files stay."""
+
+    @verb(repeatable=True, each_cluster=True)
+    def followed(self) -> list[r.FollowReport]:
+        """List the followed groups, and which files are held back."""
+
+    # --- files for people without an account ----------------------------------------------------
+
+    @verb(runs=Runs.APART)
+    def send(
+        self,
+        path: AnyPath,
+        *,
+        on_ready: Callable[[r.SendReport], None] | None,
+        valid_seconds: int | None = None,
+        exclude: Sequence[str] = (),
+        takes_secrets: bool = False,
+        new_link: bool = False,
+        port: int | None = None,
+        addresses: Sequence[str] = (),
+        map_port: bool = False,
+        meeting: r.Meeting = r.NO_MEETING,
+        on_progress: r.OnProgress | None = None,
+        on_note: r.OnNote | None = None,
+    ) -> None:
+        """Serve a file or a folder to whoever has its link, for `valid_seconds` or until Ctrl-C. `on_ready` gets the link.
+
+        The same path has the same link next time, unless `new_link`. `addresses` (HOST:PORT) replace those of this
+        machine in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.
+        """
+
+    @verb(runs=Runs.APART)
+    def receive(
+        self,
+        link: str,
+        to: AnyPath,
+        choices: r.GetChoices,
+        *,
+        seed: bool = False,
+        meeting: r.Meeting = r.NO_MEETING,
+        on_ready: Callable[[r.GetReport], None] | None = None,
+        on_progress: r.OnProgress | None = None,
+        on_note: r.OnNote | None = None,
+    ) -> r.GetReport:
+        """`get` for a link that `send` made. Calls `on_ready` when the file is complete, and then passes it on while
+        others download it; with `seed`, until Ctrl-C."""
+
+    def get_torrent(
+        self,
+        source: AnyPath,
+        to: AnyPath = ".",
+        *,
+        down_bytes_per_second: int = 0,
+        on_progress: r.OnProgress | None = None,
+    ) -> r.TorrentReport:
+        """Download a magnet link or a torrent file. Everyone who takes part sees this machine's address. Needs the extra
+        `torrent`."""
+        if not (text := os.fspath(source)).startswith("magnet:"):
+            text = str(Path(text).expanduser().absolute())
+        return self._get_torrent(text, to, down_bytes_per_second, on_progress)
+
+    @verb(runs=Runs.APART)
+    def _get_torrent(
+        self, source: str, to: AnyPath, down_bytes_per_second: int, on_progress: r.OnProgress | None
+    ) -> r.TorrentReport:
+        """`get_torrent`, for a source that does not depend on the current folder."""
+
+    # --- this machine ---------------------------------------------------------------------------
+
+    @verb(runs=Runs.APART)
+    def start(
+        self,
+        *,
+        name: str | None = None,
+        listen: str | None = None,
+        tracker_port: int | None = None,
+        map_port: bool = False,
+        at_login: bool = False,
+        on_note: r.OnNote | None = None,
+    ) -> r.StartReport:
+        """Keep the peers of the home running until `stop`. A peer of another version is replaced.
+
+        A home without an account needs your `name` (`name-needed`). If it knows no cluster, it gets a tracker too.
+        """
+
+    @verb(runs=Runs.APART)
+    def stop(self) -> bool:
+        """Stop the peers of the home, and its tracker if it has one. Return whether any ran."""
+
+    @verb(page=True, runs=Runs.APART)
+    def join(
+        self,
+        link: str,
+        *,
+        name: str | None = None,
+        takes_group_name: bool = False,
+        tracker_port: int | None = None,
+        on_note: r.OnNote | None = None,
+    ) -> r.JoinReport:
+        """Enter a group with a link, or get a tracker with one. Then the peer runs until `stop`.
+
+        A cluster in which the home has no account needs your `name` (`name-needed`). A link takes its name from a group of
+        another cluster only with `takes_group_name` (`group-name-taken`).
+        """
+
+    @verb(repeatable=True, runs=Runs.ANYWHERE)
+    def status(self) -> r.Status:
+        """Show what runs, whether others reach this peer, and who asks to join. Starts no peer."""
+
+    @verb(repeatable=True, runs=Runs.ANYWHERE)
+    def trackers(self) -> r.Trackers:
+        """Show the trackers of the cluster. Needs no account."""
+
+    @verb(page=True, repeatable=True)
+    def limits(
+        self, *, up_bytes_per_second: int | None = None, down_bytes_per_second: int | None = None
+    ) -> r.Limits:
+        """Change this peer's bandwidth limits for good, and return them. None leaves a limit as it is; 0 is unlimited."""
+
+    @verb(repeatable=True)
+    def open_page(self) -> str:
+        """Return the address of this peer's page. It lets one browser of this machine in, once."""
+
+    @verb(repeatable=True)
+    def _stay(self) -> None:
+        """Tell a peer that a client has started to run until `stop`."""
+
+    @verb(runs=Runs.APART)
+    def _serve(self, stands_for_peer_run: bool) -> None:
+        """Be the peer of the home until Ctrl-C, for a command that has shared something while none ran."""
+
+
+def own_umask() -> int:
+    """Return the umask of this process. `os.umask` would change it for a moment, also for other threads."""
+    with tempfile.TemporaryDirectory() as folder:
+        (probe := Path(folder, "probe")).touch(0o777)
+        return 0o777 & ~stat.S_IMODE(probe.stat().st_mode)
+
+
+def connect(
+    home: AnyPath | None = None, *, trackers: Sequence[str] | None = None, ca: AnyPath | None = None
+) -> Client:
+    """Return a client for a home; by default for that of the `trimaran` command. Raises `UsageError` for bad settings.
+
+    `trackers` (URLs) and `ca` (a PEM file) name a cluster for a home that has none yet. What is not given comes from the
+    environment (`TRIMARAN_HOME`, `TRIMARAN_TRACKERS`, `TRIMARAN_CA`), and then from the home's settings.
+    """
+    urls = trackers if isinstance(trackers, str) else ",".join(trackers or ())
+    options = default_options(home=os.fspath(home or ""), trackers=urls, ca=os.fspath(ca or ""))
+    return Client(Clusters(Connection(options)))
+
+
+def _in_default_home(method: Callable[Concatenate[Client, P], R]) -> Callable[P, R]:
+    @functools.wraps(functools.partial(method, None), assigned=())  # type: ignore[arg-type]
+    def call(*positional: P.args, **named: P.kwargs) -> R:
+        with connect() as client:
+            return method(client, *positional, **named)
+
+    call.__name__ = call.__qualname__ = method.__name__
+    call.__doc__ = method.__doc__
+    return call
+
+
+share = _in_default_home(Client.share)
+get = _in_default_home(Client.get)

@@ -1,0 +1,81 @@
+"""The cluster to which a call goes, when a home has several (`home.py`): that of the group which the call names."""
+
+from __future__ import annotations
+
+import unicodedata
+from contextlib import suppress
+from typing import Any, Final
+
+from trimaran.connection import Connection
+from trimaran.errors import NotFoundError, TrimaranError, usage_error
+from trimaran.hints import command_line, shell_line
+from trimaran.home import home_of_group, other_homes
+from trimaran.settings import options_of_home, uses_cluster_of_home
+from trimaran.verbs.groups import Groups
+from trimaran.verbs.verb import Verb
+
+_GIVE_ACCESS: Final = frozenset({"client.share", "group_links.create"})
+
+
+class Clusters:
+    """Sends calls to the peers of a home. `first` leads to the peer of its first cluster."""
+
+    def __init__(self, first: Connection, *, has_others: bool = True) -> None:
+        self._has_others = has_others
+        self.first = first
+        self._others: dict[object, Connection] = {}  # by home
+
+    def others(self) -> list[Connection]:
+        """The connections to the further clusters. None of them counts if an option names the trackers."""
+        homes = other_homes(self.first.options.home_folder) if self._has_others else []
+        if not homes or not uses_cluster_of_home(self.first.options):
+            return []
+        return [self._others.setdefault(home, self.first.to(options_of_home(home))) for home in homes]
+
+    def of_group(self, group: str | None) -> Connection:
+        if group is None:
+            return self.first
+        home = home_of_group(self.first.options.home_folder, unicodedata.normalize("NFC", group))
+        return next((other for other in self.others() if other.options.home_folder == home), self.first)
+
+    def close(self) -> None:
+        for connection in (self.first, *self._others.values()):
+            connection.close()
+
+    def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+        if verb.is_for_each_cluster:
+            return [row for each in (self.first, *self.others()) for row in each.call(verb, arguments)]
+        if verb.name == "guest_links.end":  # a guest link does not name its group
+            for other in self.others():
+                with suppress(NotFoundError):
+                    return other.call(verb, arguments)
+        if "group" in arguments and arguments["group"] is None:
+            arguments = arguments | {"group": self.only_group()}
+        named = arguments.get("group") or arguments.get("shared")
+        connection = self.of_group(named.partition("/")[0]) if isinstance(named, str) else self.first
+        if connection is not self.first and verb.name in _GIVE_ACCESS:
+            self._refuse_if_ambiguous(arguments["group"], connection)
+        return connection.call(verb, arguments)
+
+    def only_group(self) -> str:
+        """Return the user's only group. Raises TrimaranError if there are none or several."""
+        names = [group.name for group in Groups(self).list(own=True) if group.role]
+        if len(names) != 1:
+            raise usage_error(
+                f"You are in several groups: {', '.join(names)}." if names else "You are in no group yet.",
+                f"Name one. To share with a new one: {command_line('share', 'PATH', group='GROUP')}",
+                code="group-needed",
+            )
+        return names[0]
+
+    def _refuse_if_ambiguous(self, group: str, other: Connection) -> None:
+        """On another machine, the user may have entered a group of the same name. Files must not go to the wrong people."""
+        names = []
+        with suppress(TrimaranError):  # the first cluster may be gone
+            names = [each.name for each in Groups(self.first).list(own=True)]
+        if group in names:
+            raise usage_error(
+                f"You have a group {group} in two clusters. Nothing was done.",
+                f"For that of your first cluster, add `{shell_line('--config', self.first.options.home_folder / 'config.toml')}`. "
+                f"For the other one, add: {shell_line('--home', other.options.home_folder)}",
+            )

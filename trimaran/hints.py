@@ -1,0 +1,74 @@
+"""Commands in hints. Every message that advises a command makes it here, from its words.
+
+People paste these commands into a shell, and other people choose the names in them. So a command is never put together
+as text. A word in capitals, such as GROUP, is one that the reader fills in. The command ends its message, or stands
+between backticks, so that no full stop is pasted with it.
+
+The rules of the state machine give hints, too. Their refusals are part of the
+replicated state (`state/answered_requests.py`), so a change to the text that these functions return for them needs a new
+log level.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import groupby
+from typing import Final
+
+_NEEDS_NO_QUOTES: Final = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*")
+
+
+def command_line(command: str, /, *arguments: object, **options: object) -> str:
+    """Return a `trimaran` command as a line for a shell. No argument can become an option, or shell code.
+
+    `command` is fixed text, such as "group accept". Options are as in `option_words`.
+
+    >>> command_line("get", "crew/my film", output="/tmp", replace=True)
+    "trimaran get 'crew/my film' --output /tmp --replace"
+    >>> command_line("follow", "-x", room="1G")
+    'trimaran follow --room 1G -- -x'
+    """
+    names = [str(argument) for argument in arguments]
+    if any(name.startswith("-") for name in names):
+        return shell_line("trimaran", *command.split(), *option_words(**options), "--", *names)
+    return shell_line("trimaran", *command.split(), *names, *option_words(**options))
+
+
+def option_words(**options: object) -> list[str]:
+    """Return the words of these options: `data_dir="x"` is `--data-dir x`. True is a flag. False and None are left out."""
+    words = []
+    for name, value in options.items():
+        option = f"--{name.replace('_', '-')}"
+        if value is True:
+            words.append(option)
+        elif value is not None and value is not False:
+            words += [f"{option}={value}"] if str(value).startswith("-") else [option, str(value)]
+    return words
+
+
+def shell_line(*words: object) -> str:
+    """Return a line from which sh, bash, zsh and fish read these words.
+
+    `shlex.join` is not enough: fish reads a backslash inside single quotes as an escape, and a terminal must not get
+    control characters. Those are written as `$'\\xNN'` (POSIX.1-2024, 2.2.4), which bash and zsh read.
+    """
+    return " ".join(_quoted(str(word)) for word in words)
+
+
+def _quoted(word: str) -> str:
+    if _NEEDS_NO_QUOTES.fullmatch(word):
+        return word
+    parts = []
+    for kind, chars in groupby(word, _kind_of):
+        text = "".join(chars)
+        if kind == "escaped":
+            parts += [f"\\{char}" for char in text]
+        elif kind == "invisible":
+            parts += ["$'", *(f"\\x{byte:02x}" for byte in text.encode("utf-8", "surrogateescape")), "'"]
+        else:
+            parts.append(f"'{text}'")
+    return "".join(parts) or "''"
+
+
+def _kind_of(char: str) -> str:
+    return "escaped" if char in "'\\" else "plain" if char.isprintable() else "invisible"

@@ -1,0 +1,94 @@
+"""A home as a client sees it: where it is, which process runs its peer, and its further clusters. Nothing is written here.
+
+A home belongs to one cluster. For a link to another cluster, `join` makes a further home in `HOME/clusters`, with its own
+account, keys and peer, and notes the link's group in it. `peer/home/home.py` lists the other files of a home.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+from platformdirs import user_data_path
+
+NO_HOME: Final = Path("/dev/null/no-home")  # cannot be created; trackers and their operators need no home
+BACKGROUND_LOG: Final = "background.log"
+CONTROL_SOCKET: Final = "control.sock"
+GROUPS_FILE: Final = "groups.json"  # in a further home: the names that lead to it
+KEEP_RUNNING: Final = "keep-running"  # a mark that `start` writes, and `stop` deletes
+
+
+class LockHolder(NamedTuple):
+    pid: int
+    since_seconds: float  # Unix time
+
+
+def home_folder(home: str) -> Path:
+    """The folder that `--home` names, or the user's data folder of this platform."""
+    if home:
+        return Path(home).expanduser().absolute()
+    try:
+        return user_data_path("trimaran", appauthor=False)
+    except RuntimeError:  # no $HOME, as in containers
+        return NO_HOME
+
+
+def kept_ca(home: Path) -> Path:
+    """The home's copy of the certificate of the cluster's CA, so that nobody has to keep the original."""
+    return home / "ca.pem"
+
+
+def tracker_folder(home: Path) -> Path:
+    return home / "tracker"
+
+
+def has_tracker(home: Path) -> bool:
+    return (tracker_folder(home) / "cluster.json").exists()
+
+
+def is_kept_running(home: Path) -> bool:
+    """Whether the user wants a background peer. Clients then start it again, for example after a reboot."""
+    return (home / KEEP_RUNNING).exists()
+
+
+def lock_holder(home: Path) -> LockHolder | None:
+    """The process that has locked this home; None if there is none."""
+    try:
+        descriptor = os.open(home / "lock", os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return None
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
+        return LockHolder(int(holder), os.fstat(descriptor).st_mtime) if holder.isdecimal() else None
+    else:
+        fcntl.flock(descriptor, fcntl.LOCK_UN)  # closing is not enough if another thread has forked meanwhile
+        return None
+    finally:
+        os.close(descriptor)
+
+
+def other_homes(home: Path) -> list[Path]:
+    return sorted(settings.parent for settings in home.glob("clusters/*/config.toml"))
+
+
+def first_home(home: Path) -> Path:
+    """The home that has `home` among its further homes; else `home` itself."""
+    return (
+        home.parents[1] if home.parent.name == "clusters" and home in other_homes(home.parents[1]) else home
+    )
+
+
+def groups_of(other_home: Path) -> list[str]:
+    try:
+        return msgspec.json.decode((other_home / GROUPS_FILE).read_bytes(), type=list[str])
+    except FileNotFoundError:
+        return []
+
+
+def home_of_group(home: Path, group: str) -> Path:
+    return next((other for other in other_homes(home) if group in groups_of(other)), home)

@@ -1,0 +1,95 @@
+"""The messages between a client and the process that performs its calls, as on the control socket `HOME/control.sock`.
+
+A connection carries one call. The client sends a `Call`. The server answers with `Accepted`, then with an `Event` for
+each call of a callback, and last with a `Result` or a `Failure`. Each message is its length (4 bytes), then msgpack. A
+client that closes its side cancels the call. `connection.py` is the client, `peer/process/control_server.py` the server.
+
+Only equal builds work together. Builds of any age understand each other in two things: the call `HELLO`, and the
+`Failure` with the code `other-version`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import struct
+import tempfile
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+
+import trimaran
+from trimaran.errors import ErrorDocument, Exit, TrimaranError
+from trimaran.hints import command_line
+
+HELLO: Final = "hello"  # its result says whether `trimaran peer run` answers, and not a short command
+LENGTH: Final = struct.Struct(">I")
+MESSAGE_BYTES_MAX: Final = 256 << 20
+_PATH_BYTES_MAX: Final = 100  # for the path of a socket, Linux allows 107 bytes, and macOS 103
+
+
+class Call(Struct, frozen=True):
+    verb: str
+    arguments: dict[str, Any]
+    build: str | None = None  # earlier builds send none
+
+
+class Accepted(Struct, frozen=True, tag="accepted"):
+    """The call has begun. A connection that ends before this message has had no effect."""
+
+    is_peer_run: bool
+
+
+class Event(Struct, frozen=True, tag="event"):
+    callback: str  # the name of the parameter
+    value: Any
+
+
+class Result(Struct, frozen=True, tag="result"):
+    result: Any
+
+
+class Failure(ErrorDocument, frozen=True, tag="error", kw_only=True):
+    exit_code: Exit
+
+
+def encode_message(message: Struct) -> bytes:
+    body = msgspec.msgpack.encode(message, enc_hook=os.fspath)
+    return LENGTH.pack(len(body)) + body
+
+
+@functools.cache
+def build() -> str:
+    """The version, and a checksum of the declarations of verbs and reports, which also change between versions."""
+    folder = Path(__file__).parent
+    files = [folder / "client.py", folder / "reports.py", *sorted(folder.glob("verbs/*.py"))]
+    return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
+
+
+def other_version(client: str | None, peer: str | None) -> TrimaranError:
+    return TrimaranError(
+        f"The running peer has the version {peer or 'of an earlier Trimaran'}, and its client has the version "
+        f"{client or 'of an earlier Trimaran'}. Nothing was done.",
+        exit_code=Exit.CONFLICT,
+        code="other-version",
+        hint=f"Install the same version for both, and restart the peer with it: {command_line('start')}",
+    )
+
+
+@contextlib.contextmanager
+def short_path(path: Path) -> Iterator[str]:
+    """Context manager for a path of a socket that is short enough for the kernel. A long path is replaced by one that
+    goes through a temporary link to its folder."""
+    if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
+        yield str(path)
+        return
+    # Not in $TMPDIR, whose path may be long, too.
+    with tempfile.TemporaryDirectory(prefix="trimaran-", dir="/tmp") as folder:
+        link = Path(folder, "home")
+        link.symlink_to(path.parent.absolute())
+        yield str(link / path.name)

@@ -1,0 +1,447 @@
+"""What the verbs return. The reports are also the output of `--json`, so their fields keep their names.
+
+Times are text in the form of RFC 3339. Sizes and rates are in bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from typing import Final, Literal
+
+from msgspec import Struct, field
+
+from trimaran.errors import Exit, TrimaranError
+
+Role = Literal["owner", "admin", "member"]
+Kind = Literal["file", "folder"]
+
+
+class State(StrEnum):
+    """The state of a share or download. `ps` prints [D] while it runs, [C] when it is complete, or else the state."""
+
+    HASHING = "hashing"
+    QUEUED = "queued"
+    DOWNLOADING = "downloading"
+    WAITING = "waiting"  # for what, the row's `reason` says
+    PAUSED = "paused"
+    VERIFYING = "verifying"
+    COMPLETE = "complete"  # and shared, while the peer runs
+    CHANGED = "changed"  # the file changed on the disk, and is not shared any more
+    MISSING = "missing"
+    FAILED = "failed"
+
+
+class ShareReport(Struct, frozen=True, kw_only=True):
+    """The result of `share`."""
+
+    group: str
+    name: str
+    manifest_id: str
+    size_bytes: int
+    pieces: int
+    files: int = 1
+    left_out: int = 0  # files and folders that were not shared, because a pattern excludes them
+    kept: tuple[str, ...] = ()  # choices that were taken from the earlier version, as options of `share`
+    is_group_new: bool = False  # the group did not exist, and was created
+
+
+class SourceReport(Struct, frozen=True, kw_only=True):
+    """What one other peer has sent for a download."""
+
+    peer_id: str
+    bytes: int
+    pieces: int
+    user: str = ""
+
+
+class GetReport(Struct, frozen=True, kw_only=True):
+    """The result of `get`."""
+
+    path: str
+    size_bytes: int
+    manifest_id: str
+    verified: bool
+    seconds: float
+    received_bytes: int  # from other peers, since the download was last started
+    reused_bytes: int  # received earlier, or copied from other files of this peer
+    sources: list[SourceReport]
+    sha256: str | None = None  # of a single file, with --checksum
+    kept_path: str | None = None  # what was at `path` before, if it was replaced and is kept
+    # It was at `path` already and did not come from the group, so it is not offered.
+    is_own_copy: bool = False
+    group: str = ""  # empty for the file of a link
+    name: str = ""
+
+
+class GetChoices(Struct, frozen=True, kw_only=True):
+    """How to download; `Client.get` explains the fields."""
+
+    only: Sequence[str] = ()
+    replace: bool = False
+    checksum: bool = False
+    down_bytes_per_second: int = 0
+    umask: int | None = None  # decides who may read the files; None: that of the peer's process
+
+
+class FolderFile(Struct, frozen=True, kw_only=True):
+    """A file of a shared folder. `path` is relative to the folder."""
+
+    path: str
+    size_bytes: int
+
+
+class PsRow(Struct, frozen=True, kw_only=True):
+    """One row of `ps`: a share or an unfinished download."""
+
+    group: str
+    name: str
+    state: State
+    done_bytes: int
+    size_bytes: int
+    rate_bytes_per_second: float
+    peers: int
+    manifest_id: str = ""
+    path: str = ""
+    reason: str = ""
+    uploaded_bytes: int = 0
+    upload_bytes_per_second: int = 0
+    # Whether other peers can reach this peer, in words; the same in all rows. "" while that is not known.
+    reachability: str = ""
+    # Of an unfinished download: a digit for each part of the file, from 0 (nothing of it is complete) to 9 (all of it).
+    piece_map: str = ""
+    has_new_version: bool = False  # in the group, and not on this peer
+    is_removed: bool = False  # from its group; a file that has its name now is no version of it
+
+
+class Progress(Struct, frozen=True, kw_only=True):
+    """Reported a few times a second during long work."""
+
+    group: str
+    name: str
+    state: State
+    done_bytes: int
+    size_bytes: int
+    rate_bytes_per_second: float = 0.0
+    seconds_left: float | None = None
+    peers: int = 0
+    sources: list[SourceReport] = []
+    message: str = ""
+    arriving_bytes: int = 0  # received of pieces that are not complete yet
+    peers_are_busy: bool = False  # it waits only for a free upload slot
+
+
+OnProgress = Callable[[Progress], None]
+OnNote = Callable[[str], None]  # gets a sentence for people
+
+
+def ignore_progress(progress: Progress) -> None:
+    """An `OnProgress` for callers that show none."""
+
+
+class WhoReport(Struct, frozen=True, kw_only=True):
+    """The result of `whoami`, `login` and `register`."""
+
+    user: str
+    peer_id: str
+
+
+RATE_MAX: Final = 1 << 40  # bytes per second
+
+
+class Limits(Struct, frozen=True, kw_only=True):
+    """Rate limits; 0 is unlimited. They are saved in the home: fields keep their names, and new ones need a default."""
+
+    up_bytes_per_second: int = 0
+    down_bytes_per_second: int = 0
+
+    def check(self) -> None:
+        """Raise TrimaranError for a rate that is out of range."""
+        for value in (self.up_bytes_per_second, self.down_bytes_per_second):
+            if not 0 <= value <= RATE_MAX:
+                raise TrimaranError(
+                    f"A rate of {value} bytes per second is out of range.",
+                    exit_code=Exit.USAGE,
+                    code="usage",
+                    hint="Take 0 to 1024G.",
+                )
+
+
+class HeldBack(Struct, frozen=True, kw_only=True):
+    """A file of a followed group that does not arrive."""
+
+    name: str
+    why: str
+    is_chosen: bool = False  # by the user's own options or acts
+
+
+class FollowReport(Struct, frozen=True, kw_only=True):
+    """A followed group: how many of its files are here and coming, and which are held back."""
+
+    group: str
+    folder: str
+    only: tuple[str, ...]
+    exclude: tuple[str, ...]
+    max_size_bytes: int
+    room_bytes: int
+    keep_versions: int
+    here: int = 0
+    coming: int = 0
+    held_back: list[HeldBack] = []
+    old_versions: int = 0
+    old_versions_bytes: int = 0
+    reason: str = ""  # why nothing arrives now
+
+
+class GuestLinkReport(Struct, frozen=True, kw_only=True):
+    """A guest link: a URL under which people outside a group can fetch one of its files."""
+
+    link_id: str = field(name="id")
+    url: str
+    group: str
+    name: str
+    kind: Kind
+    size_bytes: int
+    manifest_id: str
+    made_by: str
+    made_at: str
+    expires_at: str
+    encrypted: bool  # on the way to the guest
+    fetched_bytes: int = 0
+    reason: str = ""  # why it cannot be used now
+    torrent: str | None = None  # where this file was written
+    metalink: str | None = None
+    info_hash: str | None = None  # of its torrent, in hex
+
+
+class SendReport(Struct, frozen=True, kw_only=True):
+    """What `send` serves."""
+
+    link: str
+    name: str
+    kind: Kind
+    manifest_id: str
+    size_bytes: int
+    files: int
+    addresses: tuple[str, ...]
+    left_out: int
+    kept: tuple[str, ...]  # choices that were taken from the last time, as options of `send`
+
+
+class TorrentReport(Struct, frozen=True, kw_only=True):
+    path: str
+    size_bytes: int
+    verified: bool
+    seconds: float
+    received_bytes: int
+    info_hash: str
+
+
+class Meeting(Struct, frozen=True, kw_only=True):
+    """Where peers without trackers also look for each other."""
+
+    lan: bool = False  # in the local network; needs the extra `lan`
+    dht: bool = False  # in the public BitTorrent DHT
+    dht_nodes: Sequence[str] = ()  # HOST:PORT at which to enter it; without any, the usual ones
+
+
+NO_MEETING: Final = Meeting()
+
+
+# --- what the trackers know ---------------------------------------------------------------------
+
+
+class Done(Struct, frozen=True, kw_only=True):
+    revision: (
+        int | None
+    )  # of the trackers' state; None if the change concerns only this peer, and none answers
+
+
+class LinksEnded(Done, frozen=True, kw_only=True):
+    links_ended: int  # links to the group that can no longer be used
+
+
+class Group(Struct, frozen=True, kw_only=True):
+    name: str
+    owner: str
+    members: int
+    role: Role | None  # yours; None if you are no member
+    requested: bool  # you have asked to join
+
+
+class Member(Struct, frozen=True, kw_only=True):
+    user: str
+    role: Role
+    since: str
+
+
+class GroupInfo(Struct, frozen=True, kw_only=True):
+    name: str
+    owner: str
+    members: list[Member]  # empty if you are none of them
+    role: Role | None
+    member_count: int
+
+
+class GroupSettings(Struct, frozen=True, kw_only=True):
+    guest_links: bool
+    fallback: bool
+
+
+class JoinRequest(Struct, frozen=True, kw_only=True):
+    user: str
+    requested_at: str
+
+
+class LogEntry(Struct, frozen=True, kw_only=True):
+    revision: int
+    at: str
+    actor: str
+    action: str
+    subject: str
+
+
+class GroupLink(Struct, frozen=True, kw_only=True):
+    """A link with which people enter a group."""
+
+    id: str
+    link: str | None = None  # None in lists: the trackers know only the hash of its secret
+    group: str
+    uses: int
+    used: int = 0
+    ask: bool  # whoever uses it only asks to join
+    made_by: str
+    expires_at: str
+    makes_accounts: bool | None = None  # False: only people with an account can use it. None in lists
+
+
+class SharedFile(Struct, frozen=True, kw_only=True):
+    """A file or folder of a group, in its current version."""
+
+    group: str
+    name: str
+    kind: Kind
+    size_bytes: int
+    pieces: int
+    piece_bytes: int
+    algorithm: str
+    manifest_id: str
+    seeders: int  # running peers that have all of it
+    leechers: int  # and that have a part
+    shared_by: str
+    shared_at: str
+    file_id: int  # the same in all versions
+
+
+class SwarmPeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    addresses: list[str]
+    pieces: int
+    complete: bool
+    quarantined: bool
+
+
+class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
+    witnesses: list[str]  # the members who reported it; only admins see them
+
+
+class FileInfo(SharedFile, frozen=True, kw_only=True):
+    peers: list[SwarmPeer]
+
+
+class Change(Struct, frozen=True, kw_only=True):
+    """What has changed: a file; without `name`, a group; without `group`, anything."""
+
+    group: str | None = None
+    name: str | None = None
+
+
+class OwnPeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    since: str
+    running: bool
+    current: bool  # it is the peer of this home
+    addresses: list[str]
+
+
+class Tracker(Struct, frozen=True, kw_only=True):
+    id: str
+    address: str
+    role: str
+    reachable: bool
+    applied: int  # entries of the log
+    committed: int
+
+
+class Trackers(Struct, frozen=True, kw_only=True):
+    quorum: bool  # most of them answer, so changes are possible
+    leader: str | None
+    version: str
+    nodes: list[Tracker]
+
+
+# --- this machine -------------------------------------------------------------------------------
+
+
+class SavedAccount(Struct, frozen=True, kw_only=True):
+    user: str | None  # who is signed in
+    keeps_password: bool  # `start` or `join` chose the password, and the user does not know it
+
+
+class TrackerCount(Struct, frozen=True, kw_only=True):
+    answering: int
+    all: int
+
+
+class WaitingRequest(Struct, frozen=True, kw_only=True):
+    """A request to join a group of which you are an admin."""
+
+    group: str
+    user: str
+
+
+class Status(Struct, frozen=True, kw_only=True):
+    """`pid`, `since`, `listen` and `page` are None while no peer runs; `groups` and `trackers` while no tracker answers."""
+
+    user: str
+    signed_in: bool  # False: the session has ended
+    peer_id: str
+    pid: int | None
+    since: str | None
+    listen: str | None
+    page: str | None
+    groups: list[str] | None
+    reachable: bool | None  # by other peers, directly or by relay; None while that is not known
+    reachability: str  # the same in words
+    trackers: TrackerCount | None
+    trackers_health: str  # in words: what works, and what another failure would do
+    requests: list[WaitingRequest]
+
+
+class StartReport(Status, frozen=True, kw_only=True):
+    started: bool  # False: the peer ran already
+    has_tracker: bool
+    outside_url: str | None  # at which the router forwards to that tracker
+    login_file: str | None  # with `at_login`: the service that starts the peer
+
+
+class NewTracker(Struct, frozen=True, kw_only=True):
+    tracker: str  # its id
+    address: str
+    raft: str  # HOST:PORT at which the other trackers must reach it
+    admitted: bool
+    health: str
+
+
+class JoinReport(Struct, frozen=True, kw_only=True):
+    """After a link to a group: what it has. After a tracker link: only `user` and `tracker`."""
+
+    user: str
+    group: str | None = None
+    role: Role | None = None
+    asked: bool = False  # an admin must accept you first
+    members: int | None = None
+    files: list[SharedFile] = []
+    home: str | None = None  # that calls must name, because the group's name leads to another cluster
+    tracker: NewTracker | None = None

@@ -1,0 +1,1 @@
+"""The declarations of the verbs, by subject; `../client.py` has the most common ones. `peer/verbs/` performs them."""

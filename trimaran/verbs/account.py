@@ -1,0 +1,50 @@
+"""The verbs for the user's account, and for the user's peers."""
+
+from __future__ import annotations
+
+from trimaran import reports as r
+from trimaran.verbs.verb import Runs, Subject, verb
+
+
+class Account(Subject):
+    @verb(runs=Runs.ANYWHERE)
+    def register(
+        self, user: str, password: str, *, invitation: str = "", on_note: r.OnNote | None = None
+    ) -> r.WhoReport:
+        """Create an account, and sign in with it on this peer. The home keeps the trackers' addresses."""
+
+    @verb(repeatable=True, runs=Runs.APART)
+    def login(
+        self, user: str, password: str | None = None, *, on_note: r.OnNote | None = None
+    ) -> r.WhoReport:
+        """Sign in on this peer. Without `password`, use the one that the home keeps."""
+
+    @verb(repeatable=True)
+    def _sign_in(self, user: str, password: str) -> r.WhoReport:
+        """The part of `login` that the running peer does."""
+
+    @verb()
+    def logout(self) -> r.Done:
+        """Sign out. This peer stops sharing."""
+
+    @verb(repeatable=True)
+    def whoami(self) -> r.WhoReport:
+        """Show who is signed in. The trackers confirm it, if they answer."""
+
+    @verb(repeatable=True, runs=Runs.ANYWHERE)
+    def saved(self) -> r.SavedAccount:
+        """Show what the home has saved of its account. No tracker is asked."""
+
+    @verb()
+    def change_password(self, new_password: str, *, password: str | None = None) -> r.Done:
+        """Change your password, and end all your other sessions. Without `password`, use the one that the home keeps."""
+
+
+class Peers(Subject):
+    @verb(repeatable=True)
+    def remove(self, peer_id: str) -> r.Done:
+        """Remove one of your peers, such as that of a stolen machine. Its session and its transfers end at once."""
+
+    @verb(repeatable=True)
+    def list(self) -> list[r.OwnPeer]:
+        """List your peers: the homes in which you have signed in."""

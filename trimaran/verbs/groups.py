@@ -1,0 +1,137 @@
+"""The verbs for groups and their people. Brackets name who may call a verb."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trimaran import reports as r
+from trimaran.verbs.verb import Runs, Subject, verb
+
+WEEK_SECONDS = 7 * 86_400
+
+
+class Groups(Subject):
+    @verb(page=True, repeatable=True)
+    def create(self, group: str) -> r.Done:
+        """Create a group. You become its owner."""
+
+    @verb(repeatable=True)
+    def show(self, group: str) -> r.GroupInfo:
+        """Show a group. Its members are shown only to members."""
+
+    @verb(repeatable=True)
+    def members(self, group: str) -> r.GroupInfo:
+        """Show a group with its members, in the order in which they joined (members)."""
+
+    @verb(page=True, repeatable=True)
+    def join(self, group: str) -> r.Done:
+        """Ask to join a group. With a link, use `Client.join`."""
+
+    @verb(repeatable=True)
+    def withdraw(self, group: str) -> r.Done:
+        """Withdraw your request to join a group."""
+
+    @verb(repeatable=True)
+    def leave(self, group: str) -> r.Done:
+        """Leave a group. An owner is followed by the admin, else by the member, of longest standing."""
+
+    @verb(repeatable=True)
+    def requests(self, group: str) -> list[r.JoinRequest]:
+        """List the users who ask to join (admins)."""
+
+    @verb(page=True, repeatable=True)
+    def accept(self, group: str, user: str) -> r.Done:
+        """Accept a user's request to join (admins)."""
+
+    @verb(page=True, repeatable=True)
+    def reject(self, group: str, user: str) -> r.Done:
+        """Reject a user's request to join (admins). The user can ask again after a day."""
+
+    @verb(repeatable=True)
+    def reject_all(self, group: str) -> r.Done:
+        """Reject all requests to join (admins)."""
+
+    @verb(page=True, repeatable=True)
+    def kick(self, group: str, user: str) -> r.LinksEnded:
+        """Remove another member, and end all links to the group (admins). Transfers to that user stop at once."""
+
+    @verb(repeatable=True)
+    def promote(self, group: str, user: str) -> r.Done:
+        """Make a member an admin (owner)."""
+
+    @verb(repeatable=True)
+    def demote(self, group: str, user: str) -> r.Done:
+        """Make an admin a plain member (owner)."""
+
+    @verb(repeatable=True)
+    def transfer(self, group: str, user: str) -> r.Done:
+        """Make another member the owner (owner). You become an admin."""
+
+    @verb(repeatable=True)
+    def delete(self, group: str) -> r.Done:
+        """Delete a group with its list of files (owner). Downloaded copies stay."""
+
+    @verb(repeatable=True)
+    def log(self, group: str) -> list[r.LogEntry]:
+        """List all changes of members and roles (admins)."""
+
+    @verb(repeatable=True)
+    def quarantine(self, group: str) -> list[r.QuarantinedPeer]:
+        """List the peers from which several members have received wrong pieces."""
+
+    @verb(repeatable=True)
+    def lift_quarantine(self, group: str, peer_id: str) -> r.Done:
+        """Let a peer in quarantine serve again (admins)."""
+
+    @verb(repeatable=True)
+    def settings(self, group: str) -> r.GroupSettings:
+        """Show what the owner has allowed (members)."""
+
+    @verb(repeatable=True)
+    def allow_guest_links(self, group: str, allowed: bool) -> r.Done:
+        """Let the members make guest links, or end all of them for good (owner)."""
+
+    @verb(repeatable=True)
+    def allow_fallback(self, group: str, allowed: bool) -> r.Done:
+        """Let the members exchange the group's files if the trackers are ever lost for good (owner)."""
+
+    @verb(runs=Runs.APART)
+    def serve(
+        self,
+        group: str,
+        *,
+        meeting: r.Meeting = r.NO_MEETING,
+        on_ready: Callable[[str], None] | None = None,
+        on_note: r.OnNote | None = None,
+    ) -> None:
+        """Serve your files of a group whose trackers are lost, until Ctrl-C. Raises `ConflictError` when they are back.
+
+        `on_ready` gets the HOST:PORT at which the peer accepts connections.
+        """
+
+    @verb(repeatable=True)
+    def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
+        """Report the changes of your groups in the home's first cluster, until Ctrl-C, or until `on_change` raises."""
+
+    @verb(repeatable=True, each_cluster=True)
+    def list(self, *, own: bool = False) -> list[r.Group]:
+        """List all groups. With `own`, only those that you are in, or ask to join."""
+
+
+class GroupLinks(Subject):
+    @verb(page=True)
+    def create(
+        self, group: str, *, uses: int = 1, valid_seconds: int = WEEK_SECONDS, ask: bool | None = None
+    ) -> r.GroupLink:
+        """Make a link with which `uses` people can enter a group (admins).
+
+        With `ask` they only ask to join. That is the default for more than one person.
+        """
+
+    @verb(repeatable=True)
+    def revoke(self, group: str, link_id: str) -> r.LinksEnded:
+        """End a link to a group; "all" ends every one (admins)."""
+
+    @verb(repeatable=True)
+    def list(self, group: str) -> list[r.GroupLink]:
+        """List the links to a group that can still be used (admins)."""

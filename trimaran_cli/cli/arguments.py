@@ -1,0 +1,48 @@
+"""The words of a command line before they are parsed. `main.py` calls these functions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from trimaran.home import home_folder
+from trimaran.settings import from_environment
+
+_WITH_SUBCOMMANDS = frozenset({"group", "peer", "tracker", "cluster"})
+_OPTIONS_WITH_VALUE = frozenset({"--home", "--trackers", "--ca", "--config"})
+_FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})
+
+
+def command_first(arguments: Sequence[str]) -> list[str]:
+    """The same words with the command in front. Users may put common options before it, but the parser may not."""
+    command: list[str] = []
+    options: list[str] = []
+    index = 0
+    while index < len(arguments):
+        word = arguments[index]
+        option, equals, _ = word.partition("=")
+        if word in _FLAGS or (equals and option in _OPTIONS_WITH_VALUE):
+            options.append(word)
+        elif word in _OPTIONS_WITH_VALUE and index + 1 < len(arguments):
+            options += arguments[index : index + 2]
+            index += 1
+        elif word.startswith("-"):
+            break
+        else:
+            command.append(word)
+            if len(command) == (2 if command[0] in _WITH_SUBCOMMANDS else 1):
+                index += 1
+                break
+        index += 1
+    return [*command, *options, *arguments[index:]]
+
+
+def home_of(arguments: Sequence[str]) -> Path:
+    """The home that a command line names, also when the rest of it is wrong. A crash log is written there."""
+    home = from_environment("--home")
+    for index, word in enumerate(arguments):
+        if word == "--home" and index + 1 < len(arguments):
+            home = arguments[index + 1]
+        elif word.startswith("--home="):
+            home = word.partition("=")[2]
+    return home_folder(home)

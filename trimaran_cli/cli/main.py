@@ -1,0 +1,129 @@
+"""The entry point of the `trimaran` command: runs a command line, and ends with its exit code.
+
+`trimaran/__main__.py` calls `main`, and the menu calls `dispatch` for each command that the user chooses. A command's
+module is loaded when the command is used (`command_tree.py`). So are the three modules that are imported late here.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NoReturn
+
+from cyclopts import CycloptsError
+
+from trimaran.errors import Exit, TrimaranError, interrupted, usage_error
+from trimaran.hints import command_line, shell_line
+from trimaran.home import NO_HOME, has_tracker, is_kept_running
+from trimaran.processes import restart_peer
+from trimaran.settings import from_environment, is_true
+from trimaran_cli.common_options import DEFAULTS
+from trimaran_cli.output import Output
+from trimaran_cli.signals import treat_signals_as_ctrl_c
+
+from .arguments import command_first, home_of
+from .command_tree import build_app
+from .usage_errors import parser_error
+
+
+def main() -> NoReturn:
+    if sys.getfilesystemencoding() != "utf-8":
+        # In a Latin-1 locale, Python would read "Für Elise" from the disk as "FÃ¼r Elise", and publish that name.
+        os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606
+    # Python has None for a stream that the caller closed (`2>&-`). An empty stream spares every user of it a check.
+    # Stdout stays None, because the answer would be lost; `_run` refuses that.
+    for name, mode in (("stdin", "r"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open until the process ends
+    exit_code = dispatch(sys.argv[1:])
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, AttributeError):  # the terminal is gone, or the stream was closed
+            stream.flush()
+    os._exit(exit_code)  # without Python's own shutdown, in which a Ctrl-C would print a traceback
+
+
+def dispatch(arguments: Sequence[str]) -> int:
+    """Run one command line and return its exit code. Errors are printed, never raised."""
+    try:
+        return _run(list(arguments))
+    except BaseException as error:
+        return _report(error, arguments)
+
+
+def _run(arguments: list[str]) -> int:
+    if sys.stdout is None:
+        raise usage_error(
+            "Stdout is closed, so the answer could not be printed. Nothing was done.",
+            "If you do not need the answer, add: > /dev/null",
+        )
+    words = command_first(arguments)
+    app = build_app(words[0] if words else "")
+    if not arguments:
+        if sys.stdin.isatty() and sys.stdout.isatty():
+            from trimaran_cli.menu.main import run_menu  # noqa: PLC0415
+
+            return run_menu(dispatch)
+        app.help_print([])
+        return 2  # a missing command is a usage error, as it is for `uv`
+    function, bound, unparsed = app.parse_args(words, exit_on_error=False, print_error=False)
+    common = bound.arguments.get("common", DEFAULTS if "common" in bound.signature.parameters else None)
+    if (
+        common is not None
+        and common.home_folder == NO_HOME
+        and words[0] not in ("tracker", "cluster", "demo")
+    ):
+        raise usage_error("This user has no home folder.", "Name a folder with --home DIR, or TRIMARAN_HOME.")
+    treat_signals_as_ctrl_c()
+    if common is not None and words[0] == "cluster":
+        restart_peer(common)  # it runs the home's tracker
+    result = function(
+        *bound.args, **bound.kwargs, **dict.fromkeys(unparsed, app)
+    )  # `completion` takes the parser
+    if inspect.isawaitable(result):
+        from .async_commands import run_async  # noqa: PLC0415
+
+        result = run_async(result, common.home_folder if common is not None else home_of(words))
+    return int(result) if isinstance(result, int) else 0
+
+
+def _report(error: BaseException, arguments: Sequence[str]) -> int:
+    """Print an error and return its exit code."""
+    home = home_of(arguments)
+    match error:
+        case SystemExit():
+            return error.code if isinstance(error.code, int) else 0
+        case BrokenPipeError():  # the reader of the answer has ended, like `head`
+            _discard(1)
+            return Exit.UNEXPECTED
+        case TrimaranError():
+            shown = error
+        case KeyboardInterrupt():
+            shown = interrupted()
+        case CycloptsError():
+            shown = parser_error(error, arguments)
+        case _:
+            from peer.verbs.errors import user_error  # noqa: PLC0415
+
+            shown = user_error(error, home)
+    if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and has_tracker(home) and not is_kept_running(home):
+        shown.hint = f"{shown.hint} The tracker of this home runs only after: {command_line('start')}".strip()
+    # The parser may have failed before it knew the options.
+    out = Output(
+        json="--json" in arguments or is_true(from_environment("--json")),
+        quiet="--quiet" in arguments or "-q" in arguments,
+    )
+    try:
+        out.error(shown)
+        if shown.hint and not out.json and not isinstance(error, CycloptsError) and home != home_of([]):
+            out.note(f"  For this home, add to each command: {shell_line('--home', home)}")
+    except BrokenPipeError:
+        _discard(2)
+    return int(shown.exit_code)
+
+
+def _discard(descriptor: int) -> None:
+    """Let later output to a stream vanish, so that flushing it at the end does not fail again."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)

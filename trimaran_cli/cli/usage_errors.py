@@ -1,0 +1,81 @@
+"""Mistakes in a command line, in words for users.
+
+`main.py` calls `parser_error` when the parser refuses a command line.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from cyclopts import CycloptsError, MissingArgumentError, UnknownCommandError, UnusedCliTokensError
+
+from trimaran.errors import TrimaranError, usage_error
+
+from .arguments import command_first
+from .command_tree import build_app
+
+# Words that people try for commands. The parser itself suggests only names with similar letters.
+_SYNONYMS = {
+    "help": "--help",
+    "version": "--version",
+    "list": "files",
+    "ls": "files",
+    "download": "get",
+    "upload": "share",
+    "rm": "remove",
+    "delete": "remove",
+    "kick": "group kick",
+    "accept": "group accept",
+    "members": "group members",
+    "leave": "group leave",
+    "doctor": "tracker doctor",
+    "restore": "tracker restore",
+    "backup": "cluster snapshot save",
+}
+
+
+def parser_error(error: CycloptsError, arguments: Sequence[str]) -> TrimaranError:
+    """The parser's error as a sentence, with the help page to read."""
+    return usage_error(_message(error), " ".join(["See: trimaran", *_command_in(arguments), "--help"]))
+
+
+def _command_in(arguments: Sequence[str]) -> list[str]:
+    """The words at the beginning that name a command."""
+    app = build_app()
+    command: list[str] = []
+    for word in command_first(arguments):
+        if word.startswith("-"):
+            break
+        try:
+            app = app[word]
+        except KeyError:
+            break
+        command.append(word)
+    return command
+
+
+def _message(error: CycloptsError) -> str:
+    text = " ".join(str(error).split())
+    command = " ".join(["trimaran", *(error.command_chain or ())])
+    if isinstance(error, MissingArgumentError):
+        if error.keyword is not None:
+            return f"{error.keyword} needs a value."
+        if error.argument is not None:
+            return f"`{command}` needs {error.argument.name}."
+    if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
+        return f'Too many arguments, from "{error.unused_tokens[0]}" on.'  # `share *` may have thousands
+    if isinstance(error, UnknownCommandError):
+        word = error.unused_tokens[0] if error.unused_tokens else ""
+        message, _, subcommands = text.partition(" Available commands: ")
+        if not error.command_chain:
+            if word.startswith("-"):
+                return "The command is missing."
+            return (
+                f'Unknown command "{word}". Did you mean "{_SYNONYMS[word]}"?'
+                if word in _SYNONYMS
+                else message
+            )
+        if word.startswith("-"):
+            return f"`{command}` needs a subcommand: {subcommands}"
+        return message if "Did you mean" in message else f"{message} `{command}` has: {subcommands}"
+    return text if text.endswith((".", "?", "!")) else f"{text}."

@@ -1,0 +1,95 @@
+"""Accounts: registering, signing in and out, changing the password."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from peer.settings import peer_settings
+from trimaran.errors import TrimaranError
+from trimaran_cli.client import CommandClient, show_each_cluster
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+from .arguments import PasswordFromStdin, UserName
+from .passwords import current_password, is_password_given, new_password
+
+
+def register(
+    user: UserName,
+    /,
+    *,
+    password_stdin: PasswordFromStdin = False,
+    invitation: Annotated[
+        str,
+        Parameter(
+            help="The invitation, if the cluster requires one. Other users of this machine can see it here, and not in TRIMARAN_INVITATION."
+        ),
+    ] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Create an account, and sign in with it on this peer.
+
+    You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin.
+    """
+    out = Output.of(common)
+    peer_settings(common)  # without trackers, nobody needs to type a password
+    password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
+    with CommandClient(common) as client:
+        report = client.account.register(user, password, invitation=invitation, on_note=out.note)
+    out.answer(report, f"Registered and signed in as {report.user}.")
+
+
+def login(
+    user: UserName, /, *, password_stdin: PasswordFromStdin = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """Sign in on this peer. It shares again what you shared before.
+
+    You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin.
+    """
+    out, report = Output.of(common), None
+    with CommandClient(common) as client:
+        try:
+            if not is_password_given(password_stdin):
+                report = client.account.login(user, on_note=out.note)
+        except TrimaranError as error:
+            if error.code == "bad-credentials":
+                out.note(f"The password that this home keeps for {user} no longer works.")
+            elif error.code != "password-needed":
+                raise
+        report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
+    out.answer(report, f"Signed in as {report.user}.")
+
+
+def logout(*, common: CommonOptions = DEFAULTS) -> None:
+    """Sign out. This peer stops sharing."""
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.account.logout(), "Signed out.")
+
+
+def whoami(*, common: CommonOptions = DEFAULTS) -> int:
+    """Show who is signed in on this peer."""
+    out = Output.of(common)
+    return show_each_cluster(
+        common,
+        out,
+        lambda client: client.account.whoami(),
+        lambda who: out.lines(f"{who.user} (peer {who.peer_id})"),
+    )
+
+
+def passwd(*, password_stdin: PasswordFromStdin = False, common: CommonOptions = DEFAULTS) -> None:
+    """Change your password. All other sessions of your account end.
+
+    If `trimaran start` or `join` made your account, it has a random password, and you type only the new one.
+
+    You type both passwords, or set TRIMARAN_PASSWORD (the current one) and TRIMARAN_NEW_PASSWORD, or use
+    --password-stdin with the current one on the first line and the new one on the second.
+    """
+    with CommandClient(common) as client:
+        if (saved := client.account.saved()).user is None:
+            client.account.whoami()  # says what to do, before a password is typed
+        password = None if saved.keeps_password else current_password(password_stdin, "Current password: ")
+        done = client.account.change_password(new_password(password_stdin), password=password)
+    Output.of(common).answer(done, "The password is changed.")

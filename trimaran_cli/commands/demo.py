@@ -1,0 +1,35 @@
+"""The command `demo` and its options. `trimaran_cli/demo/` does the work."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.demo.main import run_demo
+
+
+async def demo(
+    *,
+    file: Annotated[
+        str, Parameter(name=["--file", "-f"], metavar="PATH", help="Share this file or folder.")
+    ] = "",
+    keep: Annotated[bool, Parameter(help="Keep the demo's folder with all logs and files.")] = False,
+    kill: Annotated[
+        bool,
+        Parameter(
+            name="--kill",
+            negative="--no-kill",
+            help="Kill the leader and a seeder during the download (default).",
+        ),
+    ] = True,
+    picture: Annotated[str, Parameter(metavar="SVG", help="Write the printed text to a picture, too.")] = "",
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Watch a download survive the loss of a tracker and a seeder, on this machine.
+
+    The demo starts three trackers and three peers in a temporary folder, shares a file, and compares the copy with the
+    original. At the end it stops all processes and removes the folder.
+    """
+    return await run_demo(file=file, keep=keep, kill=kill, picture=picture, common=common)

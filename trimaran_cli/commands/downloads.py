@@ -1,0 +1,144 @@
+"""Downloads and shares of this peer: listing, pausing, resuming, cancelling and verifying them."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.client import Client
+from trimaran.formatting import format_rate, format_size
+from trimaran.hints import command_line
+from trimaran.reports import PsRow, State
+from trimaran.values import parse_shared_name
+from trimaran_cli.client import CommandClient, show_each_cluster
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+from .arguments import SharedName, Yes
+from .questions import confirm
+
+WATCH_SECONDS = 1.0
+CLEAR_SCREEN = "\x1b[H\x1b[J"
+_LEGEND = {"[C]": "C: complete, and shared while the peer runs.", "[D]": "D: on its way."}
+_RUNNING = frozenset({State.HASHING, State.DOWNLOADING, State.VERIFYING})
+
+
+def ps(
+    *,
+    watch: Annotated[bool, Parameter(help="Print it again whenever it changes, until Ctrl-C.")] = False,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """List the downloads and shares of this peer.
+
+    [D] is running. [C] is complete, and is shared while the peer runs. For other states, the reason is printed below
+    the list. If there are several versions of one file, the list shows the beginning of each manifest's id, and the
+    path of each is printed below.
+    """
+    out = Output.of(common)
+    if not watch:
+        return show_each_cluster(common, out, Client.ps, lambda rows: print_rows(out, rows))
+    printed: list[PsRow] | None = None
+    with suppress(KeyboardInterrupt):  # the usual end of watching
+        while True:
+            with CommandClient(
+                common
+            ) as client:  # each time, so that other commands can have the home meanwhile
+                rows = client.ps()
+            if rows != printed:
+                if sys.stdout.isatty() and not out.json:
+                    print(CLEAR_SCREEN, end="")
+                out.answer(rows, partial(print_rows, out, rows))
+                printed = rows
+            time.sleep(WATCH_SECONDS)
+    return 0
+
+
+def pause(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Pause a download. Complete pieces are kept, and stay shared."""
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.downloads.pause(shared), f"{shared} is paused.")
+
+
+def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Resume a paused download."""
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.downloads.resume(shared), f"{shared} is resumed.")
+
+
+def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Cancel a download, and delete its unfinished file."""
+    parse_shared_name(shared)  # a wrong name needs no question
+    confirm(f"Cancel {shared}, and delete what has arrived of it?", yes=yes)
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.downloads.cancel(shared), f"{shared} is cancelled.")
+
+
+def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Read a share or download again, and check every piece. The exit code is 8 if the content has changed."""
+    with CommandClient(common) as client:
+        row = client.downloads.verify(shared)
+    Output.of(common).answer(
+        row, f"{shared}: {format_size(row.done_bytes)} of {format_size(row.size_bytes)} verified"
+    )
+
+
+def print_rows(out: Output, rows: list[PsRow]) -> None:
+    """Print the list for people."""
+    versions = Counter((row.group, row.name) for row in rows)
+    repeated = [row for row in rows if versions[row.group, row.name] > 1]
+
+    def name_of(row: PsRow) -> str:
+        return f"{row.group}/{row.name}" + (f" ({row.manifest_id[:8]})" if row in repeated else "")
+
+    out.table(
+        ("STATE", "NAME", "DONE", "SIZE", "DOWN", "UP", "SENT", "PEERS"),
+        [
+            (
+                _state_label(row.state),
+                name_of(row),
+                f"{100 * row.done_bytes // row.size_bytes if row.size_bytes else 100}%",
+                format_size(row.size_bytes),
+                format_rate(row.rate_bytes_per_second),
+                format_rate(row.upload_bytes_per_second),
+                format_size(row.uploaded_bytes),
+                row.peers,
+            )
+            for row in rows
+        ],
+        empty="This peer has no downloads and no shares.",
+    )
+    if legend := [
+        words for label, words in _LEGEND.items() if any(_state_label(row.state) == label for row in rows)
+    ]:
+        out.note(" ".join(legend))
+    reasons = [f"{name_of(row)}: {row.reason}" for row in rows if row.reason]
+    reasons += [new_version_line(row) for row in rows if row.has_new_version]
+    if reasons:
+        out.lines("", *reasons)
+    for reachability in {row.reachability for row in rows if row.reachability}:
+        out.lines("", reachability)
+    if repeated:
+        out.lines(
+            "",
+            f"Some files have several versions. To see which one the group has: {command_line('info', 'GROUP/NAME')}",
+        )
+        out.table(("VERSION", "PATH"), [(name_of(row), row.path) for row in repeated], empty="")
+
+
+def new_version_line(row: PsRow) -> str:
+    shared = f"{row.group}/{row.name}"
+    command = command_line("get", shared, replace=True, output=Path(row.path).parent)
+    return f"{shared} has a new version. To get it: {command}"
+
+
+def _state_label(state: State) -> str:
+    if state in _RUNNING:
+        return "[D]"
+    return "[C]" if state is State.COMPLETE else f"[{state.value}]"

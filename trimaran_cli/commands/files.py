@@ -1,0 +1,244 @@
+"""Files of a group: sharing and listing them."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated, Literal
+
+from cyclopts import Parameter
+
+from peer.settings import PeerOptions, peer_settings
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.formatting import format_count, format_size
+from trimaran.hints import command_line, shell_line
+from trimaran.reports import ShareReport
+from trimaran.values import parse_shared_name
+from trimaran_cli.client import CommandClient
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+from trimaran_cli.progress import ProgressDisplay
+
+from .arguments import (
+    Advertise,
+    Listen,
+    LocalPath,
+    SharedName,
+    UploadLimit,
+    Yes,
+    check_name,
+    check_not_empty,
+)
+from .questions import confirm
+
+
+def share(
+    *paths: Annotated[
+        LocalPath,
+        Parameter(name="PATH", required=True, help="One or more files or folders."),
+    ],
+    group: Annotated[
+        str | None,
+        Parameter(
+            name=["--group", "-g"], help="The group that gets them; else your only one.", validator=check_name
+        ),
+    ] = None,
+    name: Annotated[
+        str | None, Parameter(help="Its name in the group; else its own name.", validator=check_not_empty)
+    ] = None,
+    replace: Annotated[
+        bool, Parameter(help="Replace different content that is shared under this name.")
+    ] = False,
+    exclude: Annotated[
+        tuple[str, ...],
+        Parameter(
+            metavar="PATTERN", help="Leave out these files of a folder, as in a .gitignore. May be repeated."
+        ),
+    ] = (),
+    all_files: Annotated[
+        bool | None, Parameter(name="--all", negative="--no-all", help="Share files that look secret, too.")
+    ] = None,
+    watch: Annotated[
+        bool | None,
+        Parameter(
+            negative="--no-watch",
+            help="Share it again whenever it has changed and then been quiet for a while.",
+        ),
+    ] = None,
+    algorithm: Annotated[
+        Literal["sha256", "blake3"] | None, Parameter(help="The hash algorithm for pieces (sha256).")
+    ] = None,
+    listen: Listen = "",
+    advertise: Advertise = "",
+    up: UploadLimit = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Share files or folders with a group.
+
+    Each path becomes a share of its own. If some fail, the exit code is that of the first.
+
+    If `trimaran peer run` runs in this home, it serves the file, and this command ends at once. Otherwise this command
+    serves the file until Ctrl-C. If the group already has the same content under this name, this peer becomes one more
+    seeder. A group that does not exist yet is created; if you have other groups, you are asked first.
+
+    Files that editors and systems leave behind in folders (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are left out;
+    `--exclude '!NAME'` takes them again. If a folder has files that look secret (`.env`, `.ssh`, `.git`, private keys,
+    files that only you may read), they are named, and nothing is shared without `--all`.
+
+    A new version keeps the name and the options of the earlier one, and the command says which. `--exclude` adds to the
+    patterns. To take a choice back, use `--exclude '!PATTERN'`, `--no-all` or `--no-watch`.
+
+    A symbolic link in a folder is shared as the file that it points to. A file outside the folder is shared only if
+    all users of this machine may read it.
+    """
+    if name is not None and len(paths) > 1:
+        raise usage_error("--name is for one path.", "Share each path with a command of its own.")
+    if len({path.absolute().name for path in paths}) < len(paths):
+        raise usage_error(
+            "Two of the paths have the same name. Nothing was done.",
+            "Share one of them by itself, with --name.",
+        )
+    peer_settings(common)  # without trackers, all paths would fail alike
+    for path in paths:
+        path.expanduser().stat()  # a name with spaces and without quotes must share nothing
+    out, errors = Output.of(common), []
+    with CommandClient(common, PeerOptions(listen=listen, advertise=advertise, up=up)) as client:
+        group = group or client.only_group()
+
+        def share_one(path: Path, *, creates_group: bool) -> ShareReport:
+            try:
+                with ProgressDisplay(out) as display:
+                    return client.share(
+                        path,
+                        group,
+                        name=name,
+                        replace=replace,
+                        exclude=exclude,
+                        takes_secrets=all_files,
+                        watch=watch,
+                        algorithm=algorithm,
+                        creates_group=creates_group,
+                        on_progress=display.update,
+                    )
+            except TrimaranError as error:
+                if error.code != "new-group":
+                    raise
+                confirm(f"{error.message} Create {group}?", yes=False)  # the user may have mistyped
+            return share_one(path, creates_group=True)
+
+        for path in paths:
+            try:
+                _print_share(out, share_one(path, creates_group=yes or not sys.stdin.isatty()))
+            except TrimaranError as error:
+                if len(paths) == 1 or error.code in ("declined", "unauthenticated", "cluster-unavailable"):
+                    raise
+                out.error(error)
+                errors.append(error)
+        if len(errors) < len(paths):
+            client.serve_unless_peer_runs(group, out)
+    return errors[0].exit_code if errors else Exit.DONE
+
+
+def _print_share(out: Output, report: ShareReport) -> None:
+    if report.is_group_new:
+        out.note(f"There was no group {report.group}, so it is created. You own it.")
+    size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
+    out.answer(report, f"Sharing {report.group}/{report.name}: {size}.")
+    if report.kept:
+        out.note(f"Kept from the earlier version: {shell_line(*report.kept)}")
+    if report.left_out:
+        out.note(f"Left out by patterns: {format_count(report.left_out, 'name')}.")
+
+
+def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Stop sharing a file from this peer. No copy is deleted.
+
+    With only the name of a group that was deleted, or that you are no member of any more, remove all of its shares and
+    unfinished downloads from this peer, and stop following it.
+    """
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        if shared and "/" not in shared:
+            confirm(f"Remove all of {shared} from this peer, and delete its unfinished downloads?", yes=yes)
+            count = client.files.forget(shared)
+            out.answer(
+                {"removed": count}, f"Removed {format_count(count, 'row')} of {shared}. The files stay."
+            )
+        else:
+            out.answer(client.files.unshare(shared), f"{shared} is no longer shared from this peer.")
+
+
+def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Remove a shared file from its group. No copy is deleted.
+
+    The user who shared the file may do this, and so may the group's admins.
+    """
+    parse_shared_name(shared)  # a wrong name needs no question
+    confirm(f"Remove {shared} from the group, for all members?", yes=yes)
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.files.remove(shared), f"{shared} is removed from the group.")
+
+
+def files(
+    group: Annotated[
+        str | None,
+        Parameter(
+            help="A group, else your only one; or GROUP/FOLDER, a shared folder.",
+            validator=lambda kind, given: check_name(kind, given and given.partition("/")[0]),
+        ),
+    ] = None,
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """List the files of a group, with their seeders and leechers.
+
+    With GROUP/FOLDER, list the files in a shared folder.
+    """
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        group = group or client.only_group()
+        if "/" in group:
+            listed = client.files.list_folder(group)
+            sizes = [(format_size(file.size_bytes), file.path) for file in listed]
+            out.answer_table(listed, ("SIZE", "NAME"), sizes, empty=f"{group} has no files.")
+            if listed and not out.json:
+                folder = "/".join(group.split("/")[:2])
+                out.note(f"To download some of them: {command_line('get', f'{folder}/PATH')}")
+            return
+        files = client.files.list(group)
+    out.answer_table(
+        files,
+        ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "SHARED BY"),
+        [
+            (f.name, f.kind, format_size(f.size_bytes), f.pieces, f.seeders, f.leechers, f.shared_by)
+            for f in files
+        ],
+        empty=f"{group} has no files yet. To share one: {command_line('share', 'PATH', group=group)}",
+    )
+
+
+def info(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Show a shared file and the peers that have it."""
+    with CommandClient(common) as client:
+        file = client.files.info(shared)
+    out = Output.of(common)
+
+    def print_for_people() -> None:
+        pieces = f"{format_count(file.pieces, 'piece')} of {format_size(file.piece_bytes)}"
+        out.lines(
+            f"{file.group}/{file.name}  ({file.kind}, shared by {file.shared_by})",
+            f"{format_size(file.size_bytes)} in {pieces}, {file.algorithm}",
+            f"manifest {file.manifest_id}",
+        )
+        out.table(
+            ("PEER", "USER", "PIECES", "COMPLETE"),
+            [
+                (peer.peer_id[:12], peer.user, peer.pieces, "yes" if peer.complete else "no")
+                for peer in file.peers
+            ],
+            empty="At the moment no peer has it.",
+        )
+
+    out.answer(file, print_for_people)

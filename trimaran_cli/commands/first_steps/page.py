@@ -1,0 +1,67 @@
+"""The command `open`, which shows this peer's page in a browser."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import webbrowser
+from collections.abc import Awaitable
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.hints import command_line
+from trimaran.settings import options_of_home
+from trimaran_cli.client import CommandClient
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+
+def open_page(
+    *,
+    print_only: Annotated[bool, Parameter(name="--print", help="Only print the address.")] = False,
+    common: CommonOptions = DEFAULTS,
+) -> Awaitable[None] | None:
+    """Open this peer's page in a browser: groups, files and transfers.
+
+    The address counts once, and only on this machine. If no peer runs in this home, this command runs it until Ctrl-C.
+
+    The first time, the page asks for your name and a link, and then does what `trimaran start` or `trimaran join` does.
+    """
+    out = Output.of(common)
+
+    def show(address: str) -> None:
+        out.answer({"address": address}, f"The page: {address}")
+        if not print_only and _has_screen():
+            webbrowser.open(address)
+
+    if not common.tracker_urls:
+        from trimaran_cli.own_peer import welcome  # noqa: PLC0415 - the server takes long to load
+
+        return welcome(show, lambda name, link: asyncio.to_thread(_begin, common.home_folder, name, link))
+    with CommandClient(common) as client:
+        show(client.open_page())
+        if not client.has_peer_run():
+            out.note(
+                f"It is there until you press Ctrl-C. To keep it without this command: {command_line('start')}"
+            )
+            client.serve(None, stands_for_peer_run=True)
+    return None
+
+
+def _has_screen() -> bool:
+    """Whether a browser can open a window. Without one, Python would start a browser for terminals."""
+    return sys.platform == "darwin" or any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))
+
+
+def _begin(home: Path, name: str, link: str) -> str:
+    """Make the account and start the background peer. Return the address of its page."""
+    with CommandClient(options_of_home(home)) as client:
+        if link:
+            client.join(link, name=name)
+        else:
+            client.start(name=name)
+    with CommandClient(options_of_home(home)) as client:  # now with trackers
+        return client.open_page()

@@ -1,0 +1,74 @@
+"""What runs on this machine, whether others reach it, and what waits for the user."""
+
+from __future__ import annotations
+
+from trimaran.client import Client
+from trimaran.formatting import format_time
+from trimaran.hints import command_line
+from trimaran.reports import FollowReport, PsRow, Status, WaitingRequest
+from trimaran_cli.client import show_each_cluster
+from trimaran_cli.commands.downloads import new_version_line
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+REASONS_SHOWN_MAX = 3
+
+
+def status(*, common: CommonOptions = DEFAULTS) -> int:
+    """Show what runs, whether others can reach this peer, and what waits for you."""
+    out = Output.of(common)
+
+    def read(client: Client) -> Status:
+        status = client.status()
+        if not out.json:
+            out.lines(*status_lines(status, client))
+        return status
+
+    return show_each_cluster(common, out, read, lambda _: None)
+
+
+def status_lines(status: Status, client: Client) -> list[str]:
+    if status.since is None:
+        peer = f"Nothing runs: {status.user} shares nothing from this machine now. To start: {command_line('start')}"
+    else:
+        peer = f"The peer of {status.user} has run since {format_time(status.since)} (process {status.pid})."
+    if not status.signed_in:
+        ended = (
+            f"The session of {status.user} has ended, so this machine shares and gets nothing. "
+            f"Sign in again: {command_line('login', status.user)}"
+        )
+        return [peer, ended, status.trackers_health]
+    lines = [
+        *filter(None, (peer, status.reachability, status.trackers_health)),
+        *map(request_line, status.requests),
+    ]
+    if status.since is None:
+        return lines
+    rows = client.ps()
+    return [
+        *lines,
+        *_waiting_lines(rows, client.followed()),
+        *(new_version_line(row) for row in rows if row.has_new_version),
+    ]
+
+
+def request_line(request: WaitingRequest) -> str:
+    accepting = command_line("group accept", request.group, request.user)
+    return f"{request.user} asks to join {request.group}. To accept: {accepting}"
+
+
+def _waiting_lines(rows: list[PsRow], followed: list[FollowReport]) -> list[str]:
+    """Say which shares, downloads and followed groups stand still, and why."""
+    lines = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason]
+    if (more := len(lines) - REASONS_SHOWN_MAX) > 0:
+        lines[REASONS_SHOWN_MAX:] = [f"And {more} more: {command_line('ps')}"]
+    held = [
+        f"{report.group}/{each.name} is held back: {each.why}"
+        for report in followed
+        for each in report.held_back
+        if not each.is_chosen
+    ]
+    if (more := len(held) - REASONS_SHOWN_MAX) > 0:
+        held[REASONS_SHOWN_MAX:] = [f"And {more} more: {command_line('follow')}"]
+    lines += held
+    return lines + [f"Nothing of {each.group} arrives now: {each.reason}" for each in followed if each.reason]

@@ -1,0 +1,269 @@
+"""The command `get`: files of groups, file links and torrents, with their progress and their reports."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from cyclopts import Parameter
+
+from peer.settings import PeerOptions
+from trimaran.client import own_umask
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.formatting import format_count, format_duration, format_rate, format_size
+from trimaran.hints import command_line
+from trimaran.reports import GetChoices, GetReport, Meeting
+from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
+from trimaran_cli.client import CommandClient
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+from trimaran_cli.progress import ProgressDisplay
+
+from .arguments import Advertise, DownloadLimit, Listen, LocalPath, UploadLimit, check_name
+from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
+
+CALLS_MAX = 200  # at a time; each has a thread and a socket
+
+
+def get(
+    *shared: Annotated[
+        str,
+        Parameter(
+            name="GROUP/NAME",
+            required=True,
+            help="One or more shared files or folders. GROUP/FOLDER/PATH is one file in a folder. Or a magnet link, or a "
+            "torrent file.",
+        ),
+    ],
+    output: Annotated[
+        LocalPath, Parameter(name=["--output", "-o"], metavar="DIR", help="Download into this folder.")
+    ] = Path(),
+    group: Annotated[
+        str | None,
+        Parameter(
+            name=["--group", "-g"],
+            help="Share what a magnet link or torrent file brought in this group.",
+            validator=check_name,
+        ),
+    ] = None,
+    only: Annotated[
+        tuple[str, ...],
+        Parameter(
+            metavar="PATTERN",
+            help="Download only these files of a folder, as in a .gitignore. May be repeated.",
+        ),
+    ] = (),
+    down: DownloadLimit = "",
+    seed: Annotated[bool, Parameter(help="When complete, go on sharing until Ctrl-C.")] = False,
+    replace: Annotated[
+        bool,
+        Parameter(help="Replace what is in the folder under this name. Changes of yours are kept beside it."),
+    ] = False,
+    checksum: Annotated[bool, Parameter(help="Print the SHA-256 of the whole file, too.")] = False,
+    listen: Listen = "",
+    advertise: Advertise = "",
+    up: UploadLimit = "",
+    without_trackers: Annotated[
+        bool, Parameter(help="The trackers are lost: download from members who run `trimaran group serve`.")
+    ] = False,
+    meeting: MeetingOptions = NO_MEETING_OPTIONS,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Download shared files, each from all its peers at once. Every piece is verified.
+
+    After any interruption, run the same command again: it downloads only what is missing. A file gets its name when it
+    is complete. If several downloads fail, the exit code is that of the first.
+
+    Files from a folder get the same place in a folder of its name. To complete that folder, download it as a whole.
+
+    With a link that `trimaran send` made, download its file, without an account. Then pass it on until nobody downloads
+    from this peer any more.
+
+    Magnet links and torrent files are downloaded by BitTorrent, which is public: everyone who takes part sees this
+    machine's address. They need the extra `torrent`. In your clone: `pipx install --force '.[torrent]'`.
+    """
+    out, rate = Output.of(common), parse_rate(down or "0")
+    source, *others = {source_of(each) for each in shared}
+    if len(shared) > 1 and (others or source is not Source.IN_GROUP):
+        raise usage_error("A link is got by itself.", "Run one command for each link.")
+    with CommandClient(common, PeerOptions(listen=listen, advertise=advertise, up=up)) as client:
+        if source is Source.FILE_LINK:
+            choices = GetChoices(
+                only=only, replace=replace, checksum=checksum, down_bytes_per_second=rate, umask=own_umask()
+            )
+            _receive(client, shared[0], output, choices, meeting.places, out, seed=seed)
+            return Exit.DONE
+        if source is Source.TORRENT:
+            given = {
+                "--only": only,
+                "--replace": replace,
+                "--checksum": checksum,
+                "--seed without --group": seed and not group,
+            }
+            if option := next(filter(given.get, given), None):
+                raise usage_error(
+                    f"{option} is not possible for magnet links and torrent files.", "Leave it out."
+                )
+            _get_torrent(client, shared[0], output, rate, group, out)
+            if group and not seed and not client.has_peer_run(group):
+                out.note(f"The group can get it while this peer runs: {command_line('peer run')}")
+            exit_code: int = Exit.DONE
+        else:
+            selected = _selected(shared, only)
+            group, *other_groups = dict.fromkeys(name.partition("/")[0] for name in selected)
+            if without_trackers and (other_groups or seed):
+                raise usage_error(
+                    "Without trackers, a command downloads from one group, and then ends.",
+                    f"To go on sharing: {command_line('group serve', group)}",
+                )
+            with ProgressDisplay(out) as display:
+                get_one = partial(
+                    client.get,
+                    to=output,
+                    replace=replace,
+                    checksum=checksum,
+                    down_bytes_per_second=rate,
+                    without_trackers=without_trackers,
+                    meeting=meeting.places,
+                    on_progress=display.update,
+                    on_note=out.note,
+                )
+                calls: list[Callable[[], GetReport]] = [
+                    partial(get_one, name, only=patterns) for name, patterns in selected.items()
+                ]
+                exit_code = _get_all(client, calls, out, display)
+        if seed and exit_code == Exit.DONE and not client.has_peer_run(group):
+            out.note("Complete. Sharing until Ctrl-C.")
+            client.serve(group)
+        return exit_code
+
+
+def _selected(shared: Sequence[str], only: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
+    """Return the patterns for the files to take, by GROUP/NAME; no patterns for all files."""
+    selected: dict[str, tuple[str, ...]] = {}
+    whole = set()
+    for each in shared:
+        group, name, path = parse_path_in_group(each)
+        patterns = (pattern_of(path),) if path else only
+        key = f"{group}/{name}"
+        if not patterns:
+            whole.add(key)
+        selected[key] = () if key in whole else (*selected.get(key, ()), *patterns)
+    return selected
+
+
+def _get_all(
+    client: CommandClient, downloads: list[Callable[[], GetReport]], out: Output, display: ProgressDisplay
+) -> int:
+    """Make the calls at the same time. Return the exit code of the first that fails."""
+    exit_code = Exit.DONE
+    with ThreadPoolExecutor(CALLS_MAX) as threads:
+        futures = [threads.submit(download) for download in downloads]
+        try:
+            for future in futures:
+                try:
+                    report = future.result()
+                    with display.hidden():
+                        _print_report(out, report)
+                except TrimaranError as error:
+                    out.error(error)
+                    exit_code = exit_code or error.exit_code
+        finally:  # after Ctrl-C
+            while running := [future for future in futures if not future.cancel() and not future.done()]:
+                client.close()
+                wait(running, timeout=0.1)
+    return exit_code
+
+
+def _receive(
+    client: CommandClient,
+    link: str,
+    to: Path,
+    choices: GetChoices,
+    meeting: Meeting,
+    out: Output,
+    *,
+    seed: bool,
+) -> None:
+    reports: list[GetReport] = []
+
+    def on_ready(report: GetReport) -> None:
+        display.close()
+        _print_report(out, report)
+        reports.append(report)
+
+    try:
+        with ProgressDisplay(out) as display:
+            client.receive(
+                link,
+                to,
+                choices,
+                seed=seed,
+                meeting=meeting,
+                on_ready=on_ready,
+                on_progress=display.update,
+                on_note=out.note,
+            )
+    except KeyboardInterrupt:
+        if not reports:  # after that, it only ends the passing on
+            raise
+
+
+def _get_torrent(
+    client: CommandClient, source: str, to: Path, rate: int, group: str | None, out: Output
+) -> None:
+    """Download a magnet link or torrent file. With a group, share it there when it is complete."""
+    if group:
+        client.files.list(group)  # fails if the user is no member
+    out.note("BitTorrent is public: everyone who takes part in this download sees this machine's address.")
+    with ProgressDisplay(out) as display:
+        report = client.get_torrent(source, to, down_bytes_per_second=rate, on_progress=display.update)
+    document = msgspec.to_builtins(report)
+    lines = [
+        f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
+    ]
+    if group:
+        out.note(
+            f"{report.path} is complete. If sharing it fails, use: {command_line('share', 'PATH', group=group)}"
+        )
+        with ProgressDisplay(out) as display:
+            shared = client.share(report.path, group, on_progress=display.update)
+        document |= {"group": shared.group, "name": shared.name, "manifest_id": shared.manifest_id}
+        lines.append(f"  shared as {shared.group}/{shared.name}")
+    out.answer(document, lambda: out.lines(*lines))
+
+
+def _print_report(out: Output, report: GetReport) -> None:
+    document = msgspec.to_builtins(report)
+    if report.sha256 is None:
+        del document["sha256"]
+    if not report.is_own_copy:
+        del document["is_own_copy"]
+    if report.kept_path is None:
+        del document["kept_path"]
+    lines = [
+        f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
+    ]
+    if report.is_own_copy and report.group:
+        sharing = command_line("share", report.path, group=report.group)
+        lines.append(f"  It was here already, and is not offered to the group. To offer it: {sharing}")
+    if report.kept_path:
+        lines.append(f"  what was there before is kept as {report.kept_path}")
+    if report.received_bytes and report.seconds > 0:
+        rate = format_rate(report.received_bytes / report.seconds)
+        lines.append(f"  received {format_size(report.received_bytes)} at {rate}")
+    if report.reused_bytes:
+        lines.append(f"  reused {format_size(report.reused_bytes)} from files on this machine")
+    for source in sorted(report.sources, key=lambda source: -source.bytes):
+        percentage = f"{source.bytes / max(1, report.received_bytes):.0%}"
+        lines.append(
+            f"  from {source.user or source.peer_id[:12]}: {format_size(source.bytes)} ({percentage}), "
+            f"{format_count(source.pieces, 'piece')}"
+        )
+    if report.sha256:
+        lines.append(f"  sha256 {report.sha256}")
+    out.answer(document, lambda: out.lines(*lines))

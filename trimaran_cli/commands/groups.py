@@ -1,0 +1,326 @@
+"""Groups: their members, requests to join, and roles."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Annotated, Literal, TypeVar
+
+from cyclopts import App, Parameter
+
+from peer.settings import PeerOptions
+from trimaran.errors import usage_error
+from trimaran.formatting import format_count, format_time
+from trimaran.hints import command_line
+from trimaran.reports import Group, GroupInfo
+from trimaran.verbs.groups import Groups
+from trimaran_cli.client import CommandClient, show_each_cluster
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+from .arguments import Advertise, GroupName, Listen, UploadLimit, UserName, Yes
+from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
+from .questions import confirm
+
+R = TypeVar("R")
+app = App(name="group", help="Create, join and manage groups.")
+
+
+@app.command
+def create(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Create a group. You become its owner."""
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.create(group)),
+        f"The group {group} is created. You are its owner.",
+    )
+
+
+@app.command(name="list")
+def list_groups(*, common: CommonOptions = DEFAULTS) -> int:
+    """List all groups, with your role in each."""
+    out = Output.of(common)
+
+    def show(groups: list[Group]) -> None:
+        out.table(
+            ("GROUP", "OWNER", "MEMBERS", "YOUR ROLE"),
+            [
+                (
+                    each.name,
+                    each.owner,
+                    each.members,
+                    each.role or ("asked to join" if each.requested else "-"),
+                )
+                for each in groups
+            ],
+            empty=f"There are no groups yet. To create one: {command_line('group create', 'GROUP')}",
+        )
+
+    return show_each_cluster(common, out, lambda client: client.groups.list(), show)
+
+
+@app.command
+def show(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Show a group. Its members are shown only to members."""
+    _print_group(Output.of(common), _call(common, lambda groups: groups.show(group)))
+
+
+@app.command
+def members(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List the members of a group in the order in which they joined (members)."""
+    _print_group(Output.of(common), _call(common, lambda groups: groups.members(group)))
+
+
+@app.command
+def join(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Ask to join a group. An admin accepts or rejects the request."""
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.join(group)),
+        f"You asked to join {group}. An admin has to accept.",
+    )
+
+
+@app.command
+def withdraw(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Withdraw your request to join a group."""
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.withdraw(group)), f"Your request to join {group} is withdrawn."
+    )
+
+
+@app.command
+def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Leave a group.
+
+    If you are the owner, the member who has been admin for longest becomes the owner, or the member who joined first
+    if there is no admin. If you are the last member, the group is deleted.
+    """
+    confirm(
+        f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?", yes=yes
+    )
+    Output.of(common).answer(_call(common, lambda groups: groups.leave(group)), f"You left {group}.")
+
+
+@app.command
+def requests(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List the users who ask to join (admins)."""
+    requests = _call(common, lambda groups: groups.requests(group))
+    rows = [(request.user, format_time(request.requested_at)) for request in requests]
+    Output.of(common).answer_table(
+        requests, ("USER", "ASKED AT"), rows, empty=f"Nobody asks to join {group}."
+    )
+
+
+@app.command
+def accept(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Accept a user's request to join (admins)."""
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.accept(group, user)), f"{user} is a member of {group}."
+    )
+
+
+@app.command
+def reject(
+    group: GroupName,
+    user: UserName | None = None,
+    /,
+    *,
+    every: Annotated[bool, Parameter(name="--all", negative="", help="Reject all requests.")] = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Reject a user's request to join, or all requests (admins). A rejected user can ask again after a day."""
+    if every == (user is not None):
+        raise usage_error("Name one user, or reject all requests with --all.", "Nothing was done.")
+    out = Output.of(common)
+    if user is None:
+        out.answer(
+            _call(common, lambda groups: groups.reject_all(group)),
+            f"All requests to join {group} are rejected.",
+        )
+    else:
+        out.answer(
+            _call(common, lambda groups: groups.reject(group, user)),
+            f"{user}'s request to join {group} is rejected.",
+        )
+
+
+@app.command
+def kick(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Remove a member from a group (admins). The other members' peers stop sending to that user at once."""
+    done, out = _call(common, lambda groups: groups.kick(group, user)), Output.of(common)
+    out.answer({"revision": done.revision}, f"{user} is no longer a member of {group}.")
+    if done.links_ended:
+        links = format_count(done.links_ended, "link")
+        out.note(
+            f"{links} to {group} can no longer be used. To make a new one: {command_line('invite', group)}"
+        )
+
+
+@app.command
+def promote(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Make a member an admin (owner)."""
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.promote(group, user)), f"{user} is an admin of {group}."
+    )
+
+
+@app.command
+def demote(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Make an admin a plain member (owner)."""
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.demote(group, user)), f"{user} is a plain member of {group}."
+    )
+
+
+@app.command
+def transfer(
+    group: GroupName, user: UserName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """Make another member the owner of a group (owner). You become an admin."""
+    confirm(f"Only {user} can give it back. Make {user} the owner of {group}?", yes=yes)
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.transfer(group, user)), f"{user} is the owner of {group}."
+    )
+
+
+@app.command
+def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Delete a group with its list of files (owner). Downloaded copies stay on the members' machines."""
+    confirm(f"Delete the group {group} for all members, with its list of files?", yes=yes)
+    Output.of(common).answer(
+        _call(common, lambda groups: groups.delete(group)), f"The group {group} is deleted."
+    )
+
+
+@app.command
+def links(
+    group: GroupName,
+    allowed: Annotated[
+        Literal["on", "off"] | None, Parameter(name="on|off", help="Without it, show what is set.")
+    ] = None,
+    /,
+    *,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Let the members give files of a group to people outside it, or end all their guest links (owner).
+
+    It is off until you allow it. A member makes a guest link with `trimaran link GROUP/NAME`.
+    """
+    out = Output.of(common)
+    if allowed is None:
+        is_on = _call(common, lambda groups: groups.settings(group)).guest_links
+        out.answer({"guest_links": is_on}, f"Guest links to {group} are {'on' if is_on else 'off'}.")
+        return
+    if allowed == "off":
+        confirm(f"End all guest links to {group} for good?", yes=yes)
+    out.answer(
+        _call(common, lambda groups: groups.allow_guest_links(group, allowed == "on")),
+        f"Members of {group} may make guest links: {command_line('link', f'{group}/NAME')}"
+        if allowed == "on"
+        else f"All guest links to {group} have ended, and no new ones can be made.",
+    )
+
+
+@app.command
+def log(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List all changes of members and roles, with their time and the user who made them (admins)."""
+    entries = _call(common, lambda groups: groups.log(group))
+    rows = [
+        (entry.revision, format_time(entry.at), entry.actor, entry.action, entry.subject) for entry in entries
+    ]
+    Output.of(common).answer_table(
+        entries, ("REVISION", "TIME", "BY", "ACTION", "USER"), rows, empty="The log is empty."
+    )
+
+
+@app.command
+def quarantine(
+    group: GroupName,
+    /,
+    *,
+    lift: Annotated[str, Parameter(metavar="PEER", help="Let this peer serve again (admins).")] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """List the peers in quarantine, or let one serve again (admins).
+
+    A peer is in quarantine when several members have received wrong pieces from it. It then gets and sends nothing in this group.
+    """
+    out = Output.of(common)
+    if lift:
+        out.answer(
+            _call(common, lambda groups: groups.lift_quarantine(group, lift)), f"{lift} may serve again."
+        )
+        return
+    peers = _call(common, lambda groups: groups.quarantine(group))
+    rows = [(peer.peer_id, peer.user, ", ".join(peer.witnesses)) for peer in peers]
+    out.answer_table(peers, ("PEER", "USER", "REPORTED BY"), rows, empty="No peer is in quarantine.")
+
+
+@app.command
+def fallback(
+    group: GroupName,
+    allowed: Annotated[
+        Literal["on", "off"] | None, Parameter(name="on|off", help="Without it, show what is set.")
+    ] = None,
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Let the members exchange the group's files if the trackers are ever lost for good (owner).
+
+    It is off until you allow it, because no member can be removed without trackers. See `trimaran group serve`.
+    """
+    with CommandClient(common) as client:
+        if allowed is not None:
+            client.groups.allow_fallback(group, allowed == "on")
+        is_on = client.groups.settings(group).fallback
+    Output.of(common).answer(
+        {"fallback": is_on},
+        f"If the trackers are lost, members can go on with: {command_line('group serve', group)}"
+        if is_on
+        else f"The fallback of {group} is off.",
+    )
+
+
+@app.command
+def serve(
+    group: GroupName,
+    /,
+    *,
+    listen: Listen = "",
+    advertise: Advertise = "",
+    up: UploadLimit = "",
+    meeting: MeetingOptions = NO_MEETING_OPTIONS,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Serve your files of a group whose trackers are lost, until Ctrl-C or until the trackers are back.
+
+    The owner must have allowed this before: `trimaran group fallback GROUP on`. Run `trimaran stop` first, because the
+    members look for this peer at its usual port. They run: `trimaran get GROUP/NAME --without-trackers`
+    """
+    out = Output.of(common)
+
+    def report_ready(address: str) -> None:
+        out.answer(
+            {"group": group, "listen": address},
+            f"Serving until Ctrl-C. Members type: {command_line('get', f'{group}/NAME', without_trackers=True)}",
+        )
+
+    peer_options = PeerOptions(listen=listen, advertise=advertise, up=up)
+    with CommandClient(common, peer_options) as client, suppress(KeyboardInterrupt):
+        client.groups.serve(group, meeting=meeting.places, on_ready=report_ready, on_note=out.note)
+
+
+def _call(common: CommonOptions, call: Callable[[Groups], R]) -> R:
+    with CommandClient(common) as client:
+        return call(client.groups)
+
+
+def _print_group(out: Output, group: GroupInfo) -> None:
+    out.answer_table(
+        group,
+        ("MEMBER", "ROLE", "SINCE"),
+        [(member.user, member.role, format_time(member.since)) for member in group.members],
+        empty=f"The owner of {group.name} is {group.owner}, and it has {format_count(group.member_count, 'member')}. "
+        "Only members can see the list of members.",
+    )

@@ -1,0 +1,187 @@
+"""`trimaran tracker doctor`: what is broken or will be soon, for a node and its cluster, and what to do about it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from cluster.api.tracker_health import FORMER_CA
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from cluster.node.config import NodeConfig, host_port, load_config
+from cluster.node.folder_checks import OPERATOR_DAYS, Finding, State, certificate_finding, check_folder
+from peer.home.account import tracker_client
+from trimaran.formatting import format_count
+from trimaran.hints import command_line
+from trimaran_cli.commands.arguments import DataDir
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.operator_access import noted_folder, with_cluster_of
+from trimaran_cli.output import Output
+
+from .cluster_status import REPLACE, ClusterStatus, fetch_status
+
+_DAY_MS: Final = 86_400_000
+_SNAPSHOT_DAYS: Final = 2
+_CLOCK_MS: Final = 5_000
+_CONNECT_SECONDS: Final = 3.0
+
+
+async def doctor(*, data_dir: DataDir = "", common: CommonOptions = DEFAULTS) -> int:
+    """Check a node and its cluster: clocks, certificates, keys, addresses, disk, equal data and the last snapshot.
+
+    Each line is fine, soon (it works, but not for long) or broken, and says what to do. Run it on the node's machine, as the
+    node's user. It changes nothing. The exit code is that of the worst line: 0 fine, 1 soon, 2 broken.
+    """
+    config = load_config(
+        Path(data_dir).expanduser().absolute() if data_dir else noted_folder(common), environment={}
+    )
+    folder = config.data_dir
+    now = datetime.now(UTC)
+    findings = await asyncio.to_thread(
+        lambda: list(check_folder(config.folder, now, insecure=config.insecure))
+    )
+    findings += [finding async for finding in _check_cluster(with_cluster_of(common, folder), config, now)]
+    out = Output.of(common)
+    out.answer(
+        {"checks": findings},
+        lambda: out.table(
+            ("CHECK", "STATE", "FOUND"),
+            [
+                (
+                    each.name,
+                    each.state if each.state is State.FINE else each.state.upper(),
+                    f"{each.detail.removesuffix('.')}. {each.hint}" if each.hint else each.detail,
+                )
+                for each in findings
+            ],
+            empty="",
+        ),
+    )
+    return max(list(State).index(each.state) for each in findings)
+
+
+async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> AsyncIterator[Finding]:
+    node = config.folder
+    certificate = None if config.insecure else (node.certificate, node.key)
+    async with tracker_client(common, certificate=certificate) as client:
+        try:
+            status = await fetch_status(client, node_seconds_max=_CONNECT_SECONDS)
+        except TrackerError as error:
+            yield Finding(
+                "nodes",
+                State.BROKEN,
+                error.message,
+                f"Start the nodes: {command_line('tracker run', data_dir='DIR')}",
+            )
+            return
+        for finding in _check_status(status):
+            yield finding
+        yield await _check_addresses(status)
+        try:
+            for finding in await _check_acts(client, now):
+                yield finding
+        except TrackerError as error:
+            yield Finding("last snapshot", State.SOON, f"not known: {error.message}", error.hint)
+
+
+def _check_status(status: ClusterStatus) -> Iterator[Finding]:
+    unready = [f"{node.view.id}: {node.unready_reason}" for node in status.nodes if node.unready_reason]
+    if not status.has_quorum:
+        state = State.BROKEN
+    else:
+        state = State.SOON if unready or not status.can_lose_one else State.FINE
+    all_ready = "the only node is ready" if len(status.nodes) == 1 else f"all {len(status.nodes)} are ready"
+    found = "; ".join(unready) or all_ready
+    if status.can_lose_one:
+        found += "; one more may fail"
+    advice = "Repair or replace what fails." if unready or not status.has_quorum else ""
+    if len(status.nodes) < 3:
+        advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
+    if any(node.unready_reason == FORMER_CA for node in status.nodes):
+        state, advice = State.BROKEN, REPLACE
+    yield Finding("nodes", state, found, advice)
+
+    wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))
+    if abs(wrong.clock_ahead_ms) > _CLOCK_MS:
+        found = f"the clock of {wrong.view.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
+        yield Finding("clocks", State.BROKEN, found, "Set it right, and keep it right with NTP.")
+    elif silent := [node.view.id for node in status.nodes if not node.is_reachable]:
+        advice = f"A node whose clock is far off refuses certificates. See: {command_line('cluster status')}"
+        yield Finding("clocks", State.SOON, f"not known of {', '.join(silent)}", advice)
+    else:
+        yield Finding("clocks", State.FINE, f"they differ by less than {_CLOCK_MS // 1000} s")
+
+    if status.different:
+        found = f"{', '.join(status.different)} does not hold the same data as the other nodes"
+        yield Finding("equal data", State.BROKEN, found, REPLACE)
+    else:
+        yield Finding("equal data", State.FINE, "no difference was found")
+
+
+async def _check_addresses(status: ClusterStatus) -> Finding:
+    """Check that this machine reaches both addresses of each node, and that each node is connected to all others."""
+
+    async def fails(raft: str) -> bool:
+        address = host_port(raft, field="raft", source="raft")
+        try:
+            async with asyncio.timeout(_CONNECT_SECONDS):
+                _, writer = await asyncio.open_connection(address.host, address.port)
+        except (OSError, TimeoutError):
+            return True
+        writer.transport.abort()
+        return False
+
+    views = [node.view for node in status.nodes]
+    unreached = await asyncio.gather(*(fails(view.raft) for view in views))
+    broken = [f"{node.view.address} does not answer here" for node in status.nodes if not node.is_reachable]
+    broken += [
+        f"{view.raft} does not answer here" for view, is_cut in zip(views, unreached, strict=True) if is_cut
+    ]
+    broken += [
+        f"{node.view.id} has no connection to {other}" for node in status.nodes for other in node.cut_off_from
+    ]
+    if not broken:
+        return Finding("addresses", State.FINE, "all nodes reach each other")
+    advice = "Check that these nodes run, their addresses in node.toml, and the firewalls."
+    return Finding("addresses", State.BROKEN, "; ".join(broken), advice)
+
+
+async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
+    """Check the operators' certificates, and when the last snapshot was saved."""
+    now_ms = now.timestamp() * 1000
+    findings = [
+        certificate_finding(
+            f"operator {each.name}",
+            datetime.fromtimestamp(each.expires_at_ms / 1000, UTC),
+            now,
+            OPERATOR_DAYS,
+            f"It is renewed when it is used: {command_line('cluster operators', operator='DIR')}",
+        )
+        for each in (await client.list_operators()).operators
+        if not each.revoked_at_ms and each.expires_at_ms > now_ms
+    ]
+    if not findings:
+        findings.append(
+            Finding(
+                "operators",
+                State.SOON,
+                "there is none",
+                f"Make one: {command_line('tracker operator new', data_dir='DIR')}",
+            )
+        )
+    acts = (await client.operators_log()).acts
+    saved_ms = next((act.at_ms for act in acts if act.action == "confirm_snapshot"), None)
+    days = None if saved_ms is None else (now_ms - saved_ms) / _DAY_MS
+    is_fine = days is not None and days < _SNAPSHOT_DAYS
+    findings.append(
+        Finding(
+            "last snapshot",
+            State.FINE if is_fine else State.SOON,
+            "none was saved" if days is None else f"{format_count(round(days), 'day')} ago",
+            "" if is_fine else f"Save one every night: {command_line('cluster snapshot save', 'FILE')}",
+        )
+    )
+    return findings

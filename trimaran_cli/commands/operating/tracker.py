@@ -1,0 +1,275 @@
+"""Tracker nodes: a whole cluster on this machine, or one node on each of several machines.
+
+`cli/main.py` calls the function of the command that the user gave.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from pathlib import Path
+from typing import Annotated, Any
+
+import orjson
+from cyclopts import App, Parameter
+
+from cluster.api.types import INVITE_SECONDS
+from cluster.node.config import NodeConfig, load_config
+from cluster.node.data_folder import ClusterIdentity, DataFolder
+from cluster.node.init import init_first, init_join
+from cluster.node.local_cluster import LocalCluster, prepare
+from cluster.node.node import run_node
+from cluster.node.process import RunningNode
+from peer.background.tracker import note_folder
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.hints import command_line, option_words, shell_line
+from trimaran_cli.commands.arguments import DataDir, InvitationSeconds, NodeHttp, NodeRaft, OperatorFolder
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.operator_access import noted_folder, operator_client
+from trimaran_cli.output import Output
+
+from .doctor import doctor
+from .operators import tracker_app
+from .recovery import nodes as recovery
+
+app = App(name="tracker", help="Create a cluster of trackers, and run its nodes.")
+
+HttpListen = Annotated[
+    str, Parameter(metavar="HOST:PORT", help="Accept users' connections here, if not at --http.")
+]
+ExtraNames = Annotated[
+    str,
+    Parameter(metavar="HOST,HOST", help="Further host names of this node, like that of a load balancer."),
+]
+RaftListen = Annotated[
+    str, Parameter(metavar="HOST:PORT", help="Accept nodes' connections here, if not at --raft.")
+]
+
+
+@app.command
+async def local(
+    *,
+    data_dir: Annotated[
+        str, Parameter(metavar="DIR", help="A folder for all nodes. If it has a cluster, that one continues.")
+    ],
+    nodes: Annotated[int, Parameter(help="The number of nodes (3).")] = 3,
+    base_port: Annotated[
+        int, Parameter(help="The first node's HTTP port (7000). Raft ports are 100 higher.")
+    ] = 7000,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Run a whole cluster on this machine until Ctrl-C, with a process for each node.
+
+    A node that dies is not started again, so that you can see how the others continue without it.
+    """
+    out = Output.of(common)
+    folder = Path(data_dir).expanduser().absolute()
+
+    def report_death(node_id: str, exit_code: int) -> None:
+        reason = signal.Signals(-exit_code).name if exit_code < 0 else f"exit code {exit_code}"
+        command = command_line("tracker run", data_dir=folder / node_id)
+        out.note(f"The node {node_id} died ({reason}). To start it again: {command}")
+
+    cluster = LocalCluster(
+        prepare(folder, nodes, base_port, insecure=common.insecure, environment=os.environ), report_death
+    )
+    try:
+        await cluster.start()
+        note_folder(common.home_folder, folder)
+        out.answer(cluster.document(), lambda: _print_cluster(out, cluster))
+        await cluster.wait()
+    except asyncio.CancelledError:
+        return
+    finally:
+        await cluster.stop()
+    raise TrimaranError(
+        "All nodes have died.",
+        exit_code=Exit.CLUSTER_UNAVAILABLE,
+        code="all-dead",
+        hint="Run the same command again: every change that the cluster acknowledged is kept.",
+    )
+
+
+@app.command
+async def init(
+    *,
+    data_dir: DataDir,
+    node_id: Annotated[str, Parameter(help="The node's id, like n1. An invite may name it.")] = "",
+    http: NodeHttp = "",
+    raft: NodeRaft = "",
+    join: Annotated[
+        str,
+        Parameter(
+            metavar="FILE",
+            allow_leading_hyphen=True,
+            help="Join a cluster with this tracker link, or the one in this file; - is stdin.",
+        ),
+    ] = "",
+    http_listen: HttpListen = "",
+    raft_listen: RaftListen = "",
+    name: ExtraNames = "",
+    if_needed: Annotated[
+        bool, Parameter(help="Succeed, and change nothing, if the folder has a node already.")
+    ] = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Create the data folder of a node: the first node of a new cluster, or with --join a further node.
+
+    The first node's folder holds the keys of the cluster's CA and of the operator, so keep it safe. To start the node,
+    run `trimaran tracker run`.
+    """
+    flags = _given(
+        node_id=node_id,
+        http=http,
+        raft=raft,
+        http_listen=http_listen,
+        raft_listen=raft_listen,
+        name=name,
+        insecure=common.insecure,
+    )
+    folder = Path(data_dir).expanduser().absolute()
+    exists = if_needed and DataFolder(folder).cluster.exists()
+    if exists:
+        config = load_config(folder, environment={})
+    elif join:
+        config = await init_join(_read_invite(join), folder, flags, os.environ)
+    else:
+        config = init_first(folder, flags, os.environ)
+    if not join or noted_folder(common) is None:  # a noted folder may have the operator's certificate
+        note_folder(common.home_folder, folder)
+    ca = None if config.insecure else str(config.folder.ca)
+    cluster_id = ClusterIdentity.load(config.folder).cluster_id
+    out = Output.of(common)
+    out.answer(
+        _node_document(config) | {"cluster_id": cluster_id, "ca": ca, "created": not exists},
+        f"The node {config.node_id} {'exists' if exists else 'is created'} in {config.data_dir}.",
+    )
+    if ca and not join:
+        out.note(f"Users need the certificate of the cluster's CA: {ca}")
+    out.note(f"To start the node: {command_line('tracker run', data_dir=config.data_dir)}")
+
+
+@app.command
+def run(
+    *,
+    data_dir: DataDir = "",
+    http: NodeHttp = "",
+    raft: NodeRaft = "",
+    http_listen: HttpListen = "",
+    raft_listen: RaftListen = "",
+    name: ExtraNames = "",
+    peers: Annotated[
+        str,
+        Parameter(
+            metavar="NODE=HOST:PORT,...",
+            help="New --raft addresses of other nodes, if all have moved and cannot find each other.",
+        ),
+    ] = "",
+    log_level: Annotated[str, Parameter(help="debug, info (default), warning or error.")] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Run a node until Ctrl-C or SIGTERM. It prints one line when it is ready.
+
+    A leader makes another node the leader before it stops.
+    """
+    flags = _given(
+        http=http,
+        raft=raft,
+        http_listen=http_listen,
+        raft_listen=raft_listen,
+        name=name,
+        peers=peers,
+        log_level=log_level,
+    )
+    config = load_config(Path(data_dir) if data_dir else None, flags=flags, environment=os.environ)
+    out = Output.of(common)
+
+    def report_ready(_node: RunningNode) -> None:
+        out.answer(
+            _node_document(config) | {"pid": os.getpid()},
+            f"The node {config.node_id} serves {config.http} (process {os.getpid()}).",
+        )
+
+    run_node(config, report_ready)
+
+
+@app.command
+async def invite(
+    node_id: Annotated[str, Parameter(help="The new node's id, like n2.")],
+    /,
+    *,
+    raft: NodeRaft,
+    valid_seconds: InvitationSeconds = INVITE_SECONDS,
+    data_dir: Annotated[
+        str, Parameter(metavar="DIR", help="The data folder of a node that has an operator's certificate.")
+    ] = "",
+    operator: OperatorFolder = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Print an invite: a tracker link with which one new node can join the cluster.
+
+    The invite is a secret, so copy it to the new machine in a safe way. It is valid for an hour unless you choose another
+    time. On the new machine, run `trimaran tracker init --join FILE`. `trimaran invite --tracker` lists invites with `--list`,
+    and ends them with `--revoke`.
+    """
+    async with operator_client(common, operator or data_dir) as client:
+        answer = await client.invite_node(node_id, raft, valid_seconds=valid_seconds)
+        is_second = len((await client.status()).nodes) == 1
+    out = Output.of(common)
+    out.answer({"invite": answer.invite, "revision": answer.revision}, answer.invite)
+    if is_second:
+        out.note(
+            "Two nodes are worse than one: if either fails, nothing can be changed. Add a third one soon."
+        )
+
+
+app.command(doctor)
+app.command(tracker_app)
+app.command(recovery.inspect)
+app.command(recovery.recover)
+app.command(recovery.restore)
+
+
+def _print_cluster(out: Output, cluster: LocalCluster) -> None:
+    out.table(
+        ("NODE", "HTTP", "RAFT", "PROCESS", "DATA FOLDER"),
+        [(node.id, node.http, node.raft, node.pid, node.data_dir) for node in cluster.nodes],
+        empty="The cluster has no nodes.",
+    )
+    trackers = ",".join(node.http for node in cluster.nodes)
+    options = option_words(trackers=trackers, ca=cluster.ca, insecure=cluster.ca is None)
+    out.lines(f"Ready. Options for peers: {shell_line(*options)}", "Ctrl-C stops all nodes.")
+
+
+def _node_document(config: NodeConfig) -> dict[str, object]:
+    return {
+        "id": config.node_id,
+        "http": config.http,
+        "raft": str(config.raft),
+        "data_dir": str(config.data_dir),
+    }
+
+
+def _given(**options: Any) -> dict[str, Any]:
+    """The options that have a value. The others come from the environment, the node's file, and the defaults."""
+    return {name: value for name, value in options.items() if value}
+
+
+def _read_invite(file: str) -> str:
+    """The invite in a file that holds the output of `tracker invite`, with or without `--json`. A link is taken as it is."""
+    if file.startswith("https://"):
+        return file
+    try:
+        text = sys.stdin.read() if file == "-" else Path(file).expanduser().read_text(encoding="utf-8")
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "it is not text"
+        raise usage_error(
+            f"The invite {file} cannot be read: {reason}.",
+            f"Create one on the first node: {command_line('tracker invite', 'NODE', raft='HOST:PORT')} > FILE",
+        ) from error
+    try:
+        return str(orjson.loads(text)["invite"])
+    except (orjson.JSONDecodeError, KeyError, TypeError):
+        return text

@@ -1,0 +1,119 @@
+"""The users of the cluster, for its operators. `cluster.py` adds these commands as `cluster users`."""
+
+from __future__ import annotations
+
+from cyclopts import App
+
+from cluster.api.types import UserView
+from state_machine import limits
+from trimaran.formatting import format_time
+from trimaran_cli.commands.arguments import OperatorFolder, UserName, Yes
+from trimaran_cli.commands.questions import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.operator_access import operator_client
+from trimaran_cli.output import Output
+
+app = App(name="users", help="See the users of the cluster, and disable or delete them.")
+
+
+@app.command(name="list")
+async def list_(*, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
+    """List all users."""
+    users: list[UserView] = []
+    async with operator_client(common, operator) as client:
+        page = await client.list_users()
+        users += page.users
+        while page.next_after:
+            page = await client.list_users(after=page.next_after)
+            users += page.users
+    out = Output.of(common)
+    rows = [
+        (
+            user.user,
+            format_time(user.registered_at),
+            "DISABLED" if user.disabled else "enabled",
+            len(user.groups),
+            sum(user.peers.values()),
+        )
+        for user in users
+    ]
+    heads = ("USER", "REGISTERED", "STATE", "GROUPS", "RUNNING PEERS")
+    out.answer(users, lambda: out.table(heads, rows, empty="The cluster has no users."))
+
+
+@app.command
+async def show(user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
+    """Show a user with groups and peers."""
+    async with operator_client(common, operator) as client:
+        shown = (await client.show_user(user)).user
+    out = Output.of(common)
+    out.answer(
+        shown,
+        lambda: out.lines(
+            f"{shown.user} registered on {format_time(shown.registered_at)}, and is {'DISABLED' if shown.disabled else 'enabled'}.",
+            *(f"group {group}: {role}" for group, role in shown.groups.items()),
+            *(
+                f"peer {peer_id}: {'runs' if runs else 'does not run'}"
+                for peer_id, runs in shown.peers.items()
+            ),
+        ),
+    )
+
+
+@app.command
+async def export(
+    user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+) -> None:
+    """Print what the cluster stores about a user, as JSON: groups, peers, addresses, shared files and log entries.
+
+    It has no password hash, and nothing from groups that the user has left.
+    """
+    async with operator_client(common, operator) as client:
+        exported = await client.export_user(user)
+    Output(json=True, quiet=common.quiet).answer(exported, "")
+
+
+@app.command
+async def disable(
+    user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+) -> None:
+    """Keep a user from signing in, and end all sessions and transfers of the user at once.
+
+    The user stays in all groups. To undo it: `trimaran cluster users enable USER`
+    """
+    async with operator_client(common, operator) as client:
+        done = await client.disable_user(user)
+    Output.of(common).answer(
+        {"revision": done.revision}, f"{user} is disabled. All sessions and transfers of {user} have ended."
+    )
+
+
+@app.command
+async def enable(
+    user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+) -> None:
+    """Let a disabled user sign in again."""
+    async with operator_client(common, operator) as client:
+        done = await client.enable_user(user)
+    Output.of(common).answer({"revision": done.revision}, f"{user} can sign in again.")
+
+
+@app.command
+async def delete(
+    user: UserName, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """Delete a user for good, and end all sessions and transfers of the user at once.
+
+    A group that the user owns goes to its next admin, and without admins to its oldest member. A group without other
+    members is deleted. Files that the user shared stay in the groups, with the user's name, which also stays in the
+    groups' logs. Others can register the name again.
+    """
+    confirm(f"Delete the user {user} for good?", yes=yes)
+    async with operator_client(common, operator) as client:
+        done = await client.delete_user(user)
+    Output.of(common).answer(
+        {"revision": done.revision},
+        f"{user} is deleted. The name stays at the files that {user} shared until they are removed, in each group's log for "
+        f"{limits.GROUP_LOG_ENTRIES_MAX:,} more entries, in the operators' log for {limits.OPERATOR_ACTS_MAX:,} more acts, "
+        "and in saved snapshots until you delete them.",
+    )

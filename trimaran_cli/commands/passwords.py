@@ -1,0 +1,72 @@
+"""Passwords: from stdin, from the environment, or typed without being shown.
+
+The commands in `accounts.py` and `cluster.py` read them with this module.
+"""
+
+from __future__ import annotations
+
+import getpass
+import os
+import signal
+import sys
+
+from cluster.api.types import PASSWORD_CHARS_MIN
+from trimaran.errors import usage_error
+from trimaran_cli.signals import signal_handlers
+
+
+def is_password_given(from_stdin: bool) -> bool:
+    """Whether `current_password` has a password without asking for it."""
+    return from_stdin or "TRIMARAN_PASSWORD" in os.environ
+
+
+def current_password(from_stdin: bool, prompt: str = "Password: ") -> str:
+    """The password of an existing account."""
+    return _read_password(from_stdin, "TRIMARAN_PASSWORD", prompt)
+
+
+def new_password(
+    from_stdin: bool, variable: str = "TRIMARAN_NEW_PASSWORD", prompt: str = "New password: "
+) -> str:
+    """A password that is long enough. On a terminal it is typed twice."""
+    password = _read_password(from_stdin, variable, prompt, repeat=True)
+    if len(password) < PASSWORD_CHARS_MIN:
+        raise usage_error(
+            f"A password has at least {PASSWORD_CHARS_MIN} characters; this one has {len(password)}.",
+            "Nothing was done. Choose a longer one.",
+        )
+    return password
+
+
+def _read_password(from_stdin: bool, variable: str, prompt: str, *, repeat: bool = False) -> str:
+    if from_stdin:
+        password = sys.stdin.readline().rstrip("\r\n")
+        if not password:
+            raise usage_error("There is no password on stdin.", "Write it there, followed by a line break.")
+        return password
+    if variable in os.environ:
+        return os.environ[variable]
+    if not sys.stdin.isatty():
+        raise usage_error(
+            "There is no terminal on which to type the password.", f"Set {variable}, or use --password-stdin."
+        )
+    try:
+        password = type_password(prompt)
+        if repeat and type_password("The same again: ") != password:
+            raise usage_error("The two passwords differ.", "Nothing was done. Try again.")
+    except EOFError:
+        raise usage_error(
+            "No password was typed.", "Nothing was done. Type it, or use --password-stdin."
+        ) from None
+    return password
+
+
+def type_password(prompt: str) -> str:
+    """Ask for a password on the terminal.
+
+    Meanwhile signals raise `KeyboardInterrupt`, because `getpass` blocks the event loop that usually handles them.
+    """
+    with signal_handlers(
+        dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), signal.default_int_handler)
+    ):
+        return getpass.getpass(prompt)

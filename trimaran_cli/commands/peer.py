@@ -1,0 +1,134 @@
+"""The long-running peer, and its bandwidth limits."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from peer.settings import PeerOptions
+from trimaran.formatting import format_rate, format_time
+from trimaran.values import parse_rate
+from trimaran_cli.client import CommandClient
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
+from .first_steps.status import request_line
+from .links.options import NO_GUEST_OPTIONS, GuestOptions
+from .questions import confirm
+
+app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other peers.")
+
+
+@app.command
+def run(
+    *,
+    listen: Listen = "",
+    advertise: Advertise = "",
+    up: UploadLimit = "",
+    down: DownloadLimit = "",
+    map_port: MapPort = False,
+    on_demand: Annotated[bool, Parameter(show=False)] = False,  # see `trimaran.processes.start_peer`
+    guests: GuestOptions = NO_GUEST_OPTIONS,
+    common: CommonOptions = DEFAULTS,
+) -> Awaitable[None]:
+    """Run this home's peer until Ctrl-C. It serves your shares, and continues unfinished downloads.
+
+    It prints one line when it is ready. While it runs, other commands in the same home use it. If `trimaran start` has
+    created a tracker in this home, the tracker runs too.
+    """
+    tell_ready = _detach() if on_demand else lambda: None
+    from trimaran_cli.own_peer import run_peer  # noqa: PLC0415 - the engine takes long to load
+
+    out = Output.of(common)
+
+    def report_ready(peer_id: str, address: str) -> None:
+        out.answer(
+            {"peer_id": peer_id, "listen": address, "pid": os.getpid()},
+            f"The peer {peer_id} serves at {address} (process {os.getpid()}).",
+        )
+        tell_ready()
+
+    return run_peer(
+        common,
+        PeerOptions(
+            listen=listen, advertise=advertise, up=up, down=down, map_port=map_port, guests=guests.address
+        ),
+        is_on_demand=on_demand,
+        on_ready=report_ready,
+        on_request=lambda request: out.note(request_line(request)),
+    )
+
+
+def _detach() -> Callable[[], object]:
+    """Go on in a child process. This process ends when the child calls the returned function, or with its exit code."""
+    reading, writing = os.pipe()
+    if child := os.fork():
+        os.close(writing)
+        os._exit(0 if os.read(reading, 1) else os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    return lambda: os.write(writing, b"!")
+
+
+@app.command(show=False)
+def answer(*, common: CommonOptions = DEFAULTS) -> Awaitable[None]:
+    """Perform one call of the library (`trimaran.processes.helper_process`)."""
+    from trimaran_cli.own_peer import answer_one_call  # noqa: PLC0415
+
+    return answer_one_call(common)
+
+
+@app.command(name="list")
+def list_peers(*, common: CommonOptions = DEFAULTS) -> None:
+    """List your peers: the homes in which you have signed in."""
+    with CommandClient(common) as client:
+        peers = client.peers.list()
+    rows = [
+        (
+            peer.peer_id,
+            format_time(peer.since),
+            "this peer" if peer.current else "running" if peer.running else "stopped",
+            ", ".join(peer.addresses),
+        )
+        for peer in peers
+    ]
+    Output.of(common).answer_table(
+        peers, ("PEER", "SINCE", "STATE", "ADDRESSES"), rows, empty="You have no peers."
+    )
+
+
+@app.command
+def remove(
+    peer: Annotated[str, Parameter(help="The peer's id, from `trimaran peer list`.")],
+    /,
+    *,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Remove one of your peers, such as that of a stolen machine. Its session and its transfers end at once.
+
+    What it has downloaded stays on its disk.
+    """
+    confirm(f"Remove the peer {peer}, and end its session?", yes=yes)
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.peers.remove(peer), f"The peer {peer} is removed.")
+
+
+@app.command
+def limits(*, up: UploadLimit = "", down: DownloadLimit = "", common: CommonOptions = DEFAULTS) -> None:
+    """Show this peer's bandwidth limits, or change them. A change is kept, and applies at once to a running peer."""
+    with CommandClient(common) as client:
+        current = client.limits(
+            up_bytes_per_second=parse_rate(up) if up else None,
+            down_bytes_per_second=parse_rate(down) if down else None,
+        )
+    Output.of(common).answer(
+        current,
+        f"up {_format_limit(current.up_bytes_per_second)}, down {_format_limit(current.down_bytes_per_second)}",
+    )
+
+
+def _format_limit(bytes_per_second: int) -> str:
+    return format_rate(bytes_per_second) if bytes_per_second else "unlimited"

@@ -1,0 +1,65 @@
+"""Questions that a command asks on a terminal."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Callable
+from typing import TypeVar
+
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.formatting import printable
+from trimaran_cli.common_options import login_name
+from trimaran_cli.signals import signal_handlers
+
+R = TypeVar("R")
+
+
+def confirm(question: str, *, yes: bool) -> None:
+    """Ask before an act that cannot be undone. Raises `TrimaranError` (`declined`) unless the user agrees.
+
+    `yes` is the option `--yes`. A script is not asked, because it has no terminal.
+    """
+    if (
+        not yes
+        and sys.stdin.isatty()
+        and ask_text(f"{printable(question)} [y/N] ").lower() not in ("y", "yes")
+    ):
+        raise TrimaranError("Nothing was done.", exit_code=Exit.USAGE, code="declined")
+
+
+def ask_name(question: str, default: str) -> str:
+    """Ask for a name. Returns `default` if the user only presses Enter, or if there is no terminal."""
+    return ask_text(f"{question} [{default}]: ") or default if sys.stdin.isatty() else default
+
+
+def ask_text(prompt: str) -> str:
+    """Ask for a line of text on the terminal, or read it from stdin.
+
+    Meanwhile signals raise `KeyboardInterrupt`, because `input` blocks the event loop that usually handles them.
+    """
+    with signal_handlers(
+        dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), signal.default_int_handler)
+    ):
+        if sys.stdin.isatty():
+            sys.stderr.write(prompt)
+            sys.stderr.flush()
+        line = sys.stdin.readline()
+    if not line:
+        raise usage_error("Nothing was typed.", "Nothing was done.")
+    return line.strip()
+
+
+def with_name(name: str | None, call: Callable[[str | None], R]) -> R:
+    """Make a call that may create an account. Ask for the user's name if the call needs one, or another one."""
+    is_given = name is not None
+    while True:
+        try:
+            return call(name)
+        except TrimaranError as error:
+            if error.code == "name-needed" and name is None:
+                name = ask_name("Your name", login_name())
+            elif error.code == "conflict" and name is not None and not is_given and sys.stdin.isatty():
+                name = ask_name(f"{name} is taken here. Another name", f"{name}2")
+            else:
+                raise

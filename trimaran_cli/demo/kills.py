@@ -1,0 +1,61 @@
+"""The processes that the demo kills during the download: the leader of the trackers, then a seeder.
+
+`story.py` passes it the progress of the download.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from trimaran.reports import Progress
+
+from .narrator import Narrator
+from .network import Network
+
+LEADER_DIES_AT, SEEDER_DIES_AT = 0.30, 0.60  # the part of the download that is complete by then
+
+
+class Kills:
+    def __init__(self, network: Network, narrator: Narrator) -> None:
+        self._network = network
+        self._narrator = narrator
+        self._planned: list[tuple[float, Callable[[], Awaitable[None]]]] = [
+            (LEADER_DIES_AT, self._kill_leader),
+            (SEEDER_DIES_AT, self._kill_seeder),
+        ]
+        self._tasks: list[asyncio.Future[None]] = []
+        self.report: dict[str, Any] = {}  # what was killed, as it is printed with `--json`
+
+    def on_progress(self, progress: Progress) -> None:
+        """Start the kills that are due at this progress of the download."""
+        while self._planned and progress.done_bytes >= self._planned[0][0] * progress.size_bytes > 0:
+            _, kill = self._planned.pop(0)
+            self._tasks.append(asyncio.ensure_future(kill()))
+
+    async def finish(self) -> None:
+        """Wait until all started kills are done and reported."""
+        await asyncio.gather(*self._tasks)
+        if self._planned:
+            self._narrator.tell("The file was complete before all processes were killed.", style="yellow")
+
+    def cancel(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    async def _kill_leader(self) -> None:
+        old_leader = await self._network.kill_leader()
+        killed_at = time.monotonic()
+        self.report["leader_killed"] = old_leader
+        self._narrator.tell(f"kill -9 of {old_leader}, the leader. The download continues.", style="red")
+        new_leader = await self._network.new_leader(old_leader)
+        seconds = time.monotonic() - killed_at
+        self.report |= {"new_leader": new_leader, "new_leader_seconds": seconds}
+        self._narrator.tell(f"After {seconds:.1f} s {new_leader} is the new leader.", style="green")
+
+    async def _kill_seeder(self) -> None:
+        self._network.peers["ben"].kill()
+        self.report["seeder_killed"] = "ben"
+        self._narrator.tell("kill -9 of ben's peer, a seeder. ana's peer sends the rest.", style="red")

@@ -1,0 +1,47 @@
+"""Start and end of the demo: its folder, its result, and what it leaves behind. `commands/demo.py` calls `run_demo`."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import tempfile
+from pathlib import Path
+
+from trimaran.errors import Exit, TrimaranError
+from trimaran_cli.common_options import CommonOptions
+from trimaran_cli.output import Output
+
+from .narrator import Narrator
+from .network import Network
+from .story import Story
+
+
+async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: CommonOptions) -> int:
+    """Run the demo and stop everything that it started. Returns the exit code."""
+    folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-"))
+    out = Output.of(common)
+    narrator = Narrator(out, record=bool(picture))
+    network = Network(folder)
+    try:
+        story = Story(network, narrator, out, kill)
+        document = await story.run(Path(file).expanduser().absolute() if file else None)
+        narrator.tell("Stopping all trackers and peers.")
+    finally:
+        await network.stop()
+        if keep:
+            out.note(f"All logs and files are kept in {folder}.")
+        else:
+            await asyncio.to_thread(shutil.rmtree, folder, True)
+    narrator.finish(is_equal=document["equal"])
+    if picture:
+        narrator.save_picture(Path(picture))
+    if out.json:
+        out.answer(document, "")
+    if not document["equal"]:
+        raise TrimaranError(
+            "The copy differs from the original.",
+            exit_code=Exit.INTEGRITY,
+            code="integrity",
+            hint="Run the demo again with --keep, and report its folder.",
+        )
+    return Exit.DONE

@@ -1,0 +1,143 @@
+"""The trackers and peers of the demo: real processes on this machine, with all their files in one folder.
+
+`main.py` creates the network, and `story.py` starts it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+from cluster.api.network.ports import free_base_port
+from trimaran.client import Client
+from trimaran.errors import Exit, TrimaranError
+from trimaran.processes import BackgroundCommand
+from trimaran.reports import GetReport, Progress, Trackers
+from trimaran.settings import HomeOptions
+from trimaran_cli.client import CommandClient
+
+ELECTION_SECONDS_MAX = 60.0
+R = TypeVar("R")
+
+
+class Network:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.nodes: list[dict[str, Any]] = []  # id, http and pid of each tracker
+        self.peers: dict[str, BackgroundCommand] = {}  # by user
+        self._ca = ""
+        self._cluster: BackgroundCommand | None = None
+
+    async def start_trackers(self) -> None:
+        base_port = free_base_port(
+            17000 + os.getpid() % 1000 * 10
+        )  # two demos at a time find different ports
+        self._cluster = self._command(
+            *("tracker", "local", "--nodes", "3", "--base-port", str(base_port)),
+            *("--data-dir", str(self.folder / "trackers")),
+            log="trackers.log",
+        )
+        ready = await asyncio.to_thread(self._cluster.wait_until_ready)
+        self.nodes = ready["nodes"]
+        self._ca = ready["ca"] or ""
+
+    async def start_peer(self, user: str) -> None:
+        """Register a user, and run a peer that is signed in as that user."""
+        password = os.urandom(12).hex()
+        await self.call(user, lambda client: client.account.register(user, password))
+        options = self._options(user)
+        self.peers[user] = self._command(
+            *("peer", "run", "--home", options.home, "--listen", "127.0.0.1:0"),
+            log=f"{user}.log",
+            environment=options.cluster_environment(),
+        )
+        await asyncio.to_thread(self.peers[user].wait_until_ready)
+
+    async def share(self, user: str, group: str, file: Path, on_progress: Callable[[Progress], None]) -> int:
+        """Share a file from the user's peer. Returns its size in bytes."""
+        report = _on_this_loop(on_progress)
+        return (
+            await self.call(user, lambda client: client.share(file, group, on_progress=report))
+        ).size_bytes
+
+    async def get(
+        self,
+        user: str,
+        group: str,
+        name: str,
+        on_progress: Callable[[Progress], None],
+        *,
+        bytes_per_second: int,
+    ) -> GetReport:
+        """Download a file with the user's peer."""
+        to, report = self.folder / f"downloads-of-{user}", _on_this_loop(on_progress)
+        return await self.call(
+            user,
+            lambda client: client.get(
+                f"{group}/{name}", to, down_bytes_per_second=bytes_per_second, on_progress=report
+            ),
+        )
+
+    async def call(self, user: str, call: Callable[[Client], R]) -> R:
+        """Do something as this user."""
+        with CommandClient(self._options(user)) as client:
+            return await asyncio.to_thread(call, client)
+
+    async def status(self) -> Trackers:
+        return await self.call("visitor", Client.trackers)
+
+    async def kill_leader(self) -> str:
+        """Returns the id of the node that was killed."""
+        leader = (await self.status()).leader
+        node = next(node for node in self.nodes if node["id"] == leader)
+        os.kill(node["pid"], signal.SIGKILL)
+        return str(node["id"])
+
+    async def new_leader(self, old_leader: str) -> str:
+        """Wait until the other nodes have elected a leader."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ELECTION_SECONDS_MAX):
+                while True:
+                    with suppress(TrimaranError):
+                        status = await self.status()
+                        if status.quorum and status.leader not in (None, old_leader):
+                            return str(status.leader)
+                    await asyncio.sleep(0.1)
+        raise TrimaranError(
+            f"The trackers elected no new leader within {ELECTION_SECONDS_MAX:.0f} s.",
+            exit_code=Exit.CLUSTER_UNAVAILABLE,
+            code="no-leader",
+            hint="Run the demo again with --keep, and report its folder.",
+        )
+
+    async def stop(self) -> None:
+        """Stop all peers, then the trackers."""
+        await asyncio.gather(*(asyncio.to_thread(peer.stop) for peer in self.peers.values()))
+        if self._cluster is not None:
+            await asyncio.to_thread(self._cluster.stop)
+
+    def _command(
+        self, *arguments: str, log: str, environment: Mapping[str, str] | None = None
+    ) -> BackgroundCommand:
+        return BackgroundCommand(*arguments, log=self.folder / log, environment=environment)
+
+    def _options(self, user: str) -> HomeOptions:
+        """The options of a command that `user` runs."""
+        return HomeOptions(
+            home=str(self.folder / user), trackers=",".join(node["http"] for node in self.nodes), ca=self._ca
+        )
+
+
+def _on_this_loop(on_progress: Callable[[Progress], None]) -> Callable[[Progress], None]:
+    """Return a callback that another thread may call."""
+    loop = asyncio.get_running_loop()
+
+    def pass_on(progress: Progress) -> None:
+        loop.call_soon_threadsafe(on_progress, progress)
+
+    return pass_on

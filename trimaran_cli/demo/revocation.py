@@ -1,0 +1,71 @@
+"""The last step of the demo: a member is removed from the group during a download, and gets nothing more.
+
+`story.py` calls it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from trimaran.errors import Exit, TrimaranError
+from trimaran.reports import Progress
+
+from .files import make_random_file
+from .narrator import Narrator
+from .network import Network
+
+FILE_BYTES = 48 << 20
+FILE_BYTES_PER_SECOND = 4 << 20
+REMOVED_AT_BYTES = FILE_BYTES // 12
+LAST_BYTE_SECONDS_MAX = 5.0
+ERROR_SECONDS_MAX = 10.0
+
+
+async def remove_member_during_download(network: Network, narrator: Narrator, group: str) -> float:
+    """ana shares a file and removes cho while cho downloads it. Returns the seconds until cho's last byte."""
+    file = network.folder / "secret.bin"
+    await asyncio.to_thread(make_random_file, file, FILE_BYTES)
+    await network.share("ana", group, file, lambda _: None)
+    has_begun = asyncio.Event()
+    received_bytes = 0
+    last_byte_at = 0.0
+
+    def on_progress(progress: Progress) -> None:
+        nonlocal received_bytes, last_byte_at
+        if progress.done_bytes > received_bytes:
+            received_bytes, last_byte_at = progress.done_bytes, time.monotonic()
+        if progress.done_bytes >= REMOVED_AT_BYTES:
+            has_begun.set()
+
+    download = asyncio.create_task(
+        network.get("cho", group, file.name, on_progress, bytes_per_second=FILE_BYTES_PER_SECOND)
+    )
+    beginning = asyncio.create_task(has_begun.wait())
+    await asyncio.wait({download, beginning}, return_when=asyncio.FIRST_COMPLETED)
+    beginning.cancel()
+    await network.call("ana", lambda ana: ana.groups.kick(group, "cho"))
+    removed_at = time.monotonic()
+    narrator.tell("ana removes cho from the group while cho downloads another file from ana.")
+    try:
+        async with asyncio.timeout(ERROR_SECONDS_MAX):
+            await download
+        message = ""
+    except TrimaranError as error:
+        message = error.message
+    except TimeoutError:
+        message = "No peer sends the file any more."
+    seconds = max(0.0, last_byte_at - removed_at)
+    if not message or seconds > LAST_BYTE_SECONDS_MAX:
+        raise TrimaranError(
+            "ana's peer went on sending to a user who is no longer a member.",
+            exit_code=Exit.UNEXPECTED,
+            code="not-refused",
+            hint="Run the demo again with --keep, and report its folder.",
+        )
+    narrator.tell(
+        f"cho's last byte arrived {seconds:.1f} s later, at {received_bytes / FILE_BYTES:.0%} of the file. "
+        "The error that cho gets:",
+        message,
+    )
+    return seconds

@@ -1,0 +1,48 @@
+"""The log of a command: `HOME/peer.log`, with a limited size. Nothing of it reaches the terminal.
+
+A command opens it before it runs a peer or a tracker. Trackers have a log of their own, on stderr (`cluster/node/node.py`).
+"""
+
+from __future__ import annotations
+
+import logging
+import logging.handlers
+import os
+from io import TextIOWrapper
+from pathlib import Path
+
+from cluster.api.safe_logs import SafeFormatter
+
+FILE_BYTES_MAX = 4 << 20
+OLDER_FILES_MAX = 1
+_FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
+
+
+class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
+    """A log that other users of the machine cannot read: it names files and peers."""
+
+    def _open(self) -> TextIOWrapper:
+        stream = super()._open()
+        os.fchmod(stream.fileno(), 0o600)
+        return stream
+
+
+def log_to_home(home: Path) -> None:
+    """Write warnings and errors of this process to the home's log. The first of them creates the file."""
+    handler: logging.Handler
+    try:
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        handler = _PrivateFileHandler(
+            home / "peer.log",
+            maxBytes=FILE_BYTES_MAX,
+            backupCount=OLDER_FILES_MAX,
+            encoding="utf-8",
+            delay=True,
+        )
+    except OSError:
+        handler = logging.NullHandler()
+    handler.setFormatter(SafeFormatter(_FORMAT))
+    root = logging.getLogger()
+    root.handlers[:] = [handler]
+    root.setLevel(logging.WARNING)
+    logging.raiseExceptions = False  # else a full disk prints tracebacks

@@ -1,0 +1,153 @@
+"""The loop of the menu: show the choices, ask, run a command. `cli/main.py` starts it.
+
+Each choice becomes a command line, which is shown and then run. So the menu can do only what the commands can, and its
+users learn them.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from typing import NoReturn
+
+from rich.console import Console
+from rich.panel import Panel
+from rich.table import Table
+from rich.text import Text
+
+from trimaran.formatting import printable
+from trimaran.hints import shell_line
+from trimaran_cli.output import recorded_errors
+from trimaran_cli.signals import signal_handlers
+
+from .background import BackgroundProcesses
+from .choices import FIRST, MORE, SIGNED_IN, SIGNED_OUT, Section
+from .questions import GoBackError, Questions, ask_choice
+
+Dispatch = Callable[[Sequence[str]], int]
+
+QUESTION = "What would you like to do (Enter shows the menu, q quits)"
+TWO_COLUMNS_WIDTH_MIN = 76
+CURED_BY_REPLACE = {("get", "target-exists"), ("share", "conflict")}  # command, and code of its error
+
+
+def run_menu(dispatch: Dispatch) -> int:
+    """Run commands with `dispatch` until the user quits. Returns the exit code."""
+    console = Console(highlight=False)
+    console.print(Panel.fit("[bold]Trimaran[/bold]\nShare files with groups of people", border_style="cyan"))
+    with BackgroundProcesses(console) as background, _orderly_exit():
+        try:
+            _loop(console, background, dispatch)
+        except (KeyboardInterrupt, EOFError):
+            console.print()
+    return 0
+
+
+def _loop(console: Console, background: BackgroundProcesses, dispatch: Dispatch) -> None:
+    shown: tuple[Section, ...] | None = None  # the menu whose numbers the user sees
+    wants_more = False
+    while True:
+        try:
+            if not background.knows_trackers():
+                if not _choose_cluster(console, background, dispatch):
+                    return
+                continue
+            user = background.signed_in_user()
+            if user:
+                background.start_peer()
+            sections = SIGNED_OUT if not user else SIGNED_IN if wants_more else FIRST
+            if shown is None:
+                _print_menu(console, sections, user, background.summary())
+                for line in Questions(console).waiting_requests() if user else []:
+                    console.print(Text(printable(line), "bold yellow"))
+                shown = sections
+            # After a command only the question is repeated, so that the answer stays visible on a small terminal.
+            choices = [choice for section in shown for choice in section.choices]
+            number = ask_choice(console, f"\n{QUESTION}", len(choices))
+            if number is None:
+                return
+            if number == 0 or shown is not sections:
+                shown, wants_more = None, False
+                continue
+            if choices[number - 1] is MORE:
+                shown, wants_more = None, True
+                continue
+            questions = Questions(console)
+            _run_command(console, questions, choices[number - 1].arguments(questions), dispatch)
+        except GoBackError:
+            continue
+
+
+def _orderly_exit() -> AbstractContextManager[None]:
+    """SIGTERM and a closed terminal quit the menu, so that its background processes are stopped.
+
+    Ctrl-C also works if the program that started the menu ignores SIGINT.
+    """
+
+    def leave(*_: object) -> NoReturn:
+        raise SystemExit(0)
+
+    return signal_handlers(
+        {signal.SIGTERM: leave, signal.SIGHUP: leave, signal.SIGINT: signal.default_int_handler}
+    )
+
+
+def _run_command(console: Console, questions: Questions, arguments: list[str], dispatch: Dispatch) -> None:
+    line = shell_line("trimaran", *arguments)
+    console.print(Text(f"$ {printable(line)}", "bright_black"), soft_wrap=True)
+    # A command removes the signal handlers of the menu; `_orderly_exit` restores them.
+    with recorded_errors() as errors, _orderly_exit():
+        exit_code = dispatch(arguments)
+    if exit_code:
+        console.print(Text(f"(exit code {exit_code})", "bright_black"))
+    is_in_the_way = "--replace" not in arguments and any(
+        (arguments[0], error.code) in CURED_BY_REPLACE for error in errors
+    )
+    if is_in_the_way and questions.yes("Replace the existing content"):
+        _run_command(console, questions, [*arguments, "--replace"], dispatch)
+
+
+def _print_menu(console: Console, sections: tuple[Section, ...], user: str | None, summary: str) -> None:
+    """Print two columns, which fit on a terminal of 24 lines; on a narrow terminal one below the other."""
+    title = Text.assemble((printable(user or "Nobody is signed in"), "bold"), f"   {summary}")
+    console.rule(title, align="left", style="bright_black")
+    number = 0
+    columns = [Text(), Text()]
+    for index, section in enumerate(sections):
+        column = columns[index * 2 // len(sections)]
+        column.append(f"\n{section.title}\n", "bold cyan")
+        for choice in section.choices:
+            number += 1
+            column.append(f" {number:>3}  {choice.title}\n")
+    if console.width < TWO_COLUMNS_WIDTH_MIN:
+        console.print(*columns, sep="")
+        return
+    table = Table.grid(padding=(0, 4))
+    table.add_row(*(column[:-1] for column in columns))
+    console.print(table)
+
+
+def _choose_cluster(console: Console, background: BackgroundProcesses, dispatch: Dispatch) -> bool:
+    """Ask how a home without a cluster gets one. Returns False if the user quits."""
+    console.print(
+        "\nHow do you want to begin?\n\n"
+        "   1  Share files from this machine\n"
+        "   2  Join a group: I was sent a link\n"
+        "   3  Use an existing cluster: I have the addresses of its trackers\n"
+        "   4  Watch the demo first (half a minute)\n"
+        "   q  Quit"
+    )
+    number = ask_choice(console, "\nYour choice", 4)
+    questions = Questions(console)
+    if number is None:
+        return False
+    if number == 3:
+        addresses = questions.text(
+            "The trackers' addresses, with commas between them (like https://host:7000)"
+        )
+        ca = questions.text("The file with the cluster's CA certificate (empty for plain HTTP)", "")
+        background.use_trackers(addresses, ca)
+    elif number:
+        _run_command(console, questions, [{1: "start", 2: "join", 4: "demo"}[number]], dispatch)
+    return True

@@ -1,0 +1,174 @@
+"""Questions of the menu: numbers, names, paths, and lists to pick from. `main.py` and `choices.py` ask them.
+
+An empty answer to a question without a default goes back to the menu. So does `b` where a list is shown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from rich.console import Console
+from rich.prompt import Confirm, Prompt
+from rich.text import Text
+
+from trimaran.client import Client
+from trimaran.errors import TrimaranError
+from trimaran.formatting import format_count, format_size, printable
+from trimaran.reports import Group
+from trimaran.settings import default_options
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.first_steps.status import request_line
+from trimaran_cli.output import Output
+
+T = TypeVar("T")
+
+
+class GoBackError(Exception):
+    """The user wants to return to the menu."""
+
+
+def ask_choice(console: Console, question: str, count: int) -> int | None:
+    """A number from 1 to `count`, 0 for an empty answer, or None if the user wants to quit."""
+    while True:
+        answer = Prompt.ask(question, console=console, default="", show_default=False).strip().lower()
+        if answer in ("q", "quit", "exit"):
+            return None
+        if not answer:
+            return 0
+        if answer.isdecimal() and 1 <= int(answer) <= count:
+            return int(answer)
+        console.print(Text(f"Type a number from 1 to {count}, or q.", "yellow"))
+
+
+class Questions:
+    """Asks for the arguments of a command."""
+
+    def __init__(self, console: Console) -> None:
+        self._console = console
+
+    def text(self, question: str, default: str | None = None) -> str:
+        answer = Prompt.ask(
+            Text(question), console=self._console, default=default or "", show_default=bool(default)
+        ).strip()
+        if not answer and default is None:
+            raise GoBackError
+        return answer
+
+    def yes(self, question: str) -> bool:
+        return Confirm.ask(Text(printable(question)), console=self._console, default=False)
+
+    def path(self, question: str) -> str:
+        """A path that exists."""
+        while True:
+            answer = self.text(question)
+            # Terminals quote the path of a file that is dropped on them.
+            if len(answer) > 1 and answer[0] == answer[-1] and answer[0] in "'\"":
+                answer = answer[1:-1]
+            path = Path(answer).expanduser()
+            if path.exists():
+                return str(path)
+            self._console.print(
+                Text(f"There is no {printable(str(path))}. (An empty answer goes back.)", "yellow")
+            )
+
+    def folder(self, question: str, default: str) -> str:
+        return str(Path(self.text(question, default)).expanduser())
+
+    def my_group(self) -> str:
+        none = "You are not in a group yet. Create one, or ask to join one."
+        return self._pick("Which group", self._my_groups(), none)
+
+    def group_to_share_with(self) -> str:
+        """A group of the user, or the name of a new one, which `share` creates."""
+        groups = self._my_groups()
+        return self._pick("Which group", groups, "") if groups else self.text("A name for your first group")
+
+    def _my_groups(self) -> list[str]:
+        return [group.name for group in self._groups(own=True) if group.role]
+
+    def _groups(self, *, own: bool) -> list[Group]:
+        """The groups of all clusters. A further cluster that does not answer is left out."""
+
+        def fetch(client: Client) -> list[Group]:
+            first, *others = client.clusters()
+            groups = first.groups.list(own=own)
+            for other in others:
+                with suppress(TrimaranError):
+                    groups += other.groups.list(own=own)
+            return groups
+
+        return self._fetch(fetch)
+
+    def waiting_requests(self) -> list[str]:
+        """A line for each person who asks to join a group of the user. Empty if no tracker answers soon."""
+        with suppress(TrimaranError), CommandClient(default_options()) as client:
+            return [request_line(request) for each in client.clusters() for request in each.status().requests]
+        return []
+
+    def other_group(self) -> str:
+        names = [group.name for group in self._groups(own=False) if not group.role]
+        return self._pick("Which group", names, "There is no other group.")
+
+    def file_of(self, group: str) -> str:
+        return self.files_of(group, several=False)[0]
+
+    def files_of(self, group: str, *, several: bool = True) -> list[str]:
+        files = self._fetch(lambda client: client.files.list(group))
+        titles = [
+            f"{file.name}  ({format_size(file.size_bytes)}, {format_count(file.seeders, 'seeder')})"
+            for file in files
+        ]
+        question = "Which files (commas between several)" if several else "Which file"
+        picked = self._pick_indexes(question, titles, f"{group} has no files yet.", several=several)
+        return [files[index].name for index in picked]
+
+    def member_of(self, group: str) -> str:
+        members = self._fetch(lambda client: client.groups.show(group)).members
+        titles = [f"{member.user}  ({member.role})" for member in members]
+        return members[self._pick_indexes("Which member", titles, "There are no members.")[0]].user
+
+    def request_of(self, group: str) -> str:
+        requests = self._fetch(lambda client: client.groups.requests(group))
+        return self._pick(
+            "Whose request", [request.user for request in requests], f"Nobody asks to join {group}."
+        )
+
+    def download(self) -> str:
+        """`GROUP/NAME` of a download or share of this peer."""
+
+        names = [f"{row.group}/{row.name}" for row in self._fetch(Client.ps)]
+        return self._pick("Which one", names, "This peer has no downloads and no shares.")
+
+    def _fetch(self, call: Callable[[Client], T]) -> T:
+        """Make a call. Print its error, and go back to the menu."""
+        try:
+            with CommandClient(default_options()) as client:
+                return call(client)
+        except TrimaranError as error:
+            Output().error(error)
+            raise GoBackError from error
+
+    def _pick(self, question: str, names: Sequence[str], empty: str) -> str:
+        return names[self._pick_indexes(question, names, empty)[0]]
+
+    def _pick_indexes(
+        self, question: str, titles: Sequence[str], empty: str, *, several: bool = False
+    ) -> list[int]:
+        """Show a numbered list, and ask for one number or several. Print `empty` and go back if the list is empty."""
+        if not titles:
+            self._console.print(Text(printable(empty), "yellow"))
+            raise GoBackError
+        for number, title in enumerate(titles, 1):
+            self._console.print(Text(f" {number:>3}  {printable(title)}"))
+        while True:
+            answer = self.text(question, "1" if len(titles) == 1 else None)
+            if answer.lower() in ("b", "back", "q"):
+                raise GoBackError
+            numbers = [each.strip() for each in answer.split(",") if each.strip()]
+            are_valid = all(each.isdecimal() and 1 <= int(each) <= len(titles) for each in numbers)
+            if are_valid and (several or len(numbers) == 1):
+                return [int(each) - 1 for each in dict.fromkeys(numbers)]
+            self._console.print(Text(f"Type a number from 1 to {len(titles)}, or b to go back.", "yellow"))

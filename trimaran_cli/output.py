@@ -1,0 +1,161 @@
+"""Printing: answers on stdout; notes and errors on stderr. Every command prints through `Output`.
+
+Owned here: JSON documents, lines, tables, notes and errors. Left to others: live progress (`progress.py`), and the
+text of sizes and times (`trimaran/formatting.py`).
+
+With `--json` stdout carries JSON documents, one a line, and nothing else; an error is one JSON document on stderr.
+Everything printed for people has its control characters escaped, because names come from other users.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+import msgspec
+import orjson
+from rich.cells import cell_len
+
+from trimaran.errors import ErrorDocument, TrimaranError
+from trimaran.formatting import printable
+
+from .common_options import CommonOptions
+
+_WRAPPED_COLUMNS = frozenset({"NAME", "PATH"})  # wrapped over several lines when the terminal is too narrow
+_WRAPPED_WIDTH_MIN = 16
+_UNLIMITED_WIDTH = 4096
+_NUMBER = re.compile(r"\d+(\.\d+)?( ?([KMGT]i)?B(/s)?|%)?")
+_recorded: ContextVar[list[TrimaranError]] = ContextVar("recorded")
+
+
+@dataclass(frozen=True, slots=True)
+class Output:
+    """The way in which one command prints."""
+
+    json: bool = False
+    quiet: bool = False
+
+    @classmethod
+    def of(cls, common: CommonOptions) -> Output:
+        return cls(json=common.json, quiet=common.quiet)
+
+    def answer(self, document: object, for_people: Callable[[], None] | str) -> None:
+        """Print the command's answer: `document` with `--json`, else the line or the function `for_people`."""
+        if self.json:
+            _write(_json_line(document))
+        elif callable(for_people):
+            for_people()
+        else:
+            self.lines(for_people)
+
+    def answer_table(
+        self, document: object, heads: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str
+    ) -> None:
+        """Print an answer that people get as a `table`."""
+        self.answer(document, lambda: self.table(heads, rows, empty=empty))
+
+    def lines(self, *lines: str) -> None:
+        """Print lines of an answer for people."""
+        _write_lines(printable(line) for line in lines)
+
+    def note(self, text: str) -> None:
+        """Print a line on stderr that is not part of the answer. `--quiet` hides it."""
+        if not self.quiet:
+            print(printable(text), file=sys.stderr, flush=True)
+
+    def table(self, heads: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str) -> None:
+        """Print aligned columns, or the note `empty` when there are no rows."""
+        cells = [[printable(str(cell)) for cell in row] for row in rows]
+        if not cells:
+            self.note(empty)
+            return
+        numeric = [all(_NUMBER.fullmatch(row[index]) for row in cells) for index in range(len(heads))]
+        fit = _fitted_lines if sys.stdout.isatty() else _aligned_lines
+        _write_lines(fit(heads, cells, numeric))
+
+    def error(self, error: TrimaranError) -> None:
+        """Print an error on stderr: one JSON document, or a line that says what happened and one that says what to do."""
+        _recorded.get([]).append(error)
+        if self.json:
+            sys.stderr.flush()
+            sys.stderr.buffer.write(_json_line({"error": ErrorDocument.of(error)}))
+            sys.stderr.flush()
+            return
+        has_colour = sys.stderr.isatty() and "NO_COLOR" not in os.environ
+        label = "\x1b[1;31merror:\x1b[0m" if has_colour else "error:"
+        outcome = " It may have taken effect." if error.outcome == "indefinite" else ""
+        hint = f"\n  {printable(error.hint)}" if error.hint else ""
+        details = "".join(f"\n    {printable(line)}" for line in error.details)
+        print(f"{label} {printable(error.message)}{outcome}{details}{hint}", file=sys.stderr, flush=True)
+
+
+@contextmanager
+def recorded_errors() -> Iterator[list[TrimaranError]]:
+    """Collects the errors that are printed inside the `with` block."""
+    errors: list[TrimaranError] = []
+    before = _recorded.set(errors)
+    try:
+        yield errors
+    finally:
+        _recorded.reset(before)
+
+
+def _write_lines(lines: Iterable[str]) -> None:
+    text = "".join(f"{line}\n" for line in lines)
+    _write(text.encode(sys.stdout.encoding or "utf-8", "backslashreplace"))
+
+
+def _write(data: bytes) -> None:
+    sys.stdout.flush()
+    sys.stdout.buffer.write(data)
+    sys.stdout.flush()
+
+
+def _json_line(document: object) -> bytes:
+    """One JSON document, from plain values and msgspec structs."""
+    return orjson.dumps(msgspec.to_builtins(document), option=orjson.OPT_APPEND_NEWLINE)
+
+
+def _aligned_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:
+    """A table of any width, for pipes and files. Rich's table takes seconds for thousands of rows."""
+    widths = [max(map(cell_len, column)) for column in zip(heads, *rows, strict=True)]
+    lines = []
+    for row in (heads, *rows):
+        columns = []
+        for cell, width, is_numeric in zip(row, widths, numeric, strict=True):
+            padding = " " * (width - cell_len(cell))
+            columns.append(padding + cell if is_numeric else cell + padding)
+        lines.append("  ".join(columns).rstrip())
+    return lines
+
+
+def _fitted_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:
+    """A table that fits the terminal: names and paths are wrapped where it is too narrow."""
+    from rich.console import Console  # noqa: PLC0415 - slow to load, and pipes need none of it
+    from rich.table import Table  # noqa: PLC0415
+    from rich.text import Text  # noqa: PLC0415
+
+    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
+    for head, is_numeric in zip(heads, numeric, strict=True):
+        table.add_column(head, justify="right" if is_numeric else "left", no_wrap=True, overflow="ellipsis")
+    for row in rows:
+        table.add_row(*(Text(cell) for cell in row))
+    # Rich ignores a changed width on dumb terminals unless a height is given.
+    console = Console(height=25, highlight=False)
+    terminal_width, console.width = console.width, _UNLIMITED_WIDTH
+    needed_width = max(20, console.measure(table).maximum)
+    console.width = min(terminal_width, needed_width)
+    for column, head, cells in zip(table.columns, heads, zip(*rows, strict=True), strict=True):
+        if needed_width > terminal_width and head in _WRAPPED_COLUMNS:
+            longest = max(map(cell_len, cells))
+            column.width = min(longest, max(_WRAPPED_WIDTH_MIN, longest - (needed_width - terminal_width)))
+            column.no_wrap, column.overflow = False, "fold"
+            console.width = needed_width - longest + column.width
+    with console.capture() as captured:
+        console.print(table)
+    return [line.rstrip() for line in captured.get().splitlines()]
