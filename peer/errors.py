@@ -9,12 +9,22 @@ from __future__ import annotations
 
 import errno
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from cluster.api import problems
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
-from trimaran.errors import Exit, TrimaranError, not_utf8
+from trimaran.errors import (
+    ConflictError,
+    DeniedError,
+    Exit,
+    NoSpaceError,
+    NotFoundError,
+    TrimaranError,
+    not_utf8,
+)
 from trimaran.hints import command_line
 
 _EXIT_BY_CODE: Final = {
@@ -66,6 +76,15 @@ def translate_tracker_error(error: TrackerError) -> TrimaranError:
     return TrimaranError(message, exit_code=exit_code, code=error.code, outcome=error.outcome, hint=hint)
 
 
+@contextmanager
+def translated_errors() -> Iterator[None]:
+    """Raise a `TrimaranError` in place of each error of the trackers' client."""
+    try:
+        yield
+    except TrackerError as error:
+        raise translate_tracker_error(error) from error
+
+
 def _hint(error: TrackerError) -> str:
     if isinstance(error, ApiProblem) and error.code == "rate-limited":
         seconds = error.problem.retry_after_seconds
@@ -106,9 +125,8 @@ def is_unanswered(error: TrackerError) -> bool:
 
 
 def not_signed_in(hint: str | None = None) -> TrimaranError:
-    return TrimaranError(
+    return DeniedError(
         "Nobody is signed in on this peer.",
-        exit_code=Exit.DENIED,
         code="unauthenticated",
         hint=hint
         or f"Make an account with `{command_line('register', 'USER')}`, or sign in: {command_line('login', 'USER')}",
@@ -116,10 +134,9 @@ def not_signed_in(hint: str | None = None) -> TrimaranError:
 
 
 def in_quarantine(group: str, peer_id: str) -> TrimaranError:
-    return TrimaranError(
+    return DeniedError(
         f"This peer is in quarantine in {group}: several members reported that it sent wrong pieces. It gets and "
         "gives nothing there.",
-        exit_code=Exit.DENIED,
         code="quarantined",
         hint="What was fetched is kept. Check this machine's disk and memory, then ask an admin of the group: "
         f"{command_line('group quarantine', group, lift=peer_id)}",
@@ -145,45 +162,37 @@ def translate_system_error(error: OSError) -> TrimaranError | None:
     """Return the error that a command shows for an error of the operating system; None if the error is unexpected."""
     where = f" ({error.filename})" if error.filename else ""
     if is_disk_full(error):
-        return TrimaranError(
+        return NoSpaceError(
             f"There is no space left on the disk{where}.",
-            exit_code=Exit.NO_SPACE,
             code="no-space",
             hint="Make room, then run the same command again: what is complete is kept.",
         )
     match error.errno:
         case errno.ENOENT | errno.ENOTDIR:
-            return TrimaranError(
-                f"There is no such file or folder{where}.",
-                exit_code=Exit.NOT_FOUND,
-                code="no-such-path",
-                hint="Check the path.",
+            return NotFoundError(
+                f"There is no such file or folder{where}.", code="no-such-path", hint="Check the path."
             )
         case errno.EACCES | errno.EPERM | errno.EROFS:
-            return TrimaranError(
+            return DeniedError(
                 f"The system does not allow that{where}: {error.strerror}.",
-                exit_code=Exit.DENIED,
                 code="no-permission",
                 hint="Check who owns the file or folder.",
             )
         case errno.EFBIG:
-            return TrimaranError(
+            return DeniedError(
                 f"The file is too large for its file system, or for a limit of this user{where}.",
-                exit_code=Exit.DENIED,
                 code="file-too-large",
                 hint="Choose a folder on another disk. FAT takes files of less than 4 GiB.",
             )
         case errno.EADDRINUSE | errno.EADDRNOTAVAIL:
-            return TrimaranError(
+            return ConflictError(
                 f"The address cannot be listened on: {error.strerror}.",
-                exit_code=Exit.CONFLICT,
                 code="address-in-use",
                 hint="Choose another port, or stop what uses this one.",
             )
         case errno.EMFILE | errno.ENFILE:
             return TrimaranError(
                 "Too many files are open.",
-                exit_code=Exit.UNEXPECTED,
                 code="too-many-open-files",
                 hint="Raise the limit (ulimit -n 4096) and run the same command again.",
             )

@@ -11,7 +11,7 @@ from typing import Final
 
 from pathspec import GitIgnoreSpec
 
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import TrimaranError, UsageError
 
 PATTERNS_MAX: Final = 1_000
 PATTERN_CHARS_MAX: Final = 1_024
@@ -95,9 +95,4 @@ class Patterns:
 
 
 def _bad_pattern(message: str) -> TrimaranError:
-    return TrimaranError(
-        message,
-        exit_code=Exit.USAGE,
-        code="usage",
-        hint="Write patterns as in a .gitignore file, like '*.tmp'.",
-    )
+    return UsageError(message, code="usage", hint="Write patterns as in a .gitignore file, like '*.tmp'.")

@@ -11,7 +11,7 @@ epoch. `actor` is the user who sent the request; the rule checks that user's per
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import TYPE_CHECKING, Literal, Union
 
 import msgspec
 
@@ -493,60 +493,10 @@ class RaiseLevel(Command, frozen=True, tag="level.raise"):
     level: int
 
 
-AnyCommand = (
-    RegisterUser
-    | ChangePassword
-    | RevokeSession
-    | DisableUser
-    | EnableUser
-    | DeleteUser
-    | SetPolicy
-    | SetQuota
-    | CreateInvitation
-    | CreateGroup
-    | DeleteGroup
-    | RequestJoin
-    | WithdrawRequest
-    | AcceptRequest
-    | RejectRequest
-    | RejectAllRequests
-    | LeaveGroup
-    | KickMember
-    | PromoteMember
-    | DemoteMember
-    | TransferGroup
-    | AssignGroup
-    | SetFallback
-    | CreateGroupLink
-    | RevokeGroupLinks
-    | AllowGuestLinks
-    | EnterGroup
-    | RegisterByLink
-    | PublishFile
-    | RemoveFile
-    | PutPeer
-    | RemovePeer
-    | AnnouncePeers
-    | RenewPeers
-    | ExpirePeers
-    | ReportPeer
-    | LiftQuarantine
-    | PutSigningKey
-    | RetireSigningKey
-    | Prune
-    | CreateNodeInvite
-    | UseNodeInvite
-    | EndNodeInvites
-    | EndLinksAndInvitations
-    | ForgetNode
-    | ClaimTracker
-    | PutOperator
-    | RevokeOperator
-    | RecordAct
-    | EndAct
-    | NoteCa
-    | RaiseLevel
-)
+if TYPE_CHECKING:
+    AnyCommand = Command
+else:  # msgspec decodes a union by the tags of its members
+    AnyCommand = Union[*Command.__subclasses__()]
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):

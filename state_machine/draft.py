@@ -1,7 +1,7 @@
 """The draft of the next revision: a rule reports its changes and its refusal through it.
 
-`machine.py` gives a new `Draft` to the rule of each command. The rule first checks everything and returns
-`draft.refuse(...)` at the first fault. Then it changes the state, calling `emit` or `touch`, and returns the
+`machine.py` gives a new `Draft` to the rule of each command. The rule first checks everything and raises
+`draft.refusal(...)` at the first fault. Then it changes the state, calling `emit` or `touch`, and returns the
 value of the answer. So a refused command changes nothing.
 """
 
@@ -12,6 +12,13 @@ from typing import Any
 from .events import Event
 from .outcomes import Code, Refused
 from .state.state import State
+
+
+class RefusalError(Exception):
+    """Ends a rule. `refused` is the outcome of its command."""
+
+    def __init__(self, refused: Refused) -> None:
+        self.refused = refused
 
 
 class Draft:
@@ -34,11 +41,11 @@ class Draft:
         self.changed = True
         self.events.append(Event(type_, path, value, former_members))
 
-    def refuse(self, code: Code, message: str, field: str = "", hint: str = "") -> Refused:
+    def refusal(self, code: Code, message: str, field: str = "", hint: str = "") -> RefusalError:
         """Return the refusal of the command.
 
         Refusals are remembered for repeated requests and so are part of the state: nodes of different versions
         stay equal only while they word them equally.
         """
         assert not self.changed, "a rule checks everything before it changes anything"
-        return Refused(code, message, field, hint, self.revision - 1)
+        return RefusalError(Refused(code, message, field, hint, self.revision - 1))

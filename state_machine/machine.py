@@ -12,88 +12,31 @@ rule means that the state is corrupt. Both stop the node.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from importlib import import_module
+from inspect import isfunction, signature
+from pkgutil import walk_packages
+from typing import Any, Final, get_type_hints
 
-from . import codec, limits
+from . import codec, limits, rules
 from . import commands as c
-from .draft import Draft
+from .draft import Draft, RefusalError
 from .events import Change
 from .levels import LEVEL
 from .names import uuid7_ms
 from .outcomes import Applied, Code, Outcome, Refused
-from .rules import (
-    announcements,
-    files,
-    group_links,
-    node_invites,
-    operators,
-    peer_reports,
-    peers,
-    signing_keys,
-    tracker_owners,
-    upkeep,
-    users,
-)
-from .rules.groups import join_requests, members, settings
 from .state.answered_requests import HASH_BYTES, request_key
 from .state.comparison import StateComparison
-from .state.snapshot import SnapshotLoader, StateSnapshot, digest
+from .state.snapshot import SnapshotLoader, StateSnapshot
 from .state.state import State
 
 RULES: Final[dict[type[c.Command], Callable[[State, Any, Draft], Any]]] = {
-    c.RegisterUser: users.register_user,
-    c.ChangePassword: users.change_password,
-    c.RevokeSession: users.revoke_session,
-    c.DisableUser: users.disable_user,
-    c.EnableUser: users.enable_user,
-    c.DeleteUser: users.delete_user,
-    c.SetPolicy: users.set_policy,
-    c.SetQuota: users.set_quota,
-    c.CreateInvitation: users.create_invitation,
-    c.CreateGroup: members.create_group,
-    c.DeleteGroup: members.delete_group,
-    c.RequestJoin: join_requests.request_join,
-    c.WithdrawRequest: join_requests.withdraw_request,
-    c.AcceptRequest: join_requests.accept_request,
-    c.RejectRequest: join_requests.reject_request,
-    c.RejectAllRequests: join_requests.reject_all_requests,
-    c.LeaveGroup: members.leave_group,
-    c.KickMember: members.kick_member,
-    c.PromoteMember: members.promote_member,
-    c.DemoteMember: members.demote_member,
-    c.TransferGroup: members.transfer_group,
-    c.AssignGroup: members.assign_group,
-    c.SetFallback: settings.set_fallback,
-    c.AllowGuestLinks: settings.allow_guest_links,
-    c.CreateGroupLink: group_links.create_group_link,
-    c.RevokeGroupLinks: group_links.revoke_group_links,
-    c.EndLinksAndInvitations: group_links.end_links_and_invitations,
-    c.EnterGroup: group_links.enter_group,
-    c.RegisterByLink: group_links.register_by_link,
-    c.PublishFile: files.publish_file,
-    c.RemoveFile: files.remove_file,
-    c.PutPeer: peers.put_peer,
-    c.RemovePeer: peers.remove_peer,
-    c.AnnouncePeers: announcements.announce_peers,
-    c.RenewPeers: peers.renew_peers,
-    c.ExpirePeers: peers.expire_peers,
-    c.ReportPeer: peer_reports.report_peer,
-    c.LiftQuarantine: peer_reports.lift_quarantine,
-    c.PutSigningKey: signing_keys.put_signing_key,
-    c.RetireSigningKey: signing_keys.retire_signing_key,
-    c.Prune: upkeep.prune,
-    c.CreateNodeInvite: node_invites.create_node_invite,
-    c.UseNodeInvite: node_invites.use_node_invite,
-    c.EndNodeInvites: node_invites.end_node_invites,
-    c.ForgetNode: node_invites.forget_node,
-    c.ClaimTracker: tracker_owners.claim_tracker,
-    c.PutOperator: operators.put_operator,
-    c.RevokeOperator: operators.revoke_operator,
-    c.RecordAct: operators.record_act,
-    c.EndAct: operators.end_act,
-    c.NoteCa: upkeep.note_ca,
-    c.RaiseLevel: upkeep.raise_level,
+    get_type_hints(function)["command"]: function
+    for found in walk_packages(rules.__path__, f"{rules.__name__}.")
+    for name, function in vars(import_module(found.name)).items()
+    if isfunction(function) and not name.startswith("_")
+    if list(signature(function).parameters) == ["state", "command", "draft"]
 }
+"""The rule of each command: the public function `(state, command, draft)` in `rules/` that takes its type."""
 
 _FREED_ROWS_MAX: Final = 500  # of a replaced state, with each call of `apply`
 
@@ -152,10 +95,6 @@ class StateMachine:
         """Return a loader that replaces the state once it has a whole snapshot."""
         return SnapshotLoader(self._restore)
 
-    def digest(self) -> bytes:
-        """Return a SHA-256 of the whole state, the same on every node. Slow; for tests."""
-        return digest(self.state)
-
     def _restore(self, state: State) -> None:
         self._replaced.append(self.state.free(_FREED_ROWS_MAX))
         self.state = state
@@ -165,73 +104,45 @@ class StateMachine:
 
     def _apply(self, data: bytes) -> Outcome:
         entry = codec.decode(data)
-        revision = self.state.revision
         if isinstance(entry, Refused):
-            return Refused(entry.code, entry.message, entry.field, entry.hint, revision)
-        if not entry.request_id:
-            return self._execute(entry.command)
+            return Refused(entry.code, entry.message, entry.field, entry.hint, self.state.revision)
+        return self._execute_once(entry) if entry.request_id else self._execute(entry.command)
 
-        minted_ms = uuid7_ms(entry.request_id)
-        refused = self._check_request_form(entry, minted_ms)
-        if refused is not None:
-            return refused
-        assert minted_ms is not None
+    def _execute_once(self, entry: c.Entry) -> Outcome:
+        """Execute a user's command, or give the answer that the same request has got before."""
+        revision = self.state.revision
+        field, minted_ms = "Idempotency-Key", uuid7_ms(entry.request_id)
+        # Refusals of the request id itself are not remembered: nothing was executed.
+        if minted_ms is None:
+            message = "a request id is a UUIDv7 in its canonical form"
+            return Refused(Code.INVALID, message, field, revision=revision)
+        if len(entry.request_hash) != HASH_BYTES or len(entry.caller) > limits.USER_NAME_CHARS_MAX:
+            message = "a request id needs its caller and the hash of its request"
+            return Refused(Code.INVALID, message, field, revision=revision)
         requests = self.state.requests
         key = request_key(entry.caller, entry.request_id)
         answered = requests.find(key)
         if answered is not None:
             return answered.replay(entry.request_hash, revision)
-        refused = self._check_request_time(entry, minted_ms)
-        if refused is not None:
-            return refused
+        at_ms = getattr(entry.command, "at_ms", None)
+        if at_ms is not None and minted_ms > at_ms + limits.REQUEST_ID_AHEAD_MS_MAX:
+            hint = "Set this machine's clock, then try again with a new request id."
+            return Refused(Code.INVALID, "the request id was made in the future", field, hint, revision)
+        if requests.is_too_old(entry.caller, minted_ms):
+            message = "the answer to this request is no longer kept"
+            hint = "See whether it took effect. If not, try again with a new request id."
+            return Refused(Code.REQUEST_TOO_OLD, message, field, hint, revision)
         outcome = self._execute(entry.command)
         requests.remember(key, entry.request_hash, outcome)
         return outcome
 
-    # Refusals of the request id itself are not remembered: nothing was executed.
-
-    def _check_request_form(self, entry: c.Entry, minted_ms: int | None) -> Refused | None:
-        field, revision = "Idempotency-Key", self.state.revision
-        if minted_ms is None:
-            return Refused(
-                Code.INVALID, "a request id is a UUIDv7 in its canonical form", field, revision=revision
-            )
-        if len(entry.request_hash) != HASH_BYTES or len(entry.caller) > limits.USER_NAME_CHARS_MAX:
-            return Refused(
-                Code.INVALID,
-                "a request id needs its caller and the hash of its request",
-                field,
-                revision=revision,
-            )
-        return None
-
-    def _check_request_time(self, entry: c.Entry, minted_ms: int) -> Refused | None:
-        field, revision = "Idempotency-Key", self.state.revision
-        at_ms = getattr(entry.command, "at_ms", None)
-        if at_ms is not None and minted_ms > at_ms + limits.REQUEST_ID_AHEAD_MS_MAX:
-            return Refused(
-                Code.INVALID,
-                "the request id was made in the future",
-                field,
-                "Set this machine's clock, then try again with a new request id.",
-                revision,
-            )
-        if self.state.requests.is_too_old(entry.caller, minted_ms):
-            return Refused(
-                Code.REQUEST_TOO_OLD,
-                "the answer to this request is no longer kept",
-                field,
-                "See whether it took effect. If not, try again with a new request id.",
-                revision,
-            )
-        return None
-
     def _execute(self, command: c.Command) -> Outcome:
         state, on_change = self.state, self._on_change
         draft = Draft(state, has_subscriber=on_change is not None)
-        value = RULES[type(command)](state, command, draft)
-        if type(value) is Refused:
-            return value
+        try:
+            value = RULES[type(command)](state, command, draft)
+        except RefusalError as error:
+            return error.refused
         if draft.changed:
             state.revision = draft.revision
             if on_change is not None:

@@ -35,14 +35,14 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     """
     state.revision += REVISIONS_AHEAD
     state.level = LEVEL  # the only node runs this build
-    state.drop_node_invites(lambda _key, _invite: True)  # they may have been used or revoked since
+    state.node_invites.drop_where(lambda _key, _invite: True)  # they may have been used or revoked since
     state.drop_invitations()  # likewise
     first_epoch = state.revision - state.revision % REVISIONS_AHEAD  # higher than that of any old token
     for group, _ in list(state.groups.items()):
         for user, member in list(state.members.rows(group).items()):
             state.members.put(group, user, replace(member, epoch=member.epoch + REVISIONS_AHEAD))
         state.revocations.put(group, revocation_key("", ""), Revocation("", "", first_epoch, tokens_end_ms))
-    for ca_key, _ in list(state.new_cas.items()):
-        state.new_cas.drop(ca_key)  # the first node's CA counts, even if it is an older or another one
+    # The first node's CA counts, even if it is an older or another one.
+    state.new_cas.drop_where(lambda _key, _noted_ms: True)
     for key_id, key in list(state.signing_keys.items()):
         state.signing_keys.put(key_id, replace(key, node_id=node_id))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import heapq
 import hmac
-from collections.abc import Iterable, Iterator
 from typing import Literal
 
 import msgspec
@@ -17,14 +16,13 @@ import msgspec
 from .commands import Announcement
 from .outcomes import AnnounceValue
 from .rules.announcements import plan_announcement
-from .rules.operators import is_listed
+from .rules.files import FileInfo, file_info
 from .state.rows import (
-    File,
-    Group,
     GroupLink,
     Holding,
     JoinRequest,
     LogEntry,
+    Member,
     Operator,
     OperatorAct,
     Revocation,
@@ -34,12 +32,7 @@ from .state.rows import (
     swarm_key,
 )
 from .state.state import State
-
-
-class Membership(msgspec.Struct, frozen=True):
-    role: Role
-    epoch: int  # revision at which the membership began
-    since_ms: int
+from .timestamps import rfc3339
 
 
 class GroupInfo(msgspec.Struct, frozen=True):
@@ -48,44 +41,6 @@ class GroupInfo(msgspec.Struct, frozen=True):
     members: int
     role: Role | None  # the caller's
     requested: bool  # the caller has asked to join
-
-
-class MemberInfo(msgspec.Struct, frozen=True):
-    user: str
-    role: Role
-    since_ms: int
-    epoch: int
-
-
-class RequestInfo(msgspec.Struct, frozen=True):
-    user: str
-    requested_ms: int
-
-
-class GroupLinkInfo(msgspec.Struct, frozen=True):
-    link_id: str
-    made_by: str
-    made_ms: int
-    expires_ms: int
-    uses_left: int
-    ask: bool
-    used: int
-
-
-class FileInfo(msgspec.Struct, frozen=True):
-    group: str
-    name: str
-    kind: Literal["file", "folder"]
-    size_bytes: int
-    pieces: int
-    piece_bytes: int
-    algorithm: Literal["sha256", "blake3"]
-    manifest_id: str
-    seeders: int
-    leechers: int
-    shared_by: str
-    shared_ms: int
-    file_id: int  # see `FileView`
 
 
 class SwarmPeerInfo(msgspec.Struct, frozen=True):
@@ -106,21 +61,6 @@ class PeerInfo(msgspec.Struct, frozen=True):
     whole: bool  # has a lease, and has announced everything since the lease began
     bound_ms: int
     session_id: str  # "" if it is not known
-
-
-class RevocationInfo(msgspec.Struct, frozen=True):
-    group: str
-    user: str
-    manifest_id: str
-    epoch: int
-    expires_ms: int
-
-
-class SigningKeyInfo(msgspec.Struct, frozen=True):
-    key_id: str
-    node_id: str
-    public_key: bytes
-    valid_until_ms: int | None
 
 
 # --- users --------------------------------------------------------------------------------------
@@ -144,8 +84,8 @@ def is_disabled(state: State, user: str) -> bool:
 
 class UserInfo(msgspec.Struct, frozen=True):
     user: str
-    registered_ms: int
-    is_disabled: bool
+    registered_at: str
+    disabled: bool
     groups: dict[str, Role]  # the user's role by group
     peers: dict[str, bool]  # by peer id: whether the peer runs
 
@@ -160,7 +100,7 @@ def show_user(state: State, user: str) -> UserInfo | None:
         if (member := state.members.get(group, user)) is not None
     }
     peers = {peer_id: peer_id in state.leases for peer_id in sorted(state.peers_by_user.get(user, ()))}
-    return UserInfo(user, row.registered_ms, row.is_disabled, roles, peers)
+    return UserInfo(user, rfc3339(row.registered_ms), row.is_disabled, roles, peers)
 
 
 def list_users(state: State, *, after: str, count_max: int) -> list[UserInfo]:
@@ -188,10 +128,9 @@ def is_session_valid(state: State, user: str, session_id: str, session_epoch: in
 # --- groups -------------------------------------------------------------------------------------
 
 
-def membership(state: State, group: str, user: str) -> Membership | None:
+def membership(state: State, group: str, user: str) -> Member | None:
     """Return None when the user is not a member, or the group does not exist."""
-    row = state.members.get(group, user)
-    return None if row is None else Membership(row.role, row.epoch, row.since_ms)
+    return state.members.get(group, user)
 
 
 def token_epoch(state: State, group: str, user: str) -> int:
@@ -218,7 +157,12 @@ def _group_infos(state: State, names: list[str], caller: str) -> list[GroupInfo]
 
 def show_group(state: State, group: str, caller: str) -> GroupInfo | None:
     row = state.groups.get(group)
-    return None if row is None else _group_info(state, group, row, caller)
+    if row is None:
+        return None
+    members = state.members.rows(group)
+    own = members.get(caller)
+    requested = own is None and state.join_requests.get(group, caller) is not None
+    return GroupInfo(group, row.owner, len(members), None if own is None else own.role, requested)
 
 
 def allows_guest_links(state: State, group: str) -> bool:
@@ -250,51 +194,21 @@ def group_id(state: State, group: str) -> int:
     return 0 if row is None else row.group_id
 
 
-def _group_info(state: State, name: str, row: Group, caller: str) -> GroupInfo:
-    members = state.members.rows(name)
-    own = members.get(caller)
-    requested = own is None and state.join_requests.get(name, caller) is not None
-    return GroupInfo(name, row.owner, len(members), None if own is None else own.role, requested)
-
-
-def list_members(state: State, group: str) -> list[MemberInfo]:
+def list_members(state: State, group: str) -> dict[str, Member]:
     """Return the owner, the admins, then the other members. Within a role, the longest in that role come first."""
     rows, roles = state.members.rows(group), ("owner", "admin", "member")
-    users = sorted(rows, key=lambda user: (roles.index(rows[user].role), rows[user].role_epoch))
-    return [MemberInfo(user, rows[user].role, rows[user].since_ms, rows[user].epoch) for user in users]
+    return dict(sorted(rows.items(), key=lambda item: (roles.index(item[1].role), item[1].role_epoch)))
 
 
-def _revision_of(item: tuple[str, JoinRequest | GroupLink]) -> int:
-    _, row = item
-    return row.revision
+def list_join_requests(state: State, group: str) -> dict[str, JoinRequest]:
+    """Return the open requests to join by user, the oldest first."""
+    return dict(sorted(state.join_requests.rows(group).items(), key=lambda item: item[1].revision))
 
 
-def list_join_requests(state: State, group: str) -> list[RequestInfo]:
-    """Return the open requests to join, the oldest first."""
-    rows = sorted(state.join_requests.rows(group).items(), key=_revision_of)
-    return [RequestInfo(user, row.requested_ms) for user, row in rows]
-
-
-def join_request(state: State, group: str, user: str) -> RequestInfo | None:
-    row = state.join_requests.get(group, user)
-    return None if row is None else RequestInfo(user, row.requested_ms)
-
-
-def list_group_links(state: State, group: str) -> list[GroupLinkInfo]:
-    """Return the links with which people can still enter the group, the oldest first."""
-    rows = sorted(state.group_links.rows(group).items(), key=_revision_of)
-    return [
-        GroupLinkInfo(
-            group_link_id(secret_hash),
-            row.made_by,
-            row.made_ms,
-            row.expires_ms,
-            row.uses_left,
-            row.ask,
-            row.used,
-        )
-        for secret_hash, row in rows
-    ]
+def list_group_links(state: State, group: str) -> list[tuple[str, GroupLink]]:
+    """Return the links with which people can still enter the group, with their ids, the oldest first."""
+    rows = sorted(state.group_links.rows(group).items(), key=lambda item: item[1].revision)
+    return [(group_link_id(secret_hash), link) for secret_hash, link in rows]
 
 
 def group_log(state: State, group: str) -> tuple[LogEntry, ...]:
@@ -308,46 +222,20 @@ def group_log(state: State, group: str) -> tuple[LogEntry, ...]:
 
 def list_files(state: State, group: str) -> list[FileInfo]:
     """Return all files of the group by name."""
-    return [_file_info(state, group, name, row) for name, row in sorted(state.files.rows(group).items())]
+    return [file_info(state, group, name, row) for name, row in sorted(state.files.rows(group).items())]
 
 
 def show_file(state: State, group: str, name: str) -> FileInfo | None:
     row = state.files.get(group, name)
-    return None if row is None else _file_info(state, group, name, row)
+    return None if row is None else file_info(state, group, name, row)
 
 
-def _file_info(state: State, group: str, name: str, row: File) -> FileInfo:
-    count = state.swarm_count(swarm_key(group, name, row.manifest_id))
-    return FileInfo(
-        group,
-        name,
-        row.kind,
-        row.size_bytes,
-        row.pieces,
-        row.piece_bytes,
-        row.algorithm,
-        row.manifest_id,
-        count.seeders,
-        count.leechers,
-        row.shared_by,
-        row.shared_ms,
-        row.first_revision or 0,
-    )
-
-
-def swarm_peers(
-    state: State, group: str, name: str, manifest_id: str | None = None
-) -> list[SwarmPeerInfo] | None:
+def swarm_peers(state: State, group: str, name: str, manifest_id: str) -> list[SwarmPeerInfo] | None:
     """Return the peers of one version of a file by id; None when there is no such version.
 
-    Without `manifest_id`, the current version. Peers that were reported unreachable are left out.
+    Peers that were reported unreachable are left out.
     """
-    if not manifest_id:
-        file = state.files.get(group, name)
-        if file is None:
-            return None
-        manifest_id = file.manifest_id
-    elif state.piece_count(group, name, manifest_id) is None:
+    if state.piece_count(group, name, manifest_id) is None:
         return None
     quarantined = state.quarantines.rows(group)
     return [
@@ -400,11 +288,6 @@ def peers_of(state: State, user: str) -> list[PeerInfo]:
     return sorted(infos, key=lambda info: (-info.bound_ms, info.peer_id))
 
 
-def leases_in_batches(state: State) -> Iterator[Iterable[tuple[str, int]]]:
-    """Yield all leases in batches of (peer id, renewal counter). The state may change between two batches."""
-    return state.leases.items_by_shard()
-
-
 def preview_announcement(state: State, announcement: Announcement) -> tuple[AnnounceValue, bool]:
     """Return the answer that the announcement would get, and whether it would change the state."""
     value, plan = plan_announcement(state, announcement)
@@ -414,32 +297,18 @@ def preview_announcement(state: State, announcement: Announcement) -> tuple[Anno
 # --- tokens -------------------------------------------------------------------------------------
 
 
-def signing_keys(state: State) -> list[SigningKeyInfo]:
-    return [_signing_key(key_id, row) for key_id, row in sorted(state.signing_keys.items())]
+def signing_keys(state: State) -> dict[str, SigningKey]:
+    """Return the keys of all nodes, in the order of their ids."""
+    return dict(sorted(state.signing_keys.items()))
 
 
-def _signing_key(key_id: str, row: SigningKey) -> SigningKeyInfo:
-    return SigningKeyInfo(key_id, row.node_id, row.public_key, row.valid_until_ms)
-
-
-def revocations(state: State, group: str) -> list[RevocationInfo]:
+def revocations(state: State, group: str) -> list[Revocation]:
     """Return the revocations of a group, which may have been deleted."""
-
-    def order(row: Revocation) -> tuple[int, str, str]:
-        return row.epoch, row.user, row.manifest_id
-
-    return [
-        RevocationInfo(group, row.user, row.manifest_id, row.epoch, row.expires_ms)
-        for row in sorted(state.revocations.rows(group).values(), key=order)
-    ]
+    rows = state.revocations.rows(group).values()
+    return sorted(rows, key=lambda row: (row.epoch, row.user, row.manifest_id))
 
 
 # --- operators ----------------------------------------------------------------------------------
-
-
-def is_operator(state: State, key: str) -> bool:
-    """Whether the key of a certificate that the CA signed is that of an operator."""
-    return is_listed(state, key)
 
 
 def operators(state: State) -> list[tuple[str, Operator]]:

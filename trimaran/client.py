@@ -16,12 +16,13 @@ from trimaran import reports as r
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection
 from trimaran.errors import TrimaranError as TrimaranError
+from trimaran.errors import usage_error
 from trimaran.settings import default_options
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 from trimaran.verbs.account import Account, Peers
 from trimaran.verbs.files import Downloads, Files, GuestLinks
 from trimaran.verbs.groups import GroupLinks, Groups
-from trimaran.verbs.verb import AnyPath, Runs, Subject, verb
+from trimaran.verbs.verb import AnyPath, Asks, Runs, Subject, verb
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -65,7 +66,7 @@ class Client(Subject):
 
     # --- files ----------------------------------------------------------------------------------
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True, repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def share(
         self,
         path: AnyPath,
@@ -82,8 +83,8 @@ class Client(Subject):
     ) -> r.ShareReport:
         """Share a file or a folder with a group, which may be left out if you are in only one.
 
-        Files that match a pattern of `exclude` (as in `.gitignore`) are left out. Files that look secret are refused,
-        unless `takes_secrets`. With `watch`, the peer shares the folder again when it has changed. With `replace`, it is
+        Files that match a pattern of `exclude` (as in `.gitignore`) are left out. A folder with files that look secret
+        is refused, unless `takes_secrets`; with False, so is a single such file. With `watch`, the peer shares the folder again when it has changed. With `replace`, it is
         the new version of its name, and keeps the choices of the earlier one: None leaves a choice as it is.
 
         A group that does not exist is created. Without `creates_group` that is refused (`new-group`), unless it is your
@@ -118,7 +119,9 @@ class Client(Subject):
             down_bytes_per_second=down_bytes_per_second,
             umask=own_umask(),
         )
-        if source_of(shared) is Source.FILE_LINK:
+        if (source := source_of(shared := str(shared))) is Source.TORRENT:
+            raise usage_error("That is a magnet link or a torrent file.", "Download it with `get_torrent`.")
+        if source is Source.FILE_LINK:
             return self.receive(
                 shared, to, choices, meeting=meeting, on_progress=on_progress, on_note=on_note
             )
@@ -148,7 +151,7 @@ class Client(Subject):
     ) -> r.GetReport:
         """`get` from a group whose trackers are lost."""
 
-    @verb(repeatable=True, each_cluster=True)
+    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def ps(self) -> list[r.PsRow]:
         """List the downloads and shares of this peer."""
 
@@ -175,7 +178,7 @@ class Client(Subject):
     def unfollow(self, group: str) -> None:
         """Stop following a group. The files stay."""
 
-    @verb(repeatable=True, each_cluster=True)
+    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def followed(self) -> list[r.FollowReport]:
         """List the followed groups, and which files are held back."""
 
@@ -296,12 +299,8 @@ class Client(Subject):
     def open_page(self) -> str:
         """Return the address of this peer's page. It lets one browser of this machine in, once."""
 
-    @verb(repeatable=True)
-    def _stay(self) -> None:
-        """Tell a peer that a client has started to run until `stop`."""
-
     @verb(runs=Runs.APART)
-    def _serve(self, stands_for_peer_run: bool) -> None:
+    def _serve(self, is_lasting: bool) -> None:
         """Be the peer of the home until Ctrl-C, for a command that has shared something while none ran."""
 
 
@@ -321,7 +320,10 @@ def connect(
     environment (`TRIMARAN_HOME`, `TRIMARAN_TRACKERS`, `TRIMARAN_CA`), and then from the home's settings.
     """
     urls = trackers if isinstance(trackers, str) else ",".join(trackers or ())
-    options = default_options(home=os.fspath(home or ""), trackers=urls, ca=os.fspath(ca or ""))
+    try:
+        options = default_options(home=os.fspath(home or ""), trackers=urls, ca=os.fspath(ca or ""))
+    except (RuntimeError, ValueError) as error:  # such as ~nobody
+        raise usage_error(f"That is no path of a home or a CA: {error}") from None
     return Client(Clusters(Connection(options)))
 
 

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import unicodedata
 from contextlib import suppress
-from typing import Any, Final
+from types import NoneType
+from typing import Any, get_args
 
 from trimaran.connection import Connection
 from trimaran.errors import NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import home_of_group, other_homes
-from trimaran.settings import options_of_home, uses_cluster_of_home
+from trimaran.settings import options_of_home
 from trimaran.verbs.groups import Groups
-from trimaran.verbs.verb import Verb
-
-_GIVE_ACCESS: Final = frozenset({"client.share", "group_links.create"})
+from trimaran.verbs.verb import Asks, Verb
 
 
 class Clusters:
@@ -27,9 +26,11 @@ class Clusters:
 
     def others(self) -> list[Connection]:
         """The connections to the further clusters. None of them counts if an option names the trackers."""
-        homes = other_homes(self.first.options.home_folder) if self._has_others else []
-        if not homes or not uses_cluster_of_home(self.first.options):
-            return []
+        homes = (
+            other_homes(self.first.options.home_folder)
+            if self._has_others and self.first.follows_home
+            else []
+        )
         return [self._others.setdefault(home, self.first.to(options_of_home(home))) for home in homes]
 
     def of_group(self, group: str | None) -> Connection:
@@ -43,30 +44,43 @@ class Clusters:
             connection.close()
 
     def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
-        if verb.is_for_each_cluster:
+        if verb.asks is Asks.EACH_CLUSTER:
             return [row for each in (self.first, *self.others()) for row in each.call(verb, arguments)]
-        if verb.name == "guest_links.end":  # a guest link does not name its group
+        if verb.asks is Asks.ANY_CLUSTER:
             for other in self.others():
                 with suppress(NotFoundError):
                     return other.call(verb, arguments)
-        if "group" in arguments and arguments["group"] is None:
+        if arguments.get("group", "") is None and NoneType in get_args(verb.types["group"]):
             arguments = arguments | {"group": self.only_group()}
         named = arguments.get("group") or arguments.get("shared")
         connection = self.of_group(named.partition("/")[0]) if isinstance(named, str) else self.first
-        if connection is not self.first and verb.name in _GIVE_ACCESS:
+        if connection is not self.first and verb.asks is Asks.UNAMBIGUOUS_GROUP:
             self._refuse_if_ambiguous(arguments["group"], connection)
         return connection.call(verb, arguments)
 
     def only_group(self) -> str:
         """Return the user's only group. Raises TrimaranError if there are none or several."""
-        names = [group.name for group in Groups(self).list(own=True) if group.role]
+        found = [
+            (group.name, each)
+            for each in (self.first, *self.others())
+            for group in Groups(each).list(own=True)
+            if group.role
+        ]
+        names = [name for name, _ in found]
         if len(names) != 1:
             raise usage_error(
                 f"You are in several groups: {', '.join(names)}." if names else "You are in no group yet.",
                 f"Name one. To share with a new one: {command_line('share', 'PATH', group='GROUP')}",
                 code="group-needed",
             )
-        return names[0]
+        ((name, connection),) = found
+        if self.of_group(name) is not connection:
+            raise usage_error(
+                f"Your only group, {name}, is in another cluster than that name leads to. Nothing was done.",
+                f"Add: {shell_line('--home', connection.options.home_folder)}",
+                code="group-needed",
+            )
+        return name
 
     def _refuse_if_ambiguous(self, group: str, other: Connection) -> None:
         """On another machine, the user may have entered a group of the same name. Files must not go to the wrong people."""

@@ -15,7 +15,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from trimaran.errors import Exit, TrimaranError, interrupted
+from trimaran.errors import ConflictError, Exit, TrimaranError, UnfinishedError, interrupted
 from trimaran.home import CONTROL_SOCKET
 from trimaran.ownership import is_trusted
 from trimaran.processes import helper_process, start_peer
@@ -27,105 +27,131 @@ from trimaran.protocol import (
     Call,
     Event,
     Failure,
+    Lifetime,
     Result,
     build,
     encode_message,
     other_version,
     short_path,
 )
-from trimaran.settings import HomeOptions
+from trimaran.settings import HomeOptions, is_cluster_of_home, options_of_home, uses_cluster_of_home
 from trimaran.verbs.verb import Runs, Verb
 
-IN_USE_SECONDS_MAX: Final = 15.0  # how long a call waits for a process that is starting or ending
+REPEAT_SECONDS_MAX: Final = 30.0  # how long a call waits for a process that is starting or ending
+_REPEATED_CODES: Final = frozenset({"home-in-use", "not-accepted", "command-ended"})
+HELLO_SECONDS_MAX: Final = 10.0
 RETRY_SECONDS: Final = 0.05
 CANCEL_SECONDS_MAX: Final = 15.0  # how long a cancelled call may take to save its work
 _ANSWERS: Final = msgspec.msgpack.Decoder(Accepted | Event | Result | Failure)
-
-
-class _RepeatError(Exception):
-    """The process ended before it answered, and the call may be sent again."""
 
 
 class Connection:
     """Calls the peer of a home, and starts one if none runs."""
 
     def __init__(self, options: HomeOptions) -> None:
-        self.options = options
+        self._options = options
+        # Then the home's settings count as they are at each call: `join` and `start` change them.
+        self.follows_home = uses_cluster_of_home(options)
         self._calls: dict[socket.socket, int] = {}  # the open ones, with the id of their process
+        self._closings = 0
+
+    @property
+    def options(self) -> HomeOptions:
+        return options_of_home(self._options.home_folder) if self.follows_home else self._options
 
     def to(self, options: HomeOptions) -> Self:
         """Return a connection of the same kind to another home."""
         return type(self)(options)
 
     def close(self) -> None:
-        """Cancel the calls of this process. They raise `interrupted`."""
+        """Cancel the calls of this process that have begun. They raise `interrupted`."""
+        self._closings += 1
         for opened, pid in self._calls.copy().items():
-            if pid == os.getpid() and self._calls.pop(opened, None) is not None:
+            if pid == os.getpid():
                 with suppress(OSError):
                     opened.shutdown(socket.SHUT_WR)
 
     def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
         """Return the report of a verb. Raises TrimaranError, and what a callback raises."""
         message = encode_message(Call(verb.name, verb.encode(arguments), build()))
-        waited_seconds, is_first_attempt = 0.0, True
+        closings, waited_seconds, is_first_attempt = self._closings, 0.0, True
         while True:
             begun = time.monotonic()
             try:
                 with self._open(verb, is_first_attempt=is_first_attempt) as opened:
-                    return self._exchange(opened, verb, message, arguments)
-            except _RepeatError:
-                waited_seconds = 0.0
+                    self._calls[opened] = os.getpid()
+                    try:
+                        if self._closings == closings:
+                            return _exchange(opened, verb, message, arguments)
+                    finally:
+                        del self._calls[opened]
             except TrimaranError as error:
                 waited_seconds += min(time.monotonic() - begun, 1.0) + RETRY_SECONDS  # more was spent on work
-                if error.code not in ("home-in-use", "not-accepted") or waited_seconds > IN_USE_SECONDS_MAX:
+                may_repeat = error.code in _REPEATED_CODES and waited_seconds < REPEAT_SECONDS_MAX
+                if not may_repeat and self._closings == closings:
                     raise
+            if self._closings != closings:
+                raise interrupted()
             is_first_attempt = False
             time.sleep(RETRY_SECONDS)
 
     def _open(self, verb: Verb, *, is_first_attempt: bool) -> AbstractContextManager[socket.socket]:
         """Return a socket whose other end performs the verb."""
-        home = self.options.home_folder
-        if verb.runs is not Runs.APART and (opened := connect_to_peer(home)) is not None:
-            return opened
-        if verb.runs is not Runs.IN_PEER:
-            return helper_process(self.options)
-        start_peer(self.options)
-        if (opened := connect_to_peer(home)) is None:
-            raise _not_accepted()
-        return opened
+        options = self.options
+        if verb.runs is Runs.IN_PEER:
+            self._start_peer(options)
+        if verb.runs is Runs.APART:
+            return self._open_apart(options)
+        # The running peer would ask its own trackers. So it gets a call for others only if that needs its session.
+        if not set(options.tracker_urls) <= set(options_of_home(options.home_folder).tracker_urls):
+            if is_first_attempt:
+                return self._open_apart(options)
+            if not is_cluster_of_home(options):
+                raise ConflictError(
+                    "The peer of this home runs, and belongs to another cluster than the named one. Nothing was done.",
+                    code="other-cluster",
+                    hint="Give each cluster a home of its own, with --home.",
+                )
+        return connect_to_peer(options.home_folder) or self._open_without_peer(verb, options)
 
-    def _exchange(self, opened: socket.socket, verb: Verb, message: bytes, arguments: dict[str, Any]) -> Any:
-        accepted: Accepted | None = None
-        self._calls[opened] = os.getpid()
-        try:
-            with suppress(OSError):  # then there is no answer either
-                opened.sendall(message)
-            with _cancelled_on_error(opened):
-                while isinstance(answer := _receive(opened), Accepted | Event):
-                    if isinstance(answer, Accepted):
-                        accepted = answer
-                    elif (callback := arguments[answer.callback]) is not None:
-                        callback(verb.decode_event(answer.callback, answer.value))
-        finally:
-            is_cancelled = self._calls.pop(opened, None) is None
-        if isinstance(answer, Result):
-            return msgspec.convert(answer.result, verb.types["return"])
-        if is_cancelled:
-            raise interrupted()
-        if accepted is None:
-            if answer is None:
-                raise _not_accepted()
-            # An earlier build does not know this client's version, and has a hint that does not work.
-            raise (
-                other_version(build(), None)
-                if answer.exit_code is Exit.USAGE
-                else answer.to_error(answer.exit_code)
-            )
-        has_ended = answer is None or answer.code == "peer-stopped"
-        # A user who stops `trimaran peer run` also wants to stop the calls that wait for it.
-        if has_ended and verb.is_repeatable and verb.runs is Runs.IN_PEER and not accepted.is_peer_run:
-            raise _RepeatError
-        raise _peer_ended() if answer is None else answer.to_error(answer.exit_code)
+    def _start_peer(self, options: HomeOptions) -> None:
+        start_peer(options)
+
+    def _open_apart(self, options: HomeOptions) -> AbstractContextManager[socket.socket]:
+        return helper_process(options)
+
+    def _open_without_peer(self, verb: Verb, options: HomeOptions) -> AbstractContextManager[socket.socket]:
+        if verb.runs is Runs.IN_PEER:  # it is starting or ending
+            raise _not_accepted()
+        return self._open_apart(options)
+
+
+def _exchange(opened: socket.socket, verb: Verb, message: bytes, arguments: dict[str, Any]) -> Any:
+    """Send a call, run its callbacks, and return its report."""
+    with _cancelled_on_error(opened):
+        with suppress(OSError):  # then there is no answer either
+            opened.sendall(message)
+        accepted = answer = _receive(opened)
+        while isinstance(answer, Accepted | Event):
+            if isinstance(answer, Event) and (callback := arguments[answer.callback]) is not None:
+                callback(verb.decode_event(answer.callback, answer.value))
+            answer = _receive(opened)
+    if isinstance(answer, Result):
+        return msgspec.convert(answer.result, verb.types["return"])
+    if not isinstance(accepted, Accepted):
+        if answer is None:
+            raise _not_accepted()
+        is_of_earlier_build = answer.exit_code is Exit.USAGE  # its hint does not work
+        raise other_version(build(), None) if is_of_earlier_build else answer.to_error(answer.exit_code)
+    error = _peer_ended() if answer is None else answer.to_error(answer.exit_code)
+    # A user who stops a background peer also wants to stop the calls that wait for it.
+    if (
+        error.code in ("peer-ended", "peer-stopped")
+        and verb.is_repeatable
+        and accepted.lifetime is Lifetime.COMMAND
+    ):
+        error.code = "command-ended"
+    raise error
 
 
 def connect_to_peer(home: Path) -> socket.socket | None:
@@ -141,15 +167,27 @@ def connect_to_peer(home: Path) -> socket.socket | None:
     return None
 
 
-def is_peer_run(home: Path) -> bool | None:
-    """Whether `trimaran peer run` answers in a home, in any version. False if a short command does; None if nothing does."""
+def peer_lifetime(home: Path) -> Lifetime | None:
+    """How long the process goes on that answers in a home, in any version; None if there is none."""
     if (opened := connect_to_peer(home)) is None:
         return None
-    with opened, suppress(OSError):
-        opened.sendall(encode_message(Call(HELLO, {})))
-        if isinstance(answer := _receive(opened), Result):
-            return bool(answer.result)
+    with opened, suppress(ConnectionError):
+        opened.sendall(encode_message(Call(HELLO, {}, build())))
+        opened.settimeout(HELLO_SECONDS_MAX)
+        try:
+            opened.recv(1, socket.MSG_PEEK)
+        except TimeoutError:
+            return Lifetime.LASTING  # it is frozen, and `stop` must kill it
+        match _receive(opened):
+            case Result(bool(is_lasting)):
+                return Lifetime.LASTING if is_lasting else Lifetime.COMMAND
+            case Result(lifetime):
+                return Lifetime(lifetime)
     return None
+
+
+def has_background_peer(home: Path) -> bool:
+    return peer_lifetime(home) in (Lifetime.ON_DEMAND, Lifetime.LASTING)
 
 
 def _receive(opened: socket.socket) -> Accepted | Event | Result | Failure | None:
@@ -186,18 +224,14 @@ def _cancelled_on_error(opened: socket.socket) -> Iterator[None]:
 
 
 def _not_accepted() -> TrimaranError:
-    return TrimaranError(
-        "The peer ended before it took the call. Nothing was done.",
-        exit_code=Exit.UNFINISHED,
-        code="not-accepted",
-        hint="Try again.",
+    return UnfinishedError(
+        "The peer ended before it took the call. Nothing was done.", code="not-accepted", hint="Try again."
     )
 
 
 def _peer_ended() -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         "The running peer ended before this was done.",
-        exit_code=Exit.UNFINISHED,
         code="peer-ended",
         outcome="indefinite",
         hint="Run the command again; what is complete is kept.",

@@ -40,28 +40,31 @@ class Exit(IntEnum):
 
 
 class TrimaranError(Exception):
-    """An error that the user can act on. As with `OSError`, the constructor returns the subclass for the exit code.
+    """An error that the user can act on. Given an `exit_code`, the constructor returns its subclass, as `OSError` does.
 
     `message` says what happened, `outcome` whether the call may have taken effect ("indefinite"), and `hint` what to do
     next. `details` are further lines, for example the names of all files that the error is about.
     """
 
-    def __new__(cls, *_: Any, **named: Any) -> TrimaranError:
-        return super().__new__(_SUBCLASSES.get(named["exit_code"], cls) if cls is TrimaranError else cls)
+    exit_code = Exit.UNEXPECTED
+
+    def __new__(cls, *_: Any, exit_code: Exit = Exit.UNEXPECTED, **__: Any) -> TrimaranError:
+        return super().__new__(_SUBCLASSES.get(exit_code, cls) if cls is TrimaranError else cls)
 
     def __init__(
         self,
         message: str,
         *,
-        exit_code: Exit,
         code: str,
+        exit_code: Exit | None = None,
         outcome: Outcome = "definite",
         hint: str = "",
         details: tuple[str, ...] = (),
     ) -> None:
         super().__init__(message)
         self.message = message
-        self.exit_code = exit_code
+        if exit_code is not None:
+            self.exit_code = exit_code
         self.code = code
         self.outcome = outcome
         self.hint = hint
@@ -72,40 +75,39 @@ class TrimaranError(Exception):
         return ErrorDocument.to_error, (ErrorDocument.of(self), self.exit_code)
 
 
-class UsageError(TrimaranError): ...
+class UsageError(TrimaranError):
+    exit_code = Exit.USAGE
 
 
-class NotFoundError(TrimaranError): ...
+class NotFoundError(TrimaranError):
+    exit_code = Exit.NOT_FOUND
 
 
-class DeniedError(TrimaranError): ...
+class DeniedError(TrimaranError):
+    exit_code = Exit.DENIED
 
 
-class ConflictError(TrimaranError): ...
+class ConflictError(TrimaranError):
+    exit_code = Exit.CONFLICT
 
 
-class UnavailableError(TrimaranError): ...
+class UnavailableError(TrimaranError):
+    exit_code = Exit.CLUSTER_UNAVAILABLE
 
 
-class UnfinishedError(TrimaranError): ...
+class UnfinishedError(TrimaranError):
+    exit_code = Exit.UNFINISHED
 
 
-class IntegrityError(TrimaranError): ...
+class IntegrityError(TrimaranError):
+    exit_code = Exit.INTEGRITY
 
 
-class NoSpaceError(TrimaranError): ...
+class NoSpaceError(TrimaranError):
+    exit_code = Exit.NO_SPACE
 
 
-_SUBCLASSES: Final[dict[Exit, type[TrimaranError]]] = {
-    Exit.USAGE: UsageError,
-    Exit.NOT_FOUND: NotFoundError,
-    Exit.DENIED: DeniedError,
-    Exit.CONFLICT: ConflictError,
-    Exit.CLUSTER_UNAVAILABLE: UnavailableError,
-    Exit.UNFINISHED: UnfinishedError,
-    Exit.INTEGRITY: IntegrityError,
-    Exit.NO_SPACE: NoSpaceError,
-}
+_SUBCLASSES: Final = {subclass.exit_code: subclass for subclass in TrimaranError.__subclasses__()}
 
 
 class ErrorDocument(Struct, frozen=True, omit_defaults=True):
@@ -139,7 +141,7 @@ class ErrorDocument(Struct, frozen=True, omit_defaults=True):
 
 def usage_error(message: str, hint: str = "", *, code: str = "usage") -> TrimaranError:
     """An argument or setting is wrong, and nothing was done."""
-    return TrimaranError(message, exit_code=Exit.USAGE, code=code, hint=hint)
+    return UsageError(message, code=code, hint=hint)
 
 
 def not_utf8(error: UnicodeEncodeError) -> TrimaranError:

@@ -1,7 +1,4 @@
-"""Text for sizes, rates, durations and counts, and names that are safe to print.
-
-The commands, the menu and the demo print with it.
-"""
+"""Text for sizes, rates, durations and counts, and names that are safe to print. `peer/page/static/parts.js` has the same for the page."""
 
 from __future__ import annotations
 

@@ -14,6 +14,8 @@ from typing import Final, NamedTuple
 import msgspec
 from platformdirs import user_data_path
 
+from trimaran.errors import usage_error
+
 NO_HOME: Final = Path("/dev/null/no-home")  # cannot be created; trackers and their operators need no home
 BACKGROUND_LOG: Final = "background.log"
 CONTROL_SOCKET: Final = "control.sock"
@@ -88,6 +90,11 @@ def groups_of(other_home: Path) -> list[str]:
         return msgspec.json.decode((other_home / GROUPS_FILE).read_bytes(), type=list[str])
     except FileNotFoundError:
         return []
+    except (OSError, msgspec.DecodeError) as error:  # without it, files could go to the wrong cluster
+        raise usage_error(
+            f"{other_home / GROUPS_FILE} cannot be read: {error}.",
+            "Delete it, and join that cluster's groups again.",
+        ) from None
 
 
 def home_of_group(home: Path, group: str) -> Path:

@@ -12,7 +12,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import DeniedError, TrimaranError, UsageError
 
 
 def is_own(status: os.stat_result, folder: Path) -> bool:
@@ -41,9 +41,8 @@ def make_own_folder(path: Path) -> None:
     except FileExistsError:
         status = path.lstat()
         if not stat.S_ISDIR(status.st_mode) or not is_own(status, path.parent):
-            raise TrimaranError(
+            raise DeniedError(
                 f"{path} belongs to another user, or is no folder. Nothing was written there.",
-                exit_code=Exit.DENIED,
                 code="foreign-folder",
                 hint="Choose a folder in which only you can write.",
             ) from None
@@ -80,9 +79,8 @@ def _refuse_untrusted(path: Path, home: Path) -> None:
 
 
 def _not_safe(path: Path, hint: str) -> TrimaranError:
-    return TrimaranError(
+    return UsageError(
         f"{path} belongs to another user, so it is not safe to use. Nothing was done.",
-        exit_code=Exit.USAGE,
         code="usage",
         hint=hint,
     )

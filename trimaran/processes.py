@@ -4,6 +4,7 @@ and the demo. All functions block.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import select
 import signal
@@ -20,8 +21,8 @@ import msgspec
 from trimaran.child_processes import child_options, module_command
 from trimaran.errors import ErrorDocument, Exit, TrimaranError, usage_error
 from trimaran.hints import option_words, shell_line
-from trimaran.home import BACKGROUND_LOG, is_kept_running, lock_holder
-from trimaran.settings import HomeOptions
+from trimaran.home import BACKGROUND_LOG, first_home, is_kept_running, lock_holder
+from trimaran.settings import HomeOptions, from_environment, read_file
 
 READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 5.0
@@ -38,7 +39,6 @@ class BackgroundCommand:
         self._log = log
         self.ready: dict[str, Any] = {}  # the document
         try:
-            log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with log.open("ab") as stderr:
                 os.fchmod(stderr.fileno(), 0o600)
                 self._log_start = stderr.tell()
@@ -46,11 +46,7 @@ class BackgroundCommand:
                     [*arguments, "--json"], environment, subprocess.DEVNULL, subprocess.PIPE, stderr
                 )
         except OSError as error:
-            raise usage_error(
-                f"{log} cannot be written: {error.strerror}.",
-                "Choose a home that you may write to.",
-                code="home-unusable",
-            ) from error
+            raise _unusable(log, error) from error
 
     @property
     def pid(self) -> int:
@@ -108,36 +104,72 @@ class BackgroundCommand:
     def _last_error(self) -> TrimaranError:
         with suppress(OSError), self._log.open("rb") as log:
             log.seek(self._log_start)
-            for line in reversed(log.readlines()):
-                with suppress(ValueError, KeyError):
-                    return msgspec.json.decode(line, type=dict[str, ErrorDocument])["error"].to_error(
-                        Exit(self._process.returncode)
-                    )
+            if error := _error_in(log.read(), self._process.returncode):
+                return error
         return TrimaranError(
             f"`{shell_line('trimaran', *self._arguments[:2])}` did not start.",
-            exit_code=Exit.UNEXPECTED,
             code="not-started",
             hint=f"Its log is {self._log}.",
         )
 
 
 def start_peer(options: HomeOptions, listen: str | None = None) -> None:
-    """Start the background peer of a home, and wait until it serves. Raises TrimaranError.
+    """Start the background peer of a home unless a process has locked it, and wait until it serves. Raises TrimaranError.
 
     It is no child of this process. It ends when it has nothing to do, unless `start` has marked the home.
     """
     home = options.home_folder
-    BackgroundCommand(
-        *("peer", "run", "--on-demand", *option_words(listen=listen)),
-        log=home / BACKGROUND_LOG,
-        environment=options.cluster_environment() | {"TRIMARAN_HOME": str(home)},
-    ).wait_until_ready(leaves=True)
+    if lock_holder(home) is not None:
+        return
+    if (
+        listen is None and first_home(home) == home
+    ):  # the peer gets neither our environment nor our `--config`
+        listen = from_environment("--listen") or read_file(options.config, options.home).get("listen")
+    with _one_at_a_time(home):
+        if lock_holder(home) is None:
+            BackgroundCommand(
+                *("peer", "run", "--on-demand", *option_words(listen=listen)),
+                log=home / BACKGROUND_LOG,
+                environment=options.cluster_environment() | {"TRIMARAN_HOME": str(home)},
+            ).wait_until_ready(leaves=True)
 
 
 def restart_peer(options: HomeOptions) -> None:
     """Start the background peer again if the user wants one, and it has ended."""
-    if is_kept_running(options.home_folder) and lock_holder(options.home_folder) is None:
+    if is_kept_running(options.home_folder):
         start_peer(options)
+
+
+@contextmanager
+def _one_at_a_time(home: Path) -> Iterator[None]:
+    """Keep other threads and processes out, so that a hundred workers do not start a hundred peers."""
+    try:
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(home / "starting", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as error:
+        raise _unusable(home, error) from error
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        fcntl.flock(descriptor, fcntl.LOCK_UN)  # closing is not enough if another thread has forked meanwhile
+        os.close(descriptor)
+
+
+def _unusable(path: Path, error: OSError) -> TrimaranError:
+    return usage_error(
+        f"{path} cannot be written: {error.strerror}.",
+        "Choose a home that you may write to.",
+        code="home-unusable",
+    )
+
+
+def _error_in(stderr: bytes, exit_code: int) -> TrimaranError | None:
+    """The last error that a command with `--json` has printed."""
+    for line in reversed(stderr.splitlines()):
+        with suppress(ValueError, KeyError):
+            return msgspec.json.decode(line, type=dict[str, ErrorDocument])["error"].to_error(Exit(exit_code))
+    return None
 
 
 @contextmanager
@@ -157,12 +189,16 @@ def helper_process(options: HomeOptions) -> Iterator[socket.socket]:
     ours.settimeout(None)
     with ours:
         with theirs:
-            process = _start(["peer", "answer", *words], None, theirs, subprocess.DEVNULL, subprocess.DEVNULL)
+            process = _start(
+                ["peer", "answer", *words, "--json"], None, theirs, subprocess.DEVNULL, subprocess.PIPE
+            )
         try:
             yield ours
         finally:
             ours.close()
-            process.wait()  # it may have locked the home
+            _, stderr = process.communicate()  # it may have locked the home
+            if process.returncode == Exit.USAGE and (error := _error_in(stderr, Exit.USAGE)):
+                raise error from None  # it could not read its settings
 
 
 def _start(
@@ -178,7 +214,5 @@ def _start(
         )
     except OSError as error:
         raise TrimaranError(
-            f"No process could be started: {error}. Nothing was done.",
-            exit_code=Exit.UNEXPECTED,
-            code="not-started",
+            f"No process could be started: {error}. Nothing was done.", code="not-started"
         ) from error

@@ -17,6 +17,7 @@ import struct
 import tempfile
 import zlib
 from collections.abc import Iterator
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,13 +25,23 @@ import msgspec
 from msgspec import Struct
 
 import trimaran
-from trimaran.errors import ErrorDocument, Exit, TrimaranError
+from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError
 from trimaran.hints import command_line
 
-HELLO: Final = "hello"  # its result says whether `trimaran peer run` answers, and not a short command
+HELLO: Final = (
+    "hello"  # its result is the `Lifetime`; between earlier builds, False for a command and else True
+)
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
 _PATH_BYTES_MAX: Final = 100  # for the path of a socket, Linux allows 107 bytes, and macOS 103
+
+
+class Lifetime(StrEnum):
+    """How long the process that has a home's session goes on."""
+
+    COMMAND = "command"  # until its own work is done
+    ON_DEMAND = "on-demand"  # the library has started it: while it is called, or has work
+    LASTING = "lasting"  # until it is stopped
 
 
 class Call(Struct, frozen=True):
@@ -42,7 +53,7 @@ class Call(Struct, frozen=True):
 class Accepted(Struct, frozen=True, tag="accepted"):
     """The call has begun. A connection that ends before this message has had no effect."""
 
-    is_peer_run: bool
+    lifetime: Lifetime
 
 
 class Event(Struct, frozen=True, tag="event"):
@@ -72,10 +83,9 @@ def build() -> str:
 
 
 def other_version(client: str | None, peer: str | None) -> TrimaranError:
-    return TrimaranError(
+    return ConflictError(
         f"The running peer has the version {peer or 'of an earlier Trimaran'}, and its client has the version "
         f"{client or 'of an earlier Trimaran'}. Nothing was done.",
-        exit_code=Exit.CONFLICT,
         code="other-version",
         hint=f"Install the same version for both, and restart the peer with it: {command_line('start')}",
     )

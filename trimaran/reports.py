@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from msgspec import Struct, field
 
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import UsageError
 
 Role = Literal["owner", "admin", "member"]
 Kind = Literal["file", "folder"]
@@ -159,9 +159,8 @@ class Limits(Struct, frozen=True, kw_only=True):
         """Raise TrimaranError for a rate that is out of range."""
         for value in (self.up_bytes_per_second, self.down_bytes_per_second):
             if not 0 <= value <= RATE_MAX:
-                raise TrimaranError(
+                raise UsageError(
                     f"A rate of {value} bytes per second is out of range.",
-                    exit_code=Exit.USAGE,
                     code="usage",
                     hint="Take 0 to 1024G.",
                 )

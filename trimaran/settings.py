@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import tomllib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -103,8 +103,22 @@ def options_of_home(home: Path) -> HomeOptions:
 def uses_cluster_of_home(options: HomeOptions) -> bool:
     """Whether the options name the cluster as the home's own settings do, and not by another file or other addresses."""
     own = options_of_home(options.home_folder)
-    is_named_alike = (options.tracker_urls, options.ca_file) == (own.tracker_urls, own.ca_file)
-    return bool(options.trackers) and not options.config and is_named_alike
+    is_named_alike = (options.tracker_urls, options.ca_file, options.insecure) == (
+        own.tracker_urls,
+        own.ca_file,
+        own.insecure,
+    )
+    return is_named_alike and not options.config
+
+
+def is_cluster_of_home(options: HomeOptions) -> bool:
+    """Whether the options lead to the cluster in the home's settings, at any address. True if those name none yet."""
+    saved = options_of_home(options.home_folder)
+    own_cas = [Path(each) for each in (saved.ca, kept_ca(options.home_folder)) if each]
+    if own := [each.read_bytes() for each in own_cas if each.exists()]:
+        return options.ca_file is not None and options.ca_file.read_bytes() in own
+    urls = replace(options, trackers=saved.trackers).tracker_urls
+    return not urls or set(options.tracker_urls) <= set(urls)
 
 
 def from_environment(option: str) -> str:

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Self, TypeVar
 
 import msgspec
@@ -18,13 +19,14 @@ import msgspec
 from peer.settings import NO_PEER_OPTIONS, PeerOptions, peer_settings
 from trimaran.client import Client
 from trimaran.clusters import Clusters
-from trimaran.connection import Connection, connect_to_peer, is_peer_run
+from trimaran.connection import Connection, has_background_peer, peer_lifetime
 from trimaran.errors import TrimaranError
 from trimaran.hints import command_line, shell_line
 from trimaran.home import lock_holder
 from trimaran.processes import restart_peer
-from trimaran.settings import HomeOptions, options_of_home
-from trimaran.verbs.verb import Runs, Verb
+from trimaran.protocol import Lifetime
+from trimaran.settings import HomeOptions
+from trimaran.verbs.verb import Verb
 
 from .output import Output
 
@@ -52,21 +54,19 @@ class CommandConnection(Connection):
         if host is not None:
             host.close()
 
-    def _open(self, verb: Verb, *, is_first_attempt: bool) -> socket.socket:
-        home = self.options.home_folder
-        if verb.runs is Runs.IN_PEER:
-            restart_peer(self.options)
-        # The running peer would ask its own trackers. It gets the call only if that needs its session.
-        names_other_trackers = not set(self.options.tracker_urls) <= set(options_of_home(home).tracker_urls)
-        is_for_peer = verb.runs is not Runs.APART and not (names_other_trackers and is_first_attempt)
-        if is_for_peer and (opened := connect_to_peer(home)) is not None:
-            return opened
+    def _start_peer(self, options: HomeOptions) -> None:
+        restart_peer(options)
+
+    def _open_without_peer(self, verb: Verb, options: HomeOptions) -> socket.socket:
+        return self._open_apart(options)
+
+    def _open_apart(self, options: HomeOptions) -> socket.socket:
         ours, theirs = socket.socketpair()
         with self._host_lock:
             if self._host is None:
                 from .own_peer import host_thread  # noqa: PLC0415 - the engine takes long to load
 
-                self._host = host_thread(self.options, self._peer_options)
+                self._host = host_thread(options, self._peer_options)
             self._host.serve(theirs)
         return ours
 
@@ -82,29 +82,31 @@ class CommandClient(Client):
     def only_group(self) -> str:
         return self._clusters.only_group()
 
-    def has_peer_run(self, group: str | None = None) -> bool:
-        """Whether `trimaran peer run` serves this group, so that the command may end."""
-        return bool(is_peer_run(self._clusters.of_group(group).options.home_folder))
+    def home_of(self, group: str | None) -> Path:
+        return self._clusters.of_group(group).options.home_folder
 
-    def serve(self, group: str | None, *, stands_for_peer_run: bool = False) -> None:
-        """Be the peer of this group until Ctrl-C, or wait for the command that is. Return if `peer run` takes over."""
+    def has_lasting_peer(self, group: str | None = None) -> bool:
+        return peer_lifetime(self.home_of(group)) is Lifetime.LASTING
+
+    def serve(self, group: str | None, *, is_lasting: bool = False) -> None:
+        """Be the peer of this group until Ctrl-C, or wait for the process that is. Return if a lasting one takes over."""
         connection = self._clusters.of_group(group)
         with suppress(KeyboardInterrupt):
-            while not self.has_peer_run(group):
+            while not self.has_lasting_peer(group):  # being asked also keeps a peer that runs on demand
                 holder = lock_holder(connection.options.home_folder)
                 try:
                     if holder is None or holder.pid == os.getpid():
-                        Client(Clusters(connection))._serve(stands_for_peer_run)
+                        Client(Clusters(connection))._serve(is_lasting)
                 except TrimaranError as error:
                     if error.code != "home-in-use":
                         raise
                 time.sleep(TAKE_OVER_SECONDS)
 
     def serve_unless_peer_runs(self, group: str, out: Output) -> None:
-        if self.has_peer_run(group):
+        if has_background_peer(self.home_of(group)):
             out.note("The running peer serves it.")
             return
-        holder = lock_holder(self._clusters.of_group(group).options.home_folder)
+        holder = lock_holder(self.home_of(group))
         if holder is not None and holder.pid != os.getpid():
             out.note("Another command in this home serves it. When that command ends, this one continues.")
         out.note(f"Serving until Ctrl-C. To serve in the background, run: {command_line('start')}")

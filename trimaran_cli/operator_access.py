@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
@@ -23,7 +24,8 @@ from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
 from peer.background.tracker import FOLDER_NOTE
 from peer.home.account import tracker_client
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.errors import DeniedError, usage_error
+from trimaran.formatting import format_time
 from trimaran.hints import command_line
 
 from .common_options import CommonOptions
@@ -95,9 +97,8 @@ async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificat
     present = certificates.load_certificate(certificate)
     ends, now = present.not_valid_after_utc, datetime.now(UTC)
     if ends < now:
-        raise TrimaranError(
-            f"The operator's certificate {certificate} ended on {ends:%Y-%m-%d}.",
-            exit_code=Exit.DENIED,
+        raise DeniedError(
+            f"The operator's certificate {certificate} ended on {format_time(ends)}.",
             code="operators-only",
             hint=_NEW_OPERATOR,
         )
@@ -111,8 +112,13 @@ async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificat
     except (TrackerError, OSError) as error:
         if ends - now < WARNING:
             Output.of(common).note(
-                f"The operator's certificate ends on {ends:%Y-%m-%d}, and could not be renewed: {error}"
+                f"The operator's certificate ends on {format_time(ends)}, and could not be renewed: {error}"
             )
+
+
+def given_flags(**options: Any) -> dict[str, Any]:
+    """The options of a node that have a value. The others come from the environment, the node's file, and the defaults."""
+    return {name: value for name, value in options.items() if value}
 
 
 def operator_folder(common: CommonOptions, folder: str) -> Path:
@@ -171,9 +177,6 @@ def _certificate(common: CommonOptions, data_dir: Path) -> tuple[Path, Path] | N
             return certificate, key
     if common.insecure:
         return None
-    raise TrimaranError(
-        f"There is no operator's certificate in {data_dir}.",
-        exit_code=Exit.DENIED,
-        code="operators-only",
-        hint=_NEW_OPERATOR,
+    raise DeniedError(
+        f"There is no operator's certificate in {data_dir}.", code="operators-only", hint=_NEW_OPERATOR
     )

@@ -38,6 +38,7 @@ from cluster.raft.transport.transport import Transport
 from cluster.service.service import Service
 from state_machine import limits
 from state_machine.machine import StateMachine
+from testkit.state_digest import state_digest
 
 DIGEST_EVERY_REVISIONS = 25
 QUIET_SECONDS = 0.4
@@ -110,7 +111,7 @@ async def _tell_when_quiet(machine: StateMachine) -> None:
 def _tell(machine: StateMachine) -> None:
     newest = deque(machine.state.requests, maxlen=1)
     line = {
-        "role": "", "term": 0, "revision": machine.revision, "digest": machine.digest().hex(),
+        "role": "", "term": 0, "revision": machine.revision, "digest": state_digest(machine).hex(),
         "remembered": newest[0].key.hex() if newest else "",
     }  # fmt: skip
     sys.stderr.write(f"RIG {json.dumps(line)}\n")

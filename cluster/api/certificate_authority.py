@@ -58,7 +58,7 @@ class CertificateAuthority:
 
     @property
     def pem(self) -> str:
-        return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
+        return pem_of(self.certificate)
 
     @classmethod
     def load(cls, certificate: Path, key: Path) -> Self:

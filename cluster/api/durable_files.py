@@ -9,7 +9,6 @@ import errno
 import fcntl
 import os
 import secrets
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -66,8 +65,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
             sync_all(file.fileno())
         temporary.replace(path)
     except BaseException:
-        with suppress(FileNotFoundError):
-            temporary.unlink()
+        temporary.unlink(missing_ok=True)
         raise
     # Not `sync_folder`: for keys and settings, a folder that cannot be synced is an error.
     folder = os.open(path.parent, os.O_RDONLY)

@@ -69,8 +69,11 @@ def new_secret() -> str:
 
 
 def hash_of(secret: str) -> str:
-    """Return what the trackers learn of a secret before it is used."""
-    return hashlib.sha256(secret.encode()).hexdigest()
+    """Return what the trackers keep of the secret of a link or an invitation.
+
+    A fast hash is safe here, because they have at least 128 random bits.
+    """
+    return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
 
 
 def pin_of(ca_pem: bytes | str) -> str:

@@ -7,11 +7,9 @@ reports them by their code. `docs/reference/problems/` is generated from this mo
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
 
+from trimaran.errors import Outcome
 from trimaran.hints import command_line
-
-Outcome = Literal["definite", "indefinite"]
 
 
 @dataclass(frozen=True, slots=True)

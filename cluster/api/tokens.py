@@ -41,8 +41,6 @@ class TokenFault(StrEnum):
     PURPOSE = "purpose"  # a session in the place of a token, or a token in the place of a session
     EXPIRED = "expired"
     NOT_YET = "not_yet"  # issued in the future, beyond the allowed skew
-    OTHER_PEER = "other_peer"
-    OTHER_GROUP = "other_group"
 
 
 class TokenError(Exception):
@@ -142,26 +140,15 @@ def sign_session(claims: SessionClaims, key: Ed25519PrivateKey, key_id: str) -> 
 
 
 def verify_token(
-    token: str,
-    keys: Mapping[str, VerifyingKey],
-    now_ms: int,
-    *,
-    skew_ms: int = SKEW_MS,
-    peer_id: str | None = None,
-    group: str | None = None,
+    token: str, keys: Mapping[str, VerifyingKey], now_ms: int, *, skew_ms: int = SKEW_MS
 ) -> Claims:
     """Return the content of a valid token. Raises `TokenError`.
 
-    With `peer_id` or `group`, the token must be for that peer or that group. The caller checks the peer's id by TLS,
-    and the revocations by `Revocations.covers`.
+    The caller checks its peer and its group, and the revocations by `Revocations.covers`.
     """
     key_id, decoded = _verify(token, keys, now_ms)
     payload = _convert(decoded, _TokenPayload, "pieces")
     _check_times(payload.iat, payload.exp, now_ms, skew_ms)
-    if peer_id is not None and payload.peer != peer_id:
-        raise TokenError(TokenFault.OTHER_PEER, "the token was issued to another peer")
-    if group is not None and payload.group != group:
-        raise TokenError(TokenFault.OTHER_GROUP, "the token is for another group")
     return Claims(
         user=payload.sub,
         peer_id=payload.peer,

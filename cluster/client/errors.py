@@ -13,11 +13,8 @@ Other refusals, such as that of an ended session, say nothing about the earlier 
 
 from __future__ import annotations
 
-from typing import Literal
-
 from cluster.api.types import Problem
-
-Outcome = Literal["definite", "indefinite"]
+from trimaran.errors import Outcome
 
 
 class TrackerError(Exception):

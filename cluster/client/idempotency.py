@@ -35,13 +35,9 @@ def _tracker_ms() -> int:
     return time.time_ns() // 1_000_000 - _ahead_ms
 
 
-def new_key(
-    *,
-    wall_milliseconds: Callable[[], int] = _tracker_ms,
-    random_bits: Callable[[int], int] = secrets.randbits,
-) -> str:
+def new_key(*, wall_milliseconds: Callable[[], int] = _tracker_ms) -> str:
     """Return a new key: a UUIDv7 (RFC 9562, section 5.7), which is 48 bits of wall clock followed by random bits."""
     value = (wall_milliseconds() & ((1 << 48) - 1)) << 80
-    value |= 0x7 << 76 | random_bits(12) << 64
-    value |= 0b10 << 62 | random_bits(62)
+    value |= 0x7 << 76 | secrets.randbits(12) << 64
+    value |= 0b10 << 62 | secrets.randbits(62)
     return str(uuid.UUID(int=value))

@@ -14,6 +14,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable
 from functools import partial
+from inspect import iscoroutinefunction
 from typing import Any
 
 import msgspec
@@ -38,7 +39,7 @@ from trimaran.formatting import format_count
 Handler = Callable[[Service, Request], Awaitable[Answer | web.StreamResponse]]
 
 HANDLERS: dict[str, Handler] = {
-    handler.__name__: handler
+    name: function
     for module in (
         ca_rotation,
         files,
@@ -54,7 +55,8 @@ HANDLERS: dict[str, Handler] = {
         users,
         watch,
     )
-    for handler in module.HANDLERS
+    for name, function in vars(module).items()
+    if name in BY_NAME and iscoroutinefunction(function)
 }
 
 log = logging.getLogger("cluster.http")
@@ -68,9 +70,7 @@ _CHANGES_SAVED_SECONDS = 40  # a user who changed nothing for so long may make a
 _ANNOUNCING = frozenset({"announce", "put_seeder", "delete_seeder"})
 _REGISTERING = frozenset({"register", "register_by_link"})
 _EMPTY_BODY_BYTES_MAX = 64
-_STRANGERS_BODY_BYTES_MAX = (
-    32 * 1024
-)  # of a caller who has proved nothing yet; certificate requests fit into it
+_STRANGERS_BODY_BYTES_MAX = 32 * 1024  # of a caller who has proved nothing yet; certificate requests fit
 _CALLER_LEFT = 499  # the status in the metrics when the caller closed the connection, as in nginx
 
 # Parts of the messages of msgspec's ValidationError.

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.groups import carry_out, require_member
+from cluster.http.groups import as_view, carry_out, require_member
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import PublishFile, RemoveFile
-from state_machine.queries import FileInfo
+from state_machine.rules.files import FileInfo
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
@@ -24,30 +24,11 @@ def file_not_found(request: Request) -> ProblemError:
     )
 
 
-def file_view(info: FileInfo) -> t.FileView:
-    return t.FileView(
-        group=info.group,
-        name=info.name,
-        kind=info.kind,
-        size_bytes=info.size_bytes,
-        pieces=info.pieces,
-        piece_bytes=info.piece_bytes,
-        algorithm=info.algorithm,
-        manifest_id=info.manifest_id,
-        seeders=info.seeders,
-        leechers=info.leechers,
-        shared_by=info.shared_by,
-        shared_at=rfc3339(info.shared_ms),
-        file_id=info.file_id,
-    )
-
-
 async def list_files(service: Service, request: Request) -> t.FilesAnswer:
     await require_member(service, request)
     service.row_rate.take(request.user, len(service.machine.state.files.rows(request.group)))
-    return t.FilesAnswer(
-        files=[file_view(info) for info in queries.list_files(service.machine.state, request.group)]
-    )
+    files = queries.list_files(service.machine.state, request.group)
+    return t.FilesAnswer(files=as_view(files, list[t.FileView]))
 
 
 async def show_file(service: Service, request: Request) -> t.FileAnswer:
@@ -58,7 +39,7 @@ async def show_file(service: Service, request: Request) -> t.FileAnswer:
     grant = queries.guest_grant(
         service.machine.state, info.group, info.name, request.user, request.session.session_id
     )
-    return t.FileAnswer(file=file_view(info), guest_grant=grant)
+    return t.FileAnswer(file=as_view(info, t.FileView), guest_grant=grant)
 
 
 async def publish_file(service: Service, request: Request) -> t.FileAnswer:
@@ -94,10 +75,10 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
             0,
             0,
             request.user,
-            now_ms,
+            rfc3339(now_ms),
             outcome.revision,  # not below the file's id, and below that of any later file
         )
-    return t.FileAnswer(file=file_view(info), revision=outcome.revision)
+    return t.FileAnswer(file=as_view(info, t.FileView), revision=outcome.revision)
 
 
 async def remove_file(service: Service, request: Request) -> t.Done:
@@ -105,6 +86,3 @@ async def remove_file(service: Service, request: Request) -> t.Done:
         request.group, request.params["name"], request.user, service.wall_ms(), service.token_expiry_ms()
     )
     return await carry_out(service, request, command)
-
-
-HANDLERS = (list_files, show_file, publish_file, remove_file)

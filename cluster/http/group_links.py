@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
+from cluster.api.group_links import hash_of
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from cluster.service.sessions import secret_hash
 from state_machine import queries
 from state_machine.commands import (
     AnyCommand,
@@ -33,7 +33,7 @@ async def list_links(service: Service, request: Request) -> t.GroupLinksAnswer:
     await require_admin(service, request, "list its links")
     links = [
         t.GroupLinkView(
-            link_id=link.link_id,
+            link_id=link_id,
             made_by=link.made_by,
             made_at=rfc3339(link.made_ms),
             expires_at=rfc3339(link.expires_ms),
@@ -41,7 +41,7 @@ async def list_links(service: Service, request: Request) -> t.GroupLinksAnswer:
             used=link.used,
             ask=link.ask,
         )
-        for link in queries.list_group_links(service.machine.state, request.group)
+        for link_id, link in queries.list_group_links(service.machine.state, request.group)
     ]
     return t.GroupLinksAnswer(links=links)
 
@@ -73,7 +73,7 @@ async def revoke_link(service: Service, request: Request) -> t.LinksEndedAnswer:
 
 async def enter_group(service: Service, request: Request) -> t.EntryAnswer:
     body: t.EntryBody = request.body
-    hashed = secret_hash(body.secret)
+    hashed = hash_of(body.secret)
     command = EnterGroup(request.group, hashed, request.user, service.wall_ms())
     return await _use_link(service, request, command, request.user, request.request_hash({"secret": hashed}))
 
@@ -83,7 +83,7 @@ async def register_by_link(service: Service, request: Request) -> t.EntryAnswer:
     password_hash = await service.passwords.hash(
         body.password, user=body.user, request_id=request.request_id, is_registration=True
     )
-    hashed = secret_hash(body.secret)
+    hashed = hash_of(body.secret)
     link = service.machine.state.group_links.get(request.group, hashed)
     # The owner's own links work also while other nodes wait for their upgrade.
     if not (link and service.claim and link.made_by == service.claim.user):
@@ -108,6 +108,3 @@ async def _use_link(
     service.attempts.succeed(account, request.network)
     is_link_void = outcome.value.get("is_link_void", False)
     return t.EntryAnswer(asked=outcome.value["asked"], is_link_void=is_link_void, revision=outcome.revision)
-
-
-HANDLERS = (list_links, create_link, revoke_link, enter_group, register_by_link)

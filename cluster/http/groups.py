@@ -3,38 +3,31 @@
 from __future__ import annotations
 
 import secrets
+from typing import TypeVar
+
+import msgspec
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
+from state_machine import commands as c
 from state_machine import limits, queries
-from state_machine.commands import (
-    AcceptRequest,
-    AllowGuestLinks,
-    AnyCommand,
-    CreateGroup,
-    DeleteGroup,
-    DemoteMember,
-    KickMember,
-    LeaveGroup,
-    PromoteMember,
-    RejectAllRequests,
-    RejectRequest,
-    RequestJoin,
-    SetFallback,
-    TransferGroup,
-    WithdrawRequest,
-)
-from state_machine.queries import Membership
 from state_machine.rules.tracker_owners import is_stranger, may_see_group
-from state_machine.state.rows import LogEntry
+from state_machine.state.rows import LogEntry, Member
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
+_V = TypeVar("_V")
 
-async def require_member(service: Service, request: Request) -> Membership:
+
+def as_view(found: object, view: type[_V]) -> _V:
+    """Convert the result of a query to the API's type that has the same fields."""
+    return msgspec.convert(found, view, from_attributes=True)
+
+
+async def require_member(service: Service, request: Request) -> Member:
     """Return the caller's membership in the group of the request, read linearizably. Raises `ProblemError`.
 
     The refusal is the same for a group that does not exist. It only tells the caller about the caller's own request
@@ -43,7 +36,7 @@ async def require_member(service: Service, request: Request) -> Membership:
     await service.wait_until_fresh(request)
     membership = queries.membership(service.machine.state, request.group, request.user)
     if membership is None:
-        asked = queries.join_request(service.machine.state, request.group, request.user) is not None
+        asked = service.machine.state.join_requests.get(request.group, request.user) is not None
         raise ProblemError(
             kinds.DENIED,
             f"{request.user!r} is not a member of group {request.group!r}.",
@@ -65,7 +58,7 @@ async def require_admin(service: Service, request: Request, action: str) -> None
         )
 
 
-async def carry_out(service: Service, request: Request, command: AnyCommand) -> t.Done:
+async def carry_out(service: Service, request: Request, command: c.AnyCommand) -> t.Done:
     """Write the caller's command to the replicated state. Raises `ProblemError`."""
     outcome = await service.write(request, command)
     return t.Done(revision=outcome.revision)
@@ -87,22 +80,15 @@ async def groups_page(service: Service, request: Request, user: str) -> t.Groups
         if is_own
         else queries.list_groups(state, user, after=request.query("after"), count_max=count_max)
     )
-    groups = [
-        t.GroupView(
-            name=group.name,
-            owner=group.owner,
-            members=group.members,
-            role=group.role,
-            requested=group.requested,
-        )
-        for group in found
-    ]
+    groups = as_view(found, list[t.GroupView])
     has_more = not is_own and len(groups) == count_max
     return t.GroupsAnswer(groups=groups, after=groups[-1].name if has_more else "")
 
 
 async def create_group(service: Service, request: Request) -> t.Done:
-    return await carry_out(service, request, CreateGroup(request.body.name, request.user, service.wall_ms()))
+    return await carry_out(
+        service, request, c.CreateGroup(request.body.name, request.user, service.wall_ms())
+    )
 
 
 async def show_group(service: Service, request: Request) -> t.GroupAnswer:
@@ -135,29 +121,29 @@ async def list_members(service: Service, request: Request) -> t.GroupAnswer:
 
 def _members(service: Service, group: str) -> list[t.MemberView]:
     return [
-        t.MemberView(user=member.user, role=member.role, since=rfc3339(member.since_ms))
-        for member in queries.list_members(service.machine.state, group)
+        t.MemberView(user=user, role=member.role, since=rfc3339(member.since_ms))
+        for user, member in queries.list_members(service.machine.state, group).items()
     ]
 
 
 async def delete_group(service: Service, request: Request) -> t.Done:
-    command = DeleteGroup(request.group, request.user, service.wall_ms(), service.token_expiry_ms())
+    command = c.DeleteGroup(request.group, request.user, service.wall_ms(), service.token_expiry_ms())
     return await carry_out(service, request, command)
 
 
 async def put_member(service: Service, request: Request) -> t.Done:
     body: t.MemberBody = request.body
     group, user, actor, now_ms = request.group, request.params["user"], request.user, service.wall_ms()
-    command: AnyCommand
+    command: c.AnyCommand
     match body.change:
         case "accept":
-            command = AcceptRequest(group, user, actor, now_ms)
+            command = c.AcceptRequest(group, user, actor, now_ms)
         case "promote":
-            command = PromoteMember(group, user, actor, now_ms)
+            command = c.PromoteMember(group, user, actor, now_ms)
         case "demote":
-            command = DemoteMember(group, user, actor, now_ms)
+            command = c.DemoteMember(group, user, actor, now_ms)
         case "transfer":
-            command = TransferGroup(group, user, actor, now_ms)
+            command = c.TransferGroup(group, user, actor, now_ms)
     return await carry_out(service, request, command)
 
 
@@ -165,49 +151,49 @@ async def remove_member(service: Service, request: Request) -> t.LinksEndedAnswe
     group, user, actor, now_ms = request.group, request.params["user"], request.user, service.wall_ms()
     expiry_ms = service.token_expiry_ms()
     command = (
-        LeaveGroup(group, actor, now_ms, expiry_ms)
+        c.LeaveGroup(group, actor, now_ms, expiry_ms)
         if user == actor
-        else KickMember(group, user, actor, now_ms, expiry_ms)
+        else c.KickMember(group, user, actor, now_ms, expiry_ms)
     )
     outcome = await service.write(request, command)
     return t.LinksEndedAnswer(links_ended=outcome.value.get("links_ended", 0), revision=outcome.revision)
 
 
 async def allow_guest_links(service: Service, request: Request) -> t.Done:
-    command = AllowGuestLinks(request.group, request.body.allowed, request.user, service.wall_ms())
+    command = c.AllowGuestLinks(request.group, request.body.allowed, request.user, service.wall_ms())
     return await carry_out(service, request, command)
 
 
 async def allow_fallback(service: Service, request: Request) -> t.Done:
     seed = secrets.token_bytes(32) if request.body.allowed else b""
     return await carry_out(
-        service, request, SetFallback(request.group, seed, request.user, service.wall_ms())
+        service, request, c.SetFallback(request.group, seed, request.user, service.wall_ms())
     )
 
 
 async def list_join_requests(service: Service, request: Request) -> t.JoinRequestsAnswer:
     await require_admin(service, request, "list the requests to join")
     requests = [
-        t.JoinRequestView(user=row.user, requested_at=rfc3339(row.requested_ms))
-        for row in queries.list_join_requests(service.machine.state, request.group)
+        t.JoinRequestView(user=user, requested_at=rfc3339(row.requested_ms))
+        for user, row in queries.list_join_requests(service.machine.state, request.group).items()
     ]
     return t.JoinRequestsAnswer(requests=requests)
 
 
 async def request_join(service: Service, request: Request) -> t.Done:
-    return await carry_out(service, request, RequestJoin(request.group, request.user, service.wall_ms()))
+    return await carry_out(service, request, c.RequestJoin(request.group, request.user, service.wall_ms()))
 
 
 async def delete_join_request(service: Service, request: Request) -> t.Done:
     group, user, actor, now_ms = request.group, request.params["user"], request.user, service.wall_ms()
     if user == actor:
-        return await carry_out(service, request, WithdrawRequest(group, actor, now_ms))
-    return await carry_out(service, request, RejectRequest(group, user, actor, now_ms))
+        return await carry_out(service, request, c.WithdrawRequest(group, actor, now_ms))
+    return await carry_out(service, request, c.RejectRequest(group, user, actor, now_ms))
 
 
 async def reject_all_requests(service: Service, request: Request) -> t.Done:
     return await carry_out(
-        service, request, RejectAllRequests(request.group, request.user, service.wall_ms())
+        service, request, c.RejectAllRequests(request.group, request.user, service.wall_ms())
     )
 
 
@@ -225,21 +211,3 @@ def log_view(entry: LogEntry) -> t.LogView:
         action=entry.action,
         subject=entry.subject,
     )
-
-
-HANDLERS = (
-    list_groups,
-    create_group,
-    show_group,
-    delete_group,
-    list_members,
-    put_member,
-    remove_member,
-    allow_guest_links,
-    allow_fallback,
-    list_join_requests,
-    request_join,
-    delete_join_request,
-    reject_all_requests,
-    group_log,
-)

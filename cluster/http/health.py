@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from cluster.api.openapi import document
 from cluster.consensus import ConsensusStatus, Role
+from cluster.service.metrics import gauge, gauge_by
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
@@ -44,9 +45,6 @@ def _document(version: str) -> bytes:
     return orjson.dumps(document(version))
 
 
-HANDLERS = (health, ready, metrics, openapi)
-
-
 class _ServiceMetrics(Collector):
     """The metrics whose values are read from the service at each request to `/metrics`."""
 
@@ -61,42 +59,38 @@ class _ServiceMetrics(Collector):
         )
         build.add_metric([status.node_id, service.settings.version], 1)
         yield build
-        yield _gauge("trimaran_revision", "Revision of the replicated state", service.machine.revision)
-        yield _gauge("trimaran_raft_term", "Current term of Raft", status.term)
-        yield _gauge("trimaran_raft_applied", "Raft index of the last entry applied", status.applied)
-        yield _gauge("trimaran_raft_committed", "Raft index of the last entry committed", status.committed)
-        yield _gauge("trimaran_raft_quorum", "1 while the node has a quorum", int(status.quorum))
-        yield _gauge("trimaran_disk_full", "1 while the disk is full", int(status.disk_full))
-        yield _gauge(
+        yield gauge("trimaran_revision", "Revision of the replicated state", service.machine.revision)
+        yield gauge("trimaran_raft_term", "Current term of Raft", status.term)
+        yield gauge("trimaran_raft_applied", "Raft index of the last entry applied", status.applied)
+        yield gauge("trimaran_raft_committed", "Raft index of the last entry committed", status.committed)
+        yield gauge("trimaran_raft_quorum", "1 while the node has a quorum", int(status.quorum))
+        yield gauge("trimaran_disk_full", "1 while the disk is full", int(status.disk_full))
+        yield gauge(
             "trimaran_ready", "1 while the node can answer requests", int(not service.unready_reason())
         )
-        role = GaugeMetricFamily("trimaran_raft_role", "1 for the node's role", labels=["role"])
-        for known in Role:
-            role.add_metric([known.value], int(known is status.role))
-        yield role
-        reachable = GaugeMetricFamily(
+        roles = {role.value: int(role is status.role) for role in Role}
+        yield gauge_by("role", "trimaran_raft_role", "1 for the node's role", roles)
+        yield gauge_by(
+            "node",
             "trimaran_node_reachable",
             "1 for each node of the cluster to which this node is connected, and for itself",
-            labels=["node"],
+            {node.info.node_id: int(node.reachable) for node in status.nodes},
         )
-        for node in status.nodes:
-            reachable.add_metric([node.info.node_id], int(node.reachable))
-        yield reachable
-        yield _gauge(
+        yield gauge(
             "trimaran_failure_tolerance",
             "How many of the nodes that this node reaches may fail before the cluster stands still",
             _failure_tolerance(status),
         )
-        yield _gauge(
+        yield gauge(
             "trimaran_clock_ahead_seconds",
             "How far this node's clock is ahead of the other nodes' clocks",
             service.consensus.clock_ahead_ms() / 1000,
         )
         if digest := service.machine.comparison.latest:
-            yield _gauge("trimaran_state_digest", "Digest of the state, equal on all nodes", digest.value)
-            yield _gauge("trimaran_state_digest_revision", "Revision of that state", digest.revision)
-        yield _gauge("trimaran_watchers", "Open event streams", len(service.hub))
-        yield _gauge("trimaran_watch_floor", "Revision after which all events are kept", service.hub.floor)
+            yield gauge("trimaran_state_digest", "Digest of the state, equal on all nodes", digest.value)
+            yield gauge("trimaran_state_digest_revision", "Revision of that state", digest.revision)
+        yield gauge("trimaran_watchers", "Open event streams", len(service.hub))
+        yield gauge("trimaran_watch_floor", "Revision after which all events are kept", service.hub.floor)
         cuts = CounterMetricFamily(
             "trimaran_watch_cuts", "Event streams ended by this node", labels=["reason"]
         )
@@ -111,30 +105,22 @@ class _ServiceMetrics(Collector):
         announcements.add_metric(["no"], service.announcer.local)
         announcements.add_metric(["yes"], service.announcer.logged)
         yield announcements
-        rows = GaugeMetricFamily("trimaran_state", "Number of rows in the replicated state", labels=["kind"])
-        for kind, count in queries.counts(service.machine.state).items():
-            rows.add_metric([kind], count)
-        yield rows
+        rows = queries.counts(service.machine.state)
+        yield gauge_by("kind", "trimaran_state", "Number of rows in the replicated state", rows)
         yield from _operating_metrics(service)
 
 
 def _operating_metrics(service: Service) -> Iterable[Metric]:
     """The metrics of what operators must not forget: their certificates and the backups."""
     state = service.machine.state
-    ends = GaugeMetricFamily(
-        "trimaran_operator_expiry_timestamp_seconds",
-        "End of an operator's latest certificate",
-        labels=["operator"],
-    )
-    latest_ms: dict[str, int] = {}  # an operator may have certificates on several machines
+    ends: dict[str, float] = {}  # an operator may have certificates on several machines
     for _, operator in queries.operators(state):
         if not operator.revoked_ms:
-            latest_ms[operator.name] = max(latest_ms.get(operator.name, 0), operator.expires_ms)
-    for name, expires_ms in latest_ms.items():
-        ends.add_metric([name], expires_ms / 1000)
-    yield ends
+            ends[operator.name] = max(ends.get(operator.name, 0), operator.expires_ms / 1000)
+    about = "End of an operator's latest certificate"
+    yield gauge_by("operator", "trimaran_operator_expiry_timestamp_seconds", about, ends)
     saved_ms = queries.last_act_ms(state, "confirm_snapshot")
-    yield _gauge(
+    yield gauge(
         "trimaran_snapshot_saved_timestamp_seconds",
         "When an operator last saved a snapshot from any node; 0 if never",
         (saved_ms or 0) / 1000,
@@ -145,7 +131,3 @@ def _failure_tolerance(status: ConsensusStatus) -> int:
     voters = [node for node in status.nodes if node.role is not Role.LEARNER]
     reachable = sum(node.reachable for node in voters)
     return max(0, reachable - (len(voters) // 2 + 1)) if status.quorum else 0
-
-
-def _gauge(name: str, description: str, value: float) -> Metric:
-    return GaugeMetricFamily(name, description, value=value)

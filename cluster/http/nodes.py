@@ -159,15 +159,3 @@ async def download_snapshot(service: Service, request: Request) -> web.StreamRes
 async def confirm_snapshot(service: Service, request: Request) -> t.Done:
     """The dispatcher has recorded this act. `tracker doctor` and `/metrics` take the time of the last backup from it."""
     return t.Done(revision=service.machine.revision)
-
-
-HANDLERS = (
-    status,
-    show_ca,
-    list_nodes,
-    add_node,
-    remove_node,
-    transfer_leadership,
-    download_snapshot,
-    confirm_snapshot,
-)

@@ -17,17 +17,15 @@ from cluster.api import types as t
 from cluster.api.network.addresses import host_and_port
 from cluster.api.tokens import SessionClaims
 from cluster.http.files import file_not_found
-from cluster.http.groups import carry_out, require_member
+from cluster.http.groups import as_view, carry_out, require_member
 from cluster.http.users import last_session_expiry_ms, signed_session
 from cluster.service.authority import AuthorityError
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from cluster.service.settings import ServiceSettings
 from state_machine import names, queries
 from state_machine.commands import Announcement, Fact, LiftQuarantine, PutPeer, RemovePeer, ReportPeer
 from state_machine.outcomes import AnnounceValue
-from state_machine.queries import SwarmPeerInfo
 from state_machine.rules.tracker_owners import is_stranger
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
@@ -54,20 +52,6 @@ def not_your_peer(peer_id: str) -> ProblemError:
     )
 
 
-def _views(peers: list[SwarmPeerInfo]) -> list[t.SwarmPeer]:
-    return [
-        t.SwarmPeer(
-            peer_id=peer.peer_id,
-            user=peer.user,
-            addresses=list(peer.addresses),
-            pieces=peer.pieces,
-            complete=peer.complete,
-            quarantined=peer.quarantined,
-        )
-        for peer in peers
-    ]
-
-
 async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
     await require_member(service, request)
     group, name, state = request.group, request.params["name"], service.machine.state
@@ -82,7 +66,9 @@ async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
         raise ProblemError(
             kinds.NOT_FOUND, f"Group {group!r} shares no such version of {name!r}.", field="manifest_id"
         )
-    return t.SwarmAnswer(group=group, name=name, manifest_id=manifest_id, peers=_views(peers))
+    return t.SwarmAnswer(
+        group=group, name=name, manifest_id=manifest_id, peers=as_view(peers, list[t.SwarmPeer])
+    )
 
 
 async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
@@ -118,17 +104,20 @@ async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
 
 async def list_peers(service: Service, request: Request) -> t.OwnPeersAnswer:
     await service.wait_until_fresh(request)
-    peers = [
+    return t.OwnPeersAnswer(peers=peer_views(service, request.user, request.session.session_id))
+
+
+def peer_views(service: Service, user: str, current_session_id: str | None) -> list[t.OwnPeerView]:
+    return [
         t.OwnPeerView(
             peer_id=peer.peer_id,
             since=rfc3339(peer.bound_ms),
             running=peer.counter is not None,
-            current=peer.session_id == request.session.session_id,
+            current=peer.session_id == current_session_id,
             addresses=list(peer.addresses),
         )
-        for peer in queries.peers_of(service.machine.state, request.user)
+        for peer in queries.peers_of(service.machine.state, user)
     ]
-    return t.OwnPeersAnswer(peers=peers)
 
 
 async def remove_peer(service: Service, request: Request) -> t.Done:
@@ -165,37 +154,26 @@ def checked_addresses(service: Service, addresses: list[str]) -> tuple[str, ...]
     return tuple(addresses)
 
 
-def announcement_of(
-    peer_id: str, user: str, body: t.AnnounceBody, addresses: tuple[str, ...]
-) -> Announcement:
+async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
+    peer_id = peer_id_of(request)
+    service.check_session(request)  # again, because the session may have ended while the body arrived
+    body: t.AnnounceBody = request.body
+    addresses = checked_addresses(service, body.addresses)
+    service.row_rate.take(request.user, len(body.facts))
     facts = tuple(
         Fact(fact.group, fact.name, fact.manifest_id, fact.pieces, fact.complete, fact.gone)
         for fact in body.facts
     )
-    return Announcement(peer_id, user, addresses, facts, body.whole, body.leaving)
-
-
-def announce_answer(settings: ServiceSettings, value: AnnounceValue) -> t.AnnounceAnswer:
-    return t.AnnounceAnswer(
-        lease_seconds=settings.lease_seconds,
-        announce_seconds=settings.announce_seconds,
-        whole_wanted=value.whole_wanted,
-        dropped=[
-            t.DroppedFact(group=f.group, name=f.name, manifest_id=f.manifest_id, reason=f.reason)
-            for f in value.dropped
-        ],
-    )
-
-
-async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
-    peer_id = peer_id_of(request)
-    service.check_session(request)  # again, because the session may have ended while the body arrived
-    addresses = checked_addresses(service, request.body.addresses)
-    service.row_rate.take(request.user, len(request.body.facts))
-    value = await service.announcer.announce(announcement_of(peer_id, request.user, request.body, addresses))
+    announcement = Announcement(peer_id, request.user, addresses, facts, body.whole, body.leaving)
+    value = await service.announcer.announce(announcement)
     if not value.known:
         raise not_your_peer(peer_id)
-    return announce_answer(service.settings, value)
+    return t.AnnounceAnswer(
+        lease_seconds=service.settings.lease_seconds,
+        announce_seconds=service.settings.announce_seconds,
+        whole_wanted=value.whole_wanted,
+        dropped=as_view(value.dropped, list[t.DroppedFact]),
+    )
 
 
 async def _require_own_peer(service: Service, request: Request) -> str:
@@ -305,38 +283,11 @@ async def report_peer(service: Service, request: Request) -> t.Done:
 async def list_quarantine(service: Service, request: Request) -> t.QuarantineAnswer:
     membership = await require_member(service, request)
     peers = queries.list_quarantine(service.machine.state, request.group)
-    return t.QuarantineAnswer(
-        peers=[
-            t.QuarantinedPeer(
-                peer_id=peer.peer_id,
-                user=peer.user,
-                addresses=list(peer.addresses),
-                pieces=peer.pieces,
-                complete=peer.complete,
-                quarantined=True,
-                witnesses=[] if membership.role == "member" else list(peer.witnesses),
-            )
-            for peer in peers
-        ]
-    )
+    if membership.role == "member":
+        peers = [msgspec.structs.replace(peer, witnesses=()) for peer in peers]
+    return t.QuarantineAnswer(peers=as_view(peers, list[t.QuarantinedPeer]))
 
 
 async def lift_quarantine(service: Service, request: Request) -> t.Done:
     command = LiftQuarantine(request.group, peer_id_of(request), request.user, service.wall_ms())
     return await carry_out(service, request, command)
-
-
-HANDLERS = (
-    show_swarm,
-    put_peer,
-    list_peers,
-    remove_peer,
-    announce,
-    check_peer,
-    relay_peer,
-    put_seeder,
-    delete_seeder,
-    report_peer,
-    list_quarantine,
-    lift_quarantine,
-)

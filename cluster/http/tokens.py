@@ -46,7 +46,7 @@ async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
 async def list_revocations(service: Service, request: Request) -> t.RevocationsAnswer:
     await require_member(service, request)
     revocations = [
-        t.RevocationView(group=row.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch)
+        t.RevocationView(group=request.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch)
         for row in queries.revocations(service.machine.state, request.group)
     ]
     return t.RevocationsAnswer(
@@ -60,14 +60,11 @@ async def list_keys(service: Service, request: Request) -> t.KeysAnswer:
     await service.wait_until_fresh(request)
     keys = [
         t.SigningKeyView(
-            key_id=key.key_id,
+            key_id=key_id,
             node_id=key.node_id,
             public_key=urlsafe_b64encode(key.public_key).rstrip(b"=").decode(),
             valid_until_ms=key.valid_until_ms,
         )
-        for key in queries.signing_keys(service.machine.state)
+        for key_id, key in queries.signing_keys(service.machine.state).items()
     ]
     return t.KeysAnswer(keys=keys)
-
-
-HANDLERS = (issue_token, list_revocations, list_keys)

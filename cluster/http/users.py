@@ -6,11 +6,12 @@ import secrets
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
+from cluster.api.group_links import hash_of
 from cluster.api.tokens import SessionClaims
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from cluster.service.sessions import new_invitation, secret_hash, session_ended
+from cluster.service.sessions import session_ended
 from state_machine import limits, queries
 from state_machine.commands import (
     ChangePassword,
@@ -33,7 +34,7 @@ async def register(service: Service, request: Request) -> t.RegisterAnswer:
         body.user,
         password_hash,
         service.wall_ms(),
-        secret_hash(body.invitation) if body.invitation else "",
+        hash_of(body.invitation) if body.invitation else "",
     )
     # The hash of the request enters the log, so it must be made from hashes of the secrets.
     secret_fields = {"password": password_hash, "invitation": command.invitation_hash}
@@ -189,18 +190,7 @@ async def set_policy(service: Service, request: Request) -> t.Done:
 
 async def create_invitation(service: Service, request: Request) -> t.InvitationAnswer:
     body: t.InvitationBody = request.body
-    code, code_hash = new_invitation()
-    command = CreateInvitation(code_hash, service.wall_ms() + body.valid_seconds * 1000)
+    code = secrets.token_urlsafe(24)
+    command = CreateInvitation(hash_of(code), service.wall_ms() + body.valid_seconds * 1000)
     outcome = await service.write_idempotent(command)
     return t.InvitationAnswer(invitation=code, revision=outcome.revision)
-
-
-HANDLERS = (
-    register,
-    login,
-    logout,
-    whoami,
-    change_password,
-    set_policy,
-    create_invitation,
-)

@@ -176,6 +176,3 @@ def _history_gone(service: Service, since: int) -> ProblemError:
         f"{service.machine.revision}, and sends only a limited number of them at once.",
         field="since",
     )
-
-
-HANDLERS = (watch,)

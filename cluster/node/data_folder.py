@@ -13,7 +13,6 @@ raft/           log and snapshots       signing/         keys that sign sessions
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -24,71 +23,26 @@ from state_machine.commands import ClaimTracker
 from trimaran.hints import command_line
 
 
-@dataclass(frozen=True, slots=True)
 class DataFolder:
     """The paths in a data folder. Does no I/O."""
 
-    path: Path
-
-    @property
-    def settings(self) -> Path:
-        return self.path / "node.toml"
-
-    @property
-    def cluster(self) -> Path:
-        return self.path / "cluster.json"
-
-    @property
-    def has_run_marker(self) -> Path:
-        return self.path / "begun"
-
-    @property
-    def trackers(self) -> Path:
-        return self.path / "trackers.txt"
-
-    @property
-    def lock(self) -> Path:
-        return self.path / "lock"
-
-    @property
-    def raft(self) -> Path:
-        return self.path / "raft"
-
-    @property
-    def owner(self) -> Path:
-        return self.path / "owner.json"
-
-    @property
-    def ca(self) -> Path:
-        return self.path / "ca.pem"
-
-    @property
-    def ca_key(self) -> Path:
-        return self.path / "ca" / "ca.key"
-
-    @property
-    def certificate(self) -> Path:
-        return self.path / "tls" / "node.pem"
-
-    @property
-    def key(self) -> Path:
-        return self.path / "tls" / "node.key"
-
-    @property
-    def peer_authority(self) -> Path:
-        return self.path / "tls" / "peer-authority.pem"
-
-    @property
-    def peer_authority_key(self) -> Path:
-        return self.path / "tls" / "peer-authority.key"
-
-    @property
-    def operator(self) -> Path:
-        return self.path / "operator" / "operator.pem"
-
-    @property
-    def operator_key(self) -> Path:
-        return self.path / "operator" / "operator.key"
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.settings = path / "node.toml"
+        self.cluster = path / "cluster.json"
+        self.has_run_marker = path / "begun"
+        self.trackers = path / "trackers.txt"
+        self.lock = path / "lock"
+        self.raft = path / "raft"
+        self.owner = path / "owner.json"
+        self.ca = path / "ca.pem"
+        self.ca_key = path / "ca" / "ca.key"
+        self.certificate = path / "tls" / "node.pem"
+        self.key = path / "tls" / "node.key"
+        self.peer_authority = path / "tls" / "peer-authority.pem"
+        self.peer_authority_key = path / "tls" / "peer-authority.key"
+        self.operator = path / "operator" / "operator.pem"
+        self.operator_key = path / "operator" / "operator.key"
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):

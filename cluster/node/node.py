@@ -27,6 +27,7 @@ from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
+from cluster.api.tasks import cancel_and_wait
 from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
 from cluster.http.server import LimitedSite, make_runner
 from cluster.node.certificates import authority as tls
@@ -154,20 +155,15 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         await runner.setup()
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
-        renewal = CertificateRenewal(
-            config,
-            credentials.contexts,
-            authority.reload if authority else lambda: None,
-            clock_error=service.clock_error,
-        )
-        operators = OperatorsCheck(folder, config.node_id, service)
+        checks = []
         if authority is not None:
-            service.ca_rotation = renewal
-            renewal.start()
-            operators.start()
+            service.ca_rotation = renewal = CertificateRenewal(
+                config, credentials.contexts, authority.reload, clock_error=service.clock_error
+            )
+            operators = OperatorsCheck(folder, config.node_id, service)
+            checks = [asyncio.create_task(each.keep_checking()) for each in (renewal, operators)]
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), config.data_dir)
-        await renewal.stop()
-        await operators.stop()
+        await cancel_and_wait(*checks)
         admitting.cancel()
         await _transfer_leadership(consensus)
         await service.stop()

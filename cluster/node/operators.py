@@ -12,7 +12,6 @@ from datetime import UTC, datetime
 
 from cluster.api import certificates
 from cluster.api.certificates import CertificateError
-from cluster.api.tasks import cancel_and_wait
 from cluster.node.data_folder import DataFolder
 from cluster.service.problems import ProblemError
 from cluster.service.service import Service
@@ -32,15 +31,8 @@ class OperatorsCheck:
         self._folder = folder
         self._node_id = node_id
         self._service = service
-        self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        self._task = asyncio.create_task(self._run(), name="trimaran operators")
-
-    async def stop(self) -> None:
-        await cancel_and_wait(self._task)
-
-    async def _run(self) -> None:
+    async def keep_checking(self) -> None:
         while self._service.machine.log_level < OPERATORS_LEVEL:  # noqa: ASYNC110 - until all nodes are upgraded
             await asyncio.sleep(RETRY_SECONDS)
         await self._list_own()

@@ -19,7 +19,7 @@ import sys
 from asyncio.sslproto import SSLProtocol
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -47,13 +47,7 @@ class RunningNode:
     data_dir: Path
 
     def document(self) -> dict[str, object]:
-        return {
-            "id": self.id,
-            "http": self.http,
-            "raft": self.raft,
-            "pid": self.pid,
-            "data_dir": str(self.data_dir),
-        }
+        return asdict(self) | {"data_dir": str(self.data_dir)}
 
 
 @contextmanager

@@ -45,10 +45,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     def find(self, node_id: str) -> NodeInfo | None:
         """Return a voter or learner."""
-        for node in self.members:
-            if node.node_id == node_id:
-                return node
-        return None
+        return next((node for node in self.members if node.node_id == node_id), None)
 
     def is_removed(self, node_id: str) -> bool:
         return any(node.node_id == node_id for node in self.removed)

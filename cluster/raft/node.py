@@ -10,8 +10,9 @@ import asyncio
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 
@@ -132,23 +133,13 @@ class RaftNode:
             return STOPPING
         loop = asyncio.get_running_loop()
         future: asyncio.Future[ProposalEnd] = loop.create_future()
-
-        def done(end: ProposalEnd) -> None:
-            if not future.done():  # the caller may have been cancelled
-                future.set_result(end)
-
-        core.submit(command, loop.time() + deadline_seconds, done)
+        core.submit(command, loop.time() + deadline_seconds, partial(_settle, future))
         return await future
 
     async def read_barrier(self, *, deadline_seconds: float) -> None:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[bool] = loop.create_future()
-
-        def done(confirmed: bool) -> None:
-            if not future.done():
-                future.set_result(confirmed)
-
-        self.core.barrier(loop.time() + deadline_seconds, done)
+        self.core.barrier(loop.time() + deadline_seconds, partial(_settle, future))
         if not await future:
             raise BarrierError(
                 "No majority of the nodes confirmed in time that this answer would be current. Nothing happened; "
@@ -216,12 +207,7 @@ class RaftNode:
     async def _control(self, verb: str, argument: bytes, deadline_seconds: float) -> str:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[tuple[str, str]] = loop.create_future()
-
-        def ended(outcome: str, message: str) -> None:
-            if not future.done():
-                future.set_result((outcome, message))
-
-        self.core.control(verb, argument, loop.time() + deadline_seconds, ended)
+        self.core.control(verb, argument, loop.time() + deadline_seconds, lambda *end: _settle(future, end))
         outcome, message = await future
         if outcome == "busy":
             raise _LeaderBusyError(message)
@@ -230,6 +216,11 @@ class RaftNode:
         if outcome == "unknown":
             raise MembershipUnknownError(message)
         return message
+
+
+def _settle(future: asyncio.Future[Any], result: object) -> None:
+    if not future.done():  # the caller may have been cancelled
+        future.set_result(result)
 
 
 class _RealEnvironment:

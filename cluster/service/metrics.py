@@ -7,9 +7,11 @@ Names and types follow the conventions of Prometheus: https://prometheus.io/docs
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import cache
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector, generate_latest
+from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 _SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -62,3 +64,15 @@ class Metrics:
     def text(self) -> bytes:
         """Return all metrics. Blocks, because collectors may read files."""
         return generate_latest(self._registry)
+
+
+def gauge(name: str, description: str, value: float) -> Metric:
+    return GaugeMetricFamily(name, description, value=value)
+
+
+def gauge_by(label: str, name: str, description: str, values: Mapping[str, float]) -> Metric:
+    """Return a gauge that has a value for each value of one label."""
+    family = GaugeMetricFamily(name, description, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
+    return family

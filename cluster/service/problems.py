@@ -39,7 +39,7 @@ class ProblemError(Exception):
         self.allow = allow  # the header `Allow`
 
     def document(self, envelope: dict[str, Any]) -> dict[str, Any]:
-        document: dict[str, Any] = {
+        return {
             "type": self.kind.type,
             "title": self.kind.title,
             "status": self.kind.status,
@@ -49,9 +49,7 @@ class ProblemError(Exception):
             "field": self.field,
             "code": self.kind.code,
             "retry_after_seconds": self.retry_after_seconds,
-        }
-        document.update(envelope)
-        return document
+        } | envelope
 
 
 _BY_CODE: dict[Code, Kind] = {
@@ -97,8 +95,7 @@ def proposal_rejected(rejected: consensus.Rejected) -> ProblemError:
     )
 
 
-def outcome_unknown(unknown: consensus.Unknown) -> ProblemError:
-    del unknown  # its message is about Raft, which does not help the caller
+def outcome_unknown() -> ProblemError:
     return ProblemError(
         kinds.OUTCOME_UNKNOWN,
         "The cluster did not confirm in time; the change may or may not take effect.",

@@ -171,7 +171,7 @@ class Service:
 
     async def _expiry_round(self) -> None:
         if self.consensus.is_leader():
-            await self._expiry.round(queries.leases_in_batches(self.machine.state), self.monotonic())
+            await self._expiry.round(self.machine.state.leases.items_by_shard(), self.monotonic())
 
     async def _prune_round(self) -> None:
         # What is pruned cannot come back, so a clock that was set since the last round is not believed yet.
@@ -186,7 +186,7 @@ class Service:
         skips = was_set and self.machine.log_level < WRONG_CLOCK_LEVEL  # those levels ignore `is_new`
         if self.consensus.is_leader() and not skips and not self.clock_error():
             await self.try_write(Prune(self.wall_ms() - round(self.settings.skew_seconds * 1000), is_new))
-            signers = {key.node_id for key in queries.signing_keys(self.machine.state)}
+            signers = {key.node_id for _, key in self.machine.state.signing_keys.items()}
             for node_id in signers - self.members():  # the removal of the node was interrupted
                 for retirement in self.retirements(node_id):
                     await self.try_write(retirement)
@@ -315,8 +315,8 @@ class Service:
         """
         until_ms = self.token_expiry_ms()
         return [
-            RetireSigningKey(key.key_id, until_ms)
-            for key in queries.signing_keys(self.machine.state)
+            RetireSigningKey(key_id, until_ms)
+            for key_id, key in queries.signing_keys(self.machine.state).items()
             if key.node_id == node_id and (key.valid_until_ms is None or key.valid_until_ms > until_ms)
         ]
 
@@ -438,7 +438,7 @@ class Service:
             self.metrics.proposal("rejected")
             raise problems.proposal_rejected(end)
         self.metrics.proposal("unknown")
-        raise problems.outcome_unknown(end)
+        raise problems.outcome_unknown()
 
     async def try_write(self, command: AnyCommand) -> bool:
         """Carry out a command of this node itself. Return whether it was applied."""

@@ -33,20 +33,6 @@ _WINDOWS_MAX: Final = 100_000
 _FEW_FAILURES: Final = 3
 
 
-def new_invitation() -> tuple[str, str]:
-    """Return the code for the invited user, and its hash for the replicated state."""
-    code = secrets.token_urlsafe(24)
-    return code, secret_hash(code)
-
-
-def secret_hash(secret: str) -> str:
-    """Return the SHA-256 of an invitation's code or a group link's secret.
-
-    A fast hash is safe here, because they have at least 128 random bits.
-    """
-    return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
-
-
 class MaybeStaleError(ProblemError):
     """The session is unknown or has ended, but this node may be behind the cluster.
 
@@ -214,7 +200,7 @@ class Sessions:
         if authorization is None:
             raise _unauthenticated("The request carries no session.")
         scheme, _, token = authorization.partition(" ")
-        if scheme != "Bearer" and scheme.lower() != "bearer":
+        if scheme.lower() != "bearer":
             raise _unauthenticated("The request carries no bearer session.")
         try:
             return verify_session(

@@ -13,8 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from cluster.api.network.ports import free_port
+from peer.home.home import HomeInUseError
 from peer.home.settings_file import save_settings
-from trimaran.connection import is_peer_run
+from trimaran.connection import has_background_peer
 from trimaran.home import KEEP_RUNNING, home_folder, lock_holder
 from trimaran.processes import start_peer
 from trimaran.settings import HomeOptions, read_file
@@ -31,6 +32,8 @@ async def start_with_own_port(options: HomeOptions, listen: str | None = None) -
     if not listen and not saved:
         listen = f"0.0.0.0:{free_port(_first_port(home))}"
     await asyncio.to_thread(start_peer, options, listen)
+    if not await asyncio.to_thread(has_background_peer, home):
+        raise HomeInUseError(home, "a command")
     (home / KEEP_RUNNING).touch()
     if listen and listen != saved:  # only an address that works is kept
         save_settings(home, listen=listen)
@@ -47,7 +50,7 @@ async def stop_peer(home: Path) -> bool:
     """Stop the background peer, of any version, and wait until it has ended. Returns whether one ran."""
     (home / KEEP_RUNNING).unlink(missing_ok=True)
     peer = lock_holder(home)
-    if peer is None or not await asyncio.to_thread(is_peer_run, home):
+    if peer is None or not await asyncio.to_thread(has_background_peer, home):
         return False
     deadline = time.monotonic() + STOP_SECONDS_MAX
     with suppress(ProcessLookupError):

@@ -11,24 +11,30 @@ from cluster.api import types as t
 from peer.home.state_db import ShareRecord
 from peer.manifest import ManifestError
 from peer.paths import PathError
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import (
+    ConflictError,
+    DeniedError,
+    Exit,
+    IntegrityError,
+    TrimaranError,
+    UnavailableError,
+    UnfinishedError,
+)
 from trimaran.hints import command_line
 from trimaran.reports import State
 
 
 def file_unknown() -> TrimaranError:
-    return TrimaranError(
+    return UnavailableError(
         "No tracker answers, and this peer does not know the file yet.",
-        exit_code=Exit.CLUSTER_UNAVAILABLE,
         code="cluster-unavailable",
         hint=f"Look at the nodes with: {command_line('cluster status')}",
     )
 
 
 def bad_name(name: str, error: PathError) -> TrimaranError:
-    return TrimaranError(
+    return IntegrityError(
         f"{name[:300]!r} cannot be the name of a file here: {error.reason}.",
-        exit_code=Exit.INTEGRITY,
         code="bad-name",
         hint="Nothing was written.",
     )
@@ -37,26 +43,23 @@ def bad_name(name: str, error: PathError) -> TrimaranError:
 def obeyed(file: t.FileView, path: str, folder: Path) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     getting = command_line("get", name_of(file), output=folder, replace=True)
-    return TrimaranError(
+    return DeniedError(
         f"other programs obey {path!r}. If you trust {file.shared_by} with this machine: {getting}",
-        exit_code=Exit.DENIED,
         code="obeyed-name",
     )
 
 
 def of_earlier_group(record: ShareRecord) -> TrimaranError:
-    return TrimaranError(
+    return DeniedError(
         f"{name_of(record)} was begun in a group that is deleted. Another group has its name.",
-        exit_code=Exit.DENIED,
         code="withdrawn",
         hint=f"Give that download up: {command_line('cancel', name_of(record))}",
     )
 
 
 def bad_manifest(file: t.FileView, error: ManifestError) -> TrimaranError:
-    return TrimaranError(
+    return IntegrityError(
         f"The manifest of {name_of(file)} cannot be used: {error}.",
-        exit_code=Exit.INTEGRITY,
         code="bad-manifest",
         hint="Nothing was written. Ask the member who shared the file to share it again.",
     )
@@ -65,9 +68,8 @@ def bad_manifest(file: t.FileView, error: ManifestError) -> TrimaranError:
 def no_peers(file: t.FileView, reason: str, clock_error: str) -> TrimaranError:
     if clock_error:
         reason += f". Also, {clock_error}"
-    return TrimaranError(
+    return UnfinishedError(
         f"{name_of(file)} cannot be fetched now: {reason}.",
-        exit_code=Exit.UNFINISHED,
         code="no-peers",
         hint="Set this machine's clock right, then get it again. Nothing was written."
         if clock_error
@@ -88,9 +90,8 @@ def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
 
 def downloading_elsewhere(record: ShareRecord) -> TrimaranError:
     path = Path(record.path)
-    return TrimaranError(
+    return ConflictError(
         f"{name_of(record)} was begun at {path} and is not complete. Nothing was changed.",
-        exit_code=Exit.CONFLICT,
         code="downloading-elsewhere",
         hint=f"Give that download up with `{command_line('cancel', name_of(record))}`, or continue it: "
         f"{command_line('get', name_of(record), output=path.parent)}",
@@ -98,18 +99,16 @@ def downloading_elsewhere(record: ShareRecord) -> TrimaranError:
 
 
 def downloading_whole(file: t.FileView) -> TrimaranError:
-    return TrimaranError(
+    return ConflictError(
         f"{name_of(file)} is being downloaded as a whole. Nothing was changed.",
-        exit_code=Exit.CONFLICT,
         code="downloading-elsewhere",
         hint=f"Look at it with: {command_line('ps')}",
     )
 
 
 def selection_not_written(file: t.FileView, reason: str) -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         f"The disk does not take files of {name_of(file)}: {reason}.",
-        exit_code=Exit.UNFINISHED,
         code="disk-trouble",
         hint="What was fetched is kept. Get it again when the disk works.",
     )
@@ -126,40 +125,36 @@ def not_complete(record: ShareRecord) -> TrimaranError:
     else:
         message = f"{name_of(record)} is not complete: {record.reason or record.state.value}."
         hint = "What was fetched is kept. Get it again to continue."
-    return TrimaranError(message, exit_code=Exit.UNFINISHED, code="unfinished", hint=hint)
+    return UnfinishedError(message, code="unfinished", hint=hint)
 
 
 def cancelled(record: ShareRecord) -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         f"{name_of(record)} was cancelled by another command; its unfinished part is deleted.",
-        exit_code=Exit.UNFINISHED,
         code="cancelled",
         hint="Get it again to start from the beginning.",
     )
 
 
 def replaced(record: ShareRecord) -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         f"{name_of(record)} has a new version, and no peer has the one that was being fetched.",
-        exit_code=Exit.UNFINISHED,
         code="replaced",
         hint="Get it again for the new version: what is the same in both is not fetched twice.",
     )
 
 
 def withdrawn(record: ShareRecord, reason: str) -> TrimaranError:
-    return TrimaranError(
+    return DeniedError(
         f"{name_of(record)} cannot be fetched any more: {reason}.",
-        exit_code=Exit.DENIED,
         code="withdrawn",
         hint="What was fetched is kept until you cancel it.",
     )
 
 
 def disk_failed(record: ShareRecord, reason: str) -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         f"The disk does not take {name_of(record)}: {reason}.",
-        exit_code=Exit.UNFINISHED,
         code="disk-trouble",
         hint="What was fetched is kept. Get it again when the disk works.",
     )
@@ -168,16 +163,14 @@ def disk_failed(record: ShareRecord, reason: str) -> TrimaranError:
 def unexpected(record: ShareRecord, reason: str, log_file: Path) -> TrimaranError:
     return TrimaranError(
         f"{name_of(record)}: {reason}.",
-        exit_code=Exit.UNEXPECTED,
         code="unexpected",
         hint=f"The details are in {log_file}; what was fetched is kept.",
     )
 
 
 def other_download_ended() -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         "The other download of the same content ended early.",
-        exit_code=Exit.UNFINISHED,
         code="unfinished",
         hint="Get it again to continue.",
     )
@@ -187,27 +180,24 @@ def other_download_ended() -> TrimaranError:
 
 
 def verifying_already(record: ShareRecord) -> TrimaranError:
-    return TrimaranError(
+    return ConflictError(
         f"{name_of(record)} is being verified already.",
-        exit_code=Exit.CONFLICT,
         code="verifying",
         hint=f"Look at it with: {command_line('ps')}",
     )
 
 
 def verification_interrupted(record: ShareRecord) -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         f"{name_of(record)} was not verified completely: another command needed it.",
-        exit_code=Exit.UNFINISHED,
         code="unfinished",
         hint=f"Verify it again with: {command_line('verify', name_of(record))}",
     )
 
 
 def share_ended(group: str, name: str) -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         f"{group}/{name} was not verified completely: it is no longer shared, or has a new version.",
-        exit_code=Exit.UNFINISHED,
         code="unfinished",
         hint=f"See what this peer has with: {command_line('ps')}",
     )

@@ -29,7 +29,7 @@ from peer.patterns import Patterns
 from peer.storage.part_store import DiskError, no_space
 from peer.storage.selected_files import SelectedFiles
 from peer.swarm.swarm import Swarm, SwarmKey
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import NotFoundError
 from trimaran.hints import command_line
 from trimaran.reports import GetReport, Progress, State
 
@@ -54,9 +54,8 @@ class Selections:
         patterns, layout = Patterns(only), result.manifest.layout
         numbers = [number for number, entry in enumerate(layout.files) if patterns.match(entry.path)]
         if layout.kind == "file" or not numbers:
-            raise TrimaranError(
+            raise NotFoundError(
                 f"{errors.name_of(file)} has no such file.",
-                exit_code=Exit.NOT_FOUND,
                 code="not-found",
                 hint=f"To list its files: {command_line('files', f'{file.group}/{file.name}')}",
             )

@@ -28,7 +28,7 @@ from peer.download.activity import STALLED_SECONDS, Activity
 from peer.download.download import DownloadContext
 from peer.download.driver import NOBODY_RUNS, finish_even_if_cancelled
 from peer.download.manager import DownloadManager
-from peer.errors import path_as_utf8, translate_tracker_error
+from peer.errors import path_as_utf8, translated_errors
 from peer.follow import old_versions
 from peer.follow.local_files import LocalFile, look
 from peer.follow.old_versions import OldVersion
@@ -38,7 +38,7 @@ from peer.home.state_db import ShareKey, StateDatabase
 from peer.paths import MARK, versions_path
 from peer.settings import FollowOptions
 from peer.storage.obeyed_names import refuse_group_folder, refuse_homes
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import NoSpaceError, NotFoundError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder
 from trimaran.reports import FollowReport, HeldBack, State
@@ -163,7 +163,8 @@ class GroupFollower:
             lambda: msgspec.msgpack.encode([group.followed for group in self._groups.values()]),
             lambda size_bytes: size_bytes / SAVED_BYTES_PER_SECOND,
         )
-        self._groups = {each.group: _Group(each) for each in _decode(self._setting.load())}
+        saved = _decode(context.database.setting(_SETTING + context.user))
+        self._groups = {each.group: _Group(each) for each in saved}
         for name, group in self._groups.items():
             if group.followed.group_id is None:
                 # By the token that the earlier build saved. Without one it is 0, which no group has.
@@ -205,11 +206,9 @@ class GroupFollower:
         Rules(options)  # raises TrimaranError for a bad pattern
         refuse_group_folder(name, folder)
         await asyncio.to_thread(refuse_homes, context.home.folder, folder / MARK)
-        try:
+        with translated_errors():
             await context.agent.ensure_token(name)
             files = (await context.client.list_files(name)).files
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
         folder.mkdir(parents=True, exist_ok=True)
         make_own_folder(folder / MARK)
         followed = Followed(group=name, folder=path_as_utf8(folder), options=options)
@@ -232,9 +231,8 @@ class GroupFollower:
         """See `Client.unfollow`. Raises TrimaranError."""
         group = self._groups.pop(name, None)
         if group is None:
-            raise TrimaranError(
+            raise NotFoundError(
                 f"This peer does not follow {name}.",
-                exit_code=Exit.NOT_FOUND,
                 code="not-followed",
                 hint=f"See what it follows with: {command_line('follow')}",
             )
@@ -257,9 +255,8 @@ class GroupFollower:
         """Save a changed list of groups now. Raises TrimaranError."""
         self._setting.mark_changed()
         if await self._setting.save() is None:
-            raise TrimaranError(
+            raise NoSpaceError(
                 "The disk with this peer's home is full. The change is lost when the peer stops.",
-                exit_code=Exit.NO_SPACE,
                 code="no-space",
                 hint="Make room there, and repeat the command.",
             )

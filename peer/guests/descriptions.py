@@ -23,7 +23,7 @@ from peer.guests.seeding import Seeding
 from peer.manifest import Layout, Manifest, piece_digest
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, State
 
@@ -48,11 +48,8 @@ class Descriptions:
         """Write the files that are named, and replace none. Raises TrimaranError and OSError."""
         for path in (torrent, metalink):
             if path is not None and os.path.lexists(path):
-                raise TrimaranError(
-                    f"{path} exists. No link was made.",
-                    exit_code=Exit.CONFLICT,
-                    code="target-exists",
-                    hint="Name a new file.",
+                raise ConflictError(
+                    f"{path} exists. No link was made.", code="target-exists", hint="Name a new file."
                 )
         swarm, url = self._links.served(link), self._links.url
         if swarm is None:
@@ -101,9 +98,8 @@ class Descriptions:
 def _info(link: GuestLink, layout: Layout, hashes: bytes) -> dict[bytes, Any]:
     """Return the part of a torrent whose SHA-1 is the info hash."""
     if not layout.size_bytes:
-        raise TrimaranError(
+        raise UsageError(
             f"{link.name} is empty, and a torrent cannot be. No link was made.",
-            exit_code=Exit.USAGE,
             code="empty-torrent",
             hint="Leave out --torrent.",
         )
@@ -175,9 +171,8 @@ def _progress(link: GuestLink, done_bytes: int, seconds: float) -> Progress:
 
 
 def _changed(link: GuestLink) -> TrimaranError:
-    return TrimaranError(
+    return IntegrityError(
         f"{link.name} is no longer on this disk as it was shared. No link was made.",
-        exit_code=Exit.INTEGRITY,
         code="source-changed",
         hint=f"Check it: {command_line('verify', f'{link.group}/{link.name}')}",
     )

@@ -23,14 +23,14 @@ import msgspec
 from msgspec import Struct
 
 from cluster.client.errors import TrackerError
-from peer.errors import is_refusal, translate_tracker_error
+from peer.errors import is_refusal, translated_errors
 from peer.home.state_db import ShareKey, StateDatabase
 from peer.settings import GuestAddress, PeerSettings
 from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
 from state_machine.timestamps import rfc3339
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, DeniedError, NoSpaceError, NotFoundError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.reports import GuestLinkReport, Limits, State
 
@@ -213,33 +213,28 @@ class GuestLinks:
     async def make(self, group: str, name: str, valid_seconds: int) -> GuestLink:
         """Make a link to the current version of a file, which this peer must share. Raises TrimaranError."""
         context = self._context
-        try:
+        with translated_errors():
             await context.agent.ensure_token(group)
             answer = await context.client.show_file(group, name)
             is_allowed = (await context.client.list_revocations(group)).guest_links
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
         if not is_allowed:
-            raise TrimaranError(
+            raise DeniedError(
                 f"The owner of {group} has not allowed guest links.",
-                exit_code=Exit.DENIED,
                 code="guest-links-off",
                 hint=f"The owner can allow them: {command_line('group links', group, 'on')}",
             )
         file = answer.file
         record = context.catalog.records.get(ShareKey(group, name, file.manifest_id))
         if record is None or record.state is not State.COMPLETE:
-            raise TrimaranError(
+            raise NotFoundError(
                 f"This peer does not share the whole of {group}/{name}."
                 + (f" {record.reason}" if record is not None and record.reason else ""),
-                exit_code=Exit.NOT_FOUND,
                 code="not-shared-here",
                 hint=f"Get it first: {command_line('get', f'{group}/{name}')}",
             )
         if len(self) >= LINKS_MAX:
-            raise TrimaranError(
+            raise ConflictError(
                 f"This peer has {LINKS_MAX} guest links already.",
-                exit_code=Exit.CONFLICT,
                 code="over-limit",
                 hint=f"End some of them: {command_line('unlink', 'LINK')}",
             )
@@ -274,9 +269,8 @@ class GuestLinks:
         """End the link with this id, secret or URL, and the transfers that use it. Raises TrimaranError."""
         link = next((each for each in self if each.link_id == named or each.secret in named.split("/")), None)
         if link is None:
-            raise TrimaranError(
+            raise NotFoundError(
                 f"There is no guest link {named} in this home.",
-                exit_code=Exit.NOT_FOUND,
                 code="no-such-link",
                 hint=f"See the links: {command_line('links')}",
             )
@@ -353,9 +347,6 @@ def _report(link: GuestLink, url: str, reason: str) -> GuestLinkReport:
 
 
 def _disk_full(outcome: str) -> TrimaranError:
-    return TrimaranError(
-        f"The disk with this peer's home is full. {outcome}",
-        exit_code=Exit.NO_SPACE,
-        code="no-space",
-        hint="Make room there.",
+    return NoSpaceError(
+        f"The disk with this peer's home is full. {outcome}", code="no-space", hint="Make room there."
     )

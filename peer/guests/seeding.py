@@ -19,7 +19,7 @@ from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.torrent.compact import Address
 from peer.torrent.messages import Seed
 from peer.torrent.process import require_libtorrent, start_program
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, TrimaranError
 from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.guests")
@@ -93,9 +93,8 @@ class Seeding:
         """Raise TrimaranError unless one more link can be seeded."""
         require_libtorrent()
         if sum(link.is_seeded for link in self._links) >= SEEDED_MAX:
-            raise TrimaranError(
+            raise ConflictError(
                 f"This peer seeds {SEEDED_MAX} links already. No link was made.",
-                exit_code=Exit.CONFLICT,
                 code="over-limit",
                 hint=f"Leave out --seed: the torrent works without it. Or end a link: {command_line('unlink', 'LINK')}",
             )

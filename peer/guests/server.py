@@ -41,7 +41,7 @@ from peer.sharing.uploads import Uploads, reset
 from peer.storage.content import SourceChangedError
 from peer.swarm.swarm import Swarm
 from peer.tracker.local_addresses import LocalAddresses
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import Exit, TrimaranError, UsageError
 
 log = logging.getLogger("trimaran.peer.guests")
 
@@ -367,9 +367,8 @@ def _tls_context(address: GuestAddress) -> ssl.SSLContext:
     try:
         context.load_cert_chain(address.certificate, address.key or None)
     except (OSError, ValueError) as error:
-        raise TrimaranError(
+        raise UsageError(
             f"The certificate for guests {address.certificate} cannot be used: {getattr(error, 'strerror', None) or error}.",
-            exit_code=Exit.USAGE,
             code="bad-certificate",
             hint="Name a certificate with its chain, and its key, both as PEM: --guest-cert FILE --guest-key FILE",
         ) from error

@@ -15,6 +15,8 @@ contents of the other files.
     HOME/control.sock       the socket on which the running peer answers other commands
     HOME/peer.log           the log
 
+`trimaran/home.py` names the files that clients read, too.
+
 Other users of the machine can read none of them but the certificate, whatever mode the folder has.
 """
 
@@ -33,20 +35,19 @@ from msgspec import Struct
 from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest, ManifestError
 from state_machine.names import name_fault
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, UsageError
 from trimaran.ownership import refuse_foreign_home
 
 SESSION_FILE = "session.json"
 UNUSED_SECONDS = 86_400.0  # a manifest that no share or download needs is deleted after so long
 
 
-class HomeInUseError(TrimaranError):
+class HomeInUseError(ConflictError):
     """Another process has locked the home."""
 
     def __init__(self, home: Path, pid: str) -> None:
         super().__init__(
             f"The home {home} is in use by another process{f' ({pid})' if pid else ''}.",
-            exit_code=Exit.CONFLICT,
             code="home-in-use",
             hint="Wait for it to end, or give this one a home of its own with --home.",
         )
@@ -61,7 +62,6 @@ class Home:
         self.certificate_file = self.folder / "peer.pem"
         self.session_file = self.folder / SESSION_FILE
         self.state_file = self.folder / "state.db"
-        self.log_file = self.folder / "peer.log"
         self.manifests = self.folder / "manifests"
         self.maps = self.folder / "maps"
         self._lock: int | None = None
@@ -75,9 +75,8 @@ class Home:
                 with contextlib.suppress(PermissionError):
                     each.chmod(0o700)
         except OSError as error:
-            raise TrimaranError(
+            raise UsageError(
                 f"The home {self.folder} cannot be created: {error.strerror}.",
-                exit_code=Exit.USAGE,
                 code="home-unusable",
                 hint="Choose a folder you may write to with --home.",
             ) from error
@@ -174,9 +173,8 @@ def check_home_is_of(home: Path, trackers: Sequence[str], user: str) -> None:
         return  # the trackers refuse the name, and say what is wrong with it
     cluster = home_cluster(home, trackers)
     if cluster is not None and cluster.user != user:
-        raise TrimaranError(
+        raise ConflictError(
             f"The home {home} belongs to {cluster.user}. No account was made.",
-            exit_code=Exit.CONFLICT,
             code="home-of-another-user",
             hint=f"Name a home for {user} with --home DIR, or with TRIMARAN_HOME for all commands of this terminal.",
         )

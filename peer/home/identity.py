@@ -23,7 +23,7 @@ from msgspec import Struct
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
 from peer.home.home import SESSION_FILE, Home
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
@@ -59,11 +59,8 @@ class Identity:
         try:
             self.key = certificates.load_or_make_key(home.key_file)
         except certificates.CertificateError as problem:
-            raise TrimaranError(
-                f"{problem}.",
-                exit_code=Exit.USAGE,
-                code="bad-key",
-                hint="Use another home, or restore the file.",
+            raise UsageError(
+                f"{problem}.", code="bad-key", hint="Use another home, or restore the file."
             ) from problem
         self.peer_id = certificates.peer_id_of_key(self.key.public_key())
         self.sign_in = load_sign_in(home.folder)
@@ -176,18 +173,16 @@ class Identity:
 
     def _make_context(self, make: ContextMaker) -> ssl.SSLContext:
         if self._ca is None:
-            raise TrimaranError(
+            raise UsageError(
                 "The cluster's CA is not known, so other peers cannot be trusted.",
-                exit_code=Exit.USAGE,
                 code="no-ca",
                 hint="Name its file with --ca or TRIMARAN_CA.",
             )
         try:
             return make(self._ca, self._home.certificate_file, self._home.key_file)
         except certificates.CertificateError as problem:
-            raise TrimaranError(
+            raise DeniedError(
                 f"{problem}.",
-                exit_code=Exit.DENIED,
                 code="no-certificate",
                 hint=f"Sign in again while a tracker answers: {command_line('login', 'USER')}",
             ) from problem

@@ -9,13 +9,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeVar
+
+import msgspec
 
 from peer.home.state_db import StateDatabase
 
 log = logging.getLogger("trimaran.peer.home")
 
 RETRY_SECONDS: Final = 5.0  # after a failed write
+
+C = TypeVar("C")
 
 
 class SavedSetting:
@@ -38,8 +42,12 @@ class SavedSetting:
         self._pause_seconds = pause_seconds
         self._changed = asyncio.Event()
 
-    def load(self) -> bytes | None:
-        return self._database.setting(self._name)
+    def load(self, content: type[C]) -> C | None:
+        """Return the saved content; None if there is none, or it is damaged."""
+        try:
+            return msgspec.msgpack.decode(self._database.setting(self._name) or b"", type=content)
+        except msgspec.DecodeError:
+            return None
 
     def mark_changed(self) -> None:
         """Report that the content has changed, so that it is saved soon."""

@@ -51,13 +51,3 @@ def save_new_addresses(options: HomeOptions) -> bool:
         return False
     replace_trackers(replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, *saved]))))
     return True
-
-
-def is_cluster_of_home(options: HomeOptions) -> bool:
-    """Whether the options lead to the cluster in the home's settings, at any address. True if those name none yet."""
-    saved = options_of_home(options.home_folder)
-    own_cas = [Path(each) for each in (saved.ca, kept_ca(options.home_folder)) if each]
-    if own := [each.read_bytes() for each in own_cas if each.exists()]:
-        return options.ca_file is not None and options.ca_file.read_bytes() in own
-    urls = replace(options, trackers=saved.trackers).tracker_urls
-    return not urls or set(options.tracker_urls) <= set(urls)

@@ -24,7 +24,7 @@ import msgspec
 from msgspec import Struct
 
 from peer.manifest import StatSignature
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import TrimaranError, UsageError
 from trimaran.reports import Limits, State
 
 _SCHEMA_VERSION = 1
@@ -139,9 +139,8 @@ class StateDatabase:
             self.connection.execute("PRAGMA fullfsync=ON")  # on macOS: also empty the drive's own cache
             (version,) = self.connection.execute("PRAGMA user_version").fetchone()
             if version not in (0, _SCHEMA_VERSION):
-                raise TrimaranError(
+                raise UsageError(
                     f"The state in {file} was written by another version of Trimaran (format {version}).",
-                    exit_code=Exit.USAGE,
                     code="home-format",
                     hint="Use the version that wrote it, or another home.",
                 )
@@ -154,7 +153,6 @@ class StateDatabase:
                 raise
             raise TrimaranError(
                 f"The state in {file} cannot be read: {error}.",
-                exit_code=Exit.UNEXPECTED,
                 code="home-damaged",
                 hint="Restore the home from a backup, or move it away and share and get again.",
             ) from error

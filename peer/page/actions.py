@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec import Struct
 
+from cluster.api.tasks import cancel_and_wait
 from peer.page.board import Board
 from peer.page.clusters import ClusterDocuments
 from peer.page.dropped_files import group_folder
@@ -52,7 +53,7 @@ class Actions:
         self._downloads: dict[str, asyncio.Task[None]] = {}  # by GROUP/NAME
 
     async def stop(self) -> None:
-        await _cancel(*self._downloads.values())
+        await cancel_and_wait(*self._downloads.values())
 
     async def do(self, action: str, arguments: dict[str, Any]) -> Any:
         """Return the result of an action. Raises TrimaranError."""
@@ -66,7 +67,7 @@ class Actions:
             case "downloads.cancel" if download := self._downloads.get(
                 _converted(arguments, FileArguments).shared
             ):
-                await _cancel(download)  # it has no row in `ps` before a peer has answered
+                await cancel_and_wait(download)  # it has no row in `ps` before a peer has answered
                 with suppress(NotFoundError):
                     await self._perform(action, arguments)
                 return None
@@ -111,12 +112,6 @@ class Actions:
                 self._board.put(problem, ErrorDocument.of(shown))
         finally:
             self._board.remove(start)
-
-
-async def _cancel(*tasks: asyncio.Task[None]) -> None:
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _converted(arguments: Any, kind: type[S]) -> S:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from peer.page.board import Board
-from peer.verbs.host import Host
+from peer.verbs.host import Host, call_peer
 from trimaran.client import Client
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection
@@ -44,18 +44,13 @@ class ClusterDocuments:
         self._board.put(
             key, sorted({*groups_of(home), *(self._board[key] or ())})
         )  # until its trackers answer
-        with suppress(TrimaranError), _client(home) as client:
-            self._board.put(
-                key, [group.name for group in await asyncio.to_thread(client.groups.list, own=True)]
-            )
+        with suppress(TrimaranError, ConnectionRefusedError):  # looking starts no peer
+            groups = await call_peer(options_of_home(home), lambda peer: peer.groups.list(own=True))
+            self._board.put(key, [group.name for group in groups])
 
     async def open_page(self, home: str) -> str:
         """Return the address of another cluster's page, with a code. Raises TrimaranError."""
         if Path(home) not in self._homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")
-        with _client(Path(home)) as client:
+        with Client(Clusters(Connection(options_of_home(Path(home))))) as client:
             return await asyncio.to_thread(client.open_page)
-
-
-def _client(home: Path) -> Client:
-    return Client(Clusters(Connection(options_of_home(home)), has_others=False))

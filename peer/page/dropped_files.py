@@ -16,7 +16,7 @@ from typing import Final
 from peer.errors import translate_system_error
 from peer.paths import PathError, check_name
 from peer.storage.obeyed_names import refuse_group_folder
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import DeniedError, NoSpaceError, UsageError
 from trimaran.hints import command_line
 
 DOWNLOADS_FOLDER: Final = "Trimaran"  # in the user's home folder
@@ -30,9 +30,8 @@ def group_folder(group: str) -> Path:
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise TrimaranError(
+        raise DeniedError(
             f"The folder {folder} cannot be created: {error.strerror}.",
-            exit_code=Exit.DENIED,
             code="folder-unusable",
             hint=f"Choose another folder in a terminal: {command_line('get', f'{group}/NAME', output='FOLDER')}",
         ) from error
@@ -47,9 +46,8 @@ async def save_copy(group: str, name: str, size_bytes: int | None, content: Asyn
     part = folder / f".{time.time_ns():x}.copy"
     try:
         if size_bytes is not None and size_bytes > shutil.disk_usage(folder).free:
-            raise TrimaranError(
+            raise NoSpaceError(
                 f"There is not enough space for {name} in {folder}. Nothing was copied.",
-                exit_code=Exit.NO_SPACE,
                 code="no-space",
                 hint=f"Share it without a copy, in a terminal: {command_line('share', 'FILE', group=group)}",
             )
@@ -84,9 +82,8 @@ def _check_name(name: str) -> None:
     try:
         check_name(name)
     except PathError as error:
-        raise TrimaranError(
+        raise UsageError(
             f"{name[:300]!r} cannot be the name of a file or folder: {error.reason}. Nothing was done.",
-            exit_code=Exit.USAGE,
             code="bad-name",
             hint="Rename it, and try again.",
         ) from error

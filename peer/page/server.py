@@ -32,7 +32,7 @@ from peer.page.groups import GroupDocuments
 from peer.page.site import HEADERS, json_answer, json_body, local_site, refuse, site_runner
 from peer.page.transfers import TransferDocuments
 from peer.verbs.host import Host
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError
 from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.page")
@@ -178,9 +178,8 @@ async def _listen(runner: web.AppRunner) -> int:
                 raise
             continue
         return int(runner.addresses[0][1])
-    raise TrimaranError(
+    raise ConflictError(
         "No port of this machine is free for the page.",
-        exit_code=Exit.CONFLICT,
         code="cannot-listen",
         hint="Stop a program that listens on many ports.",
     )

@@ -15,9 +15,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict
 
+from peer.verbs.errors import user_error
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
-from trimaran.errors import ErrorDocument, Exit, TrimaranError
+from trimaran.errors import ErrorDocument, TrimaranError, UnfinishedError
 from trimaran.hints import command_line
 from trimaran.protocol import (
     HELLO,
@@ -27,6 +28,7 @@ from trimaran.protocol import (
     Call,
     Event,
     Failure,
+    Lifetime,
     Result,
     build,
     encode_message,
@@ -118,15 +120,15 @@ class ControlServer:
                 send(Event(callback, value))
 
         if call.verb == HELLO:
-            send(Result(self._host.is_peer_run))
+            send(Result(self._host.lifetime if call.build else self._host.lifetime is not Lifetime.COMMAND))
         elif call.build != self._build:
             send(_failure(other_version(call.build, self._build)))
         else:
-            send(Accepted(self._host.is_peer_run))
+            send(Accepted(self._host.lifetime))
             try:
                 send(Result(await perform(self._host, call.verb, call.arguments, send_event)))
-            except TrimaranError as error:
-                send(_failure(error))
+            except Exception as error:  # also from encoding the report
+                send(_failure(user_error(error, self._host.options.home_folder)))
             except asyncio.CancelledError:
                 send(_failure(_peer_stopped()))
                 raise
@@ -152,9 +154,8 @@ def _failure(error: TrimaranError) -> Failure:
 
 
 def _peer_stopped() -> TrimaranError:
-    return TrimaranError(
+    return UnfinishedError(
         "The running peer was stopped before this was done.",
-        exit_code=Exit.UNFINISHED,
         code="peer-stopped",
         outcome="indefinite",
         hint=f"What is complete is kept. Repeat this command, or first start the peer again: {command_line('start')}",

@@ -13,19 +13,19 @@ from msgspec.structs import replace
 from peer.background.tracker import running_tracker
 from peer.home.home import Home, HomeInUseError
 from peer.home.kept_account import sign_in_if_needed
-from peer.home.settings_file import is_cluster_of_home
 from peer.page.server import PageServer
 from peer.process.control_server import ControlServer
 from peer.session.local import LocalSession
 from peer.settings import NO_PEER_OPTIONS, PeerOptions
 from peer.verbs.groups import waiting_requests
 from peer.verbs.host import Host
-from trimaran.connection import is_peer_run
-from trimaran.errors import Exit, TrimaranError
+from trimaran.connection import peer_lifetime
+from trimaran.errors import ConflictError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.home import CONTROL_SOCKET
+from trimaran.protocol import Lifetime
 from trimaran.reports import WaitingRequest
-from trimaran.settings import HomeOptions
+from trimaran.settings import HomeOptions, is_cluster_of_home
 
 LOCK_SECONDS_MAX: Final = 10.0  # how long a starting peer waits for a command, or for a peer that is ending
 IDLE_SECONDS: Final = (
@@ -59,7 +59,7 @@ async def run_peer(
     options: HomeOptions,
     peer_options: PeerOptions,
     *,
-    is_on_demand: bool,
+    lifetime: Lifetime,
     on_ready: Callable[[str, str], None],
     on_request: Callable[[WaitingRequest], None],
 ) -> None:
@@ -68,7 +68,7 @@ async def run_peer(
     `on_ready` gets the peer's id and its HOST:PORT. `on_request` gets each new request to join a group of the user.
     """
     host = ServingHost(options, peer_options)
-    host.is_peer_run, host.is_on_demand = True, is_on_demand
+    host.runs_as = lifetime
     settings, requests_changed = host.settings, asyncio.Event()
     await _lock(host.home)  # until the tracker has stopped, too
     try:
@@ -102,7 +102,7 @@ async def _lock(home: Home) -> None:
         try:
             return home.lock()
         except HomeInUseError:
-            if await asyncio.to_thread(is_peer_run, home.folder) is not None or time.monotonic() > deadline:
+            if await asyncio.to_thread(peer_lifetime, home.folder) is not None or time.monotonic() > deadline:
                 raise _runs_already(home.folder) from None
             await asyncio.sleep(0.05)
 
@@ -113,7 +113,7 @@ async def _until_unneeded(host: ServingHost, session: LocalSession, on_ready: Ca
         count, was_called = host.control.count, bool(host.control.calls)
         await asyncio.sleep(IDLE_SECONDS)
         is_used = was_called or host.control.count != count or host.page.has_tabs
-        if not (is_used or session.has_work() or host.stays):
+        if not (is_used or session.has_work() or host.lifetime is Lifetime.LASTING):
             return
 
 
@@ -137,9 +137,8 @@ async def _note_requests(
 
 
 def _runs_already(home: Path) -> TrimaranError:
-    return TrimaranError(
+    return ConflictError(
         f"A peer already runs in the home {home}.",
-        exit_code=Exit.CONFLICT,
         code="home-in-use",
         hint=f"Choose another home for this peer with --home, or stop the other one first: {command_line('stop')}",
     )

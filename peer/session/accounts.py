@@ -1,6 +1,6 @@
-"""`AccountSession`: the verbs of a session that concern the account: registering, signing in and out, the password.
+"""`AccountSession`: the methods of a session that concern the account: registering, signing in and out, the password.
 
-They need only the home and the trackers. `LocalSession` (`local.py`) extends this class by the verbs of a running peer.
+They need only the home and the trackers. `LocalSession` (`local.py`) extends this class by the methods of a running peer.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from cluster.api.types import SessionAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.errors import is_unanswered, not_signed_in, translate_tracker_error
+from peer.errors import is_unanswered, not_signed_in, translate_tracker_error, translated_errors
 from peer.home.home import Home, HomeCluster, check_home_is_of, home_cluster, learnt_trackers
 from peer.home.identity import Identity, SignIn
 from peer.home.pending_writes import PendingWrites
@@ -47,7 +47,7 @@ class AccountSession:
 
     def tracker_client(self) -> TrackerClient:
         if self._client is None:
-            try:
+            with translated_errors():
                 self._client = TrackerClient(
                     self._settings.trackers,
                     ca=self._settings.ca,
@@ -55,8 +55,6 @@ class AccountSession:
                     learnt=learnt_trackers(self._home.folder, self._settings.trackers),
                     on_learnt=self._save_trackers,
                 )
-            except TrackerError as error:
-                raise translate_tracker_error(error) from error
         return self._client
 
     async def _save_trackers(self, trackers: list[str]) -> None:
@@ -76,20 +74,16 @@ class AccountSession:
 
     async def register(self, user: str, password: str, invitation: str = "") -> WhoReport:
         check_home_is_of(self._home.folder, self._settings.trackers, user)
-        try:
+        with translated_errors():
             await self._pending_writes.once(
                 f"register/{user}",
                 lambda key: self.tracker_client().register(user, password, invitation, key=key),
             )
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
         return WhoReport(user=user, peer_id=self.identity.peer_id)
 
     async def login(self, user: str, password: str) -> WhoReport:
-        try:
+        with translated_errors():
             answer = await self._sign_in(user, password)
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
         await self._save_cluster(answer.user)
         await self._use_session(answer)
         return WhoReport(user=answer.user, peer_id=self.identity.peer_id)
@@ -144,7 +138,7 @@ class AccountSession:
 
     async def change_password(self, password: str, new_password: str) -> int:
         sign_in = self._require_sign_in()
-        try:
+        with translated_errors():
             trackers = self.tracker_client().as_session(sign_in.session)
             done = await self._pending_writes.once(
                 f"{sign_in.user}/passwd",
@@ -152,7 +146,5 @@ class AccountSession:
             )
             # A new password ends all sessions, including this one.
             answer = await self._sign_in(sign_in.user, new_password)
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
         await self._use_session(answer)
         return done.revision

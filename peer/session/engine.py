@@ -58,7 +58,7 @@ from peer.swarm.swarm import Swarm, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import Exit, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.reports import Limits
 
@@ -193,9 +193,8 @@ class Engine:
         try:
             await self.agent.credentials.certify()
         except TrackerError as error:
-            raise TrimaranError(
+            raise UnavailableError(
                 f"This peer has no certificate yet, and the trackers issued none: {sentence(error.message)}",
-                exit_code=Exit.CLUSTER_UNAVAILABLE,
                 code=error.code,
                 hint=error.hint or f"Look at the nodes with: {command_line('cluster status')}",
             ) from error

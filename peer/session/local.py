@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 from peer.download.status import saved_rows
-from peer.errors import translate_tracker_error
+from peer.errors import translated_errors
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
@@ -28,7 +27,7 @@ from peer.settings import FollowOptions, LimitsChange, PeerSettings
 from peer.sharing.listener import raise_descriptor_limit
 from peer.tracker.saved_rights import forget_saved_rights
 from peer.tracker.trackers import Trackers
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.reports import (
     FolderFile,
@@ -179,19 +178,15 @@ class LocalSession(AccountSession):
     async def forget_group(self, group: str) -> int:
         engine = await self.start_engine()
         trackers = self.tracker_client().as_session(self._require_sign_in().session)
-        try:
+        with translated_errors():
             own = (await trackers.list_own_groups()).groups
             is_member = any(each.name == group and each.role for each in own)
             token = await trackers.issue_token(group, engine.peer_id) if is_member else None
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
         count = await engine.forget(group, lambda group_id: token is None or group_id != token.group_id)
         if not count:
-            raise TrimaranError(
+            raise usage_error(
                 f"{group} is no lost group with rows on this peer. Nothing was changed.",
-                exit_code=Exit.USAGE,
-                code="usage",
-                hint=f"Name one file, as GROUP/NAME. To list them: {command_line('ps')}",
+                f"Name one file, as GROUP/NAME. To list them: {command_line('ps')}",
             )
         return count
 

@@ -21,7 +21,7 @@ import msgspec
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.errors import is_unanswered, path_as_utf8, translate_tracker_error
+from peer.errors import is_unanswered, path_as_utf8, translate_tracker_error, translated_errors
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import ShareRecord
 from peer.manifest import Algorithm, Layout, Manifest
@@ -30,7 +30,7 @@ from peer.sharing.catalog import ShareCatalog, SharingContext
 from peer.sharing.choices import SavedChoices, changed
 from peer.storage.content import Content
 from peer.storage.scanner import Hasher, Scan, scan
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, ShareReport, State
 
@@ -161,9 +161,8 @@ class Publisher:
     def _find_or_raise(self, group: str, name: str) -> list[ShareRecord]:
         records = self._catalog.find(group, name)
         if not records:
-            raise TrimaranError(
+            raise NotFoundError(
                 f"This peer does not share {group}/{name}.",
-                exit_code=Exit.NOT_FOUND,
                 code="not-shared",
                 hint=f"See what it shares with: {command_line('ps')}",
             )
@@ -171,10 +170,8 @@ class Publisher:
 
     async def _ensure_current(self, record: ShareRecord) -> None:
         """Raises TrimaranError if the group has another version than that of the record."""
-        try:
+        with translated_errors():
             file = (await self._context.client.show_file(record.group, record.name)).file
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
         # After a kill or a lost answer, this peer has the manifest of its own last version, but no record of it.
         is_unrecorded = (
             file.shared_by == record.user
@@ -187,19 +184,16 @@ class Publisher:
             or record.is_before(file.file_id)
             or (file.manifest_id != record.manifest_id and not is_unrecorded)
         ):
-            raise TrimaranError(
+            raise ConflictError(
                 "The group has another version now.",
-                exit_code=Exit.CONFLICT,
                 code="conflict",
                 hint="To put yours in its place, share it with --replace --watch.",
             )
 
     async def _ensure_member(self, group: str) -> None:
         """Raises TrimaranError if the user may not share in the group."""
-        try:
+        with translated_errors():
             await self._context.agent.ensure_token(group)
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
 
     async def _flush_announcements(self) -> None:
         """Wait until the trackers know what this peer offers now. If no tracker answers, the announcer tries again
@@ -305,9 +299,8 @@ def _choices(record: ShareRecord) -> tuple[object, ...]:
 
 
 def _changed_since_shared(group: str, name: str) -> TrimaranError:
-    return TrimaranError(
+    return ConflictError(
         f"You share other content as {group}/{name} already. Nothing was changed.",
-        exit_code=Exit.CONFLICT,
         code="conflict",
         hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
     )
@@ -318,9 +311,8 @@ def _check_share_name(name: str) -> None:
     try:
         check_name(name)
     except PathError as error:
-        raise TrimaranError(
+        raise UsageError(
             f"{name[:300]!r} cannot be the name of a share: {error.reason}.",
-            exit_code=Exit.USAGE,
             code="bad-name",
             hint="Choose another with --name.",
         ) from error

@@ -27,16 +27,15 @@ from peer.storage.atomic import rename_new
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import PartStore
 from peer.storage.verification import looks_unchanged, same_content
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder
 
 
 def conflict(target: Path) -> TrimaranError:
     """Return the error for a target that exists."""
-    return TrimaranError(
+    return ConflictError(
         f"{target} exists and has other content. It was left as it is.",
-        exit_code=Exit.CONFLICT,
         code="target-exists",
         hint="Put the new one in its place with --replace: changes of yours are kept beside it. "
         "Or choose another folder with -o.",
@@ -45,9 +44,8 @@ def conflict(target: Path) -> TrimaranError:
 
 def not_replaced(target: Path, reason: str) -> TrimaranError:
     """Return the error for a target that cannot be replaced although the user asked for it."""
-    return TrimaranError(
+    return ConflictError(
         f"{target} was not replaced: {reason}. It was left as it is.",
-        exit_code=Exit.CONFLICT,
         code="target-changed",
         hint="Choose another folder with -o.",
     )
@@ -55,9 +53,8 @@ def not_replaced(target: Path, reason: str) -> TrimaranError:
 
 def changed_by_user(target: Path) -> TrimaranError:
     """Return the error for a target that is not the earlier version which the download may replace."""
-    return TrimaranError(
+    return ConflictError(
         f"{target} was not replaced: you changed it. It was left as it is.",
-        exit_code=Exit.CONFLICT,
         code="changed-by-user",
         hint=f"To get the new version, and keep yours beside it: {command_line('get', 'GROUP/NAME', output=target.parent, replace=True)}",
     )
@@ -96,9 +93,8 @@ def move_to_target(
             raise conflict(target) from error
         kept = _replace(store) if versions_folder is None else _supersede(store, previous, versions_folder)
     if not store.is_at(target):
-        raise TrimaranError(
+        raise ConflictError(
             f"{target} is not the download: another program put it there at that moment.",
-            exit_code=Exit.CONFLICT,
             code="target-replaced",
             hint="Get it again into a folder in which only you can write.",
         )

@@ -16,7 +16,7 @@ from typing import Final
 from platformdirs import user_data_path
 
 from peer.paths import fold
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import DeniedError, TrimaranError
 
 _OBEYED: Final = re.compile(
     r"""
@@ -80,9 +80,8 @@ def _with_folders(paths: Iterable[str]) -> list[str]:
 def refuse_group_folder(group: str, folder: Path) -> None:
     """Raise TrimaranError if a folder has the name of its group, which somebody else chose, and programs obey it."""
     if folder.name == group and first_obeyed(group) is not None:
-        raise TrimaranError(
+        raise DeniedError(
             f"Other programs would obey a folder with the name {group!r}. Nothing was written.",
-            exit_code=Exit.DENIED,
             code="obeyed-name",
             hint="In a terminal, name another folder for this group.",
         )
@@ -137,9 +136,8 @@ def _is_tracker(folder: Path) -> bool:
 
 
 def _in_home(target: Path) -> TrimaranError:
-    return TrimaranError(
+    return DeniedError(
         f"{target} would be in or around a folder with Trimaran's keys and settings. Nothing was written.",
-        exit_code=Exit.DENIED,
         code="in-home",
         hint="Choose another folder.",
     )

@@ -29,7 +29,7 @@ from peer.storage.content import Content, SourceChangedError
 from peer.storage.part_files import PROCESS_UMASK, find_doubtful, make_part, open_part, remove_part
 from peer.storage.piece_map import PieceMap, PieceMapDamagedError, file_system_of
 from peer.storage.verification import signatures_of, wrong_pieces
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import DeniedError, NoSpaceError, TrimaranError, UnfinishedError
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
 
@@ -39,9 +39,8 @@ _CANNOT_COPY: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP
 def no_space(target: Path, needed_bytes: int, free_bytes: int | None = None) -> TrimaranError:
     """Return the error for a disk that has no room for a download."""
     free = f" {format_size(free_bytes)} are free." if free_bytes is not None else ""
-    return TrimaranError(
+    return NoSpaceError(
         f"There is no room for {format_size(needed_bytes)} beside {target}.{free}",
-        exit_code=Exit.NO_SPACE,
         code="no-space",
         hint="Make room, or choose another folder with -o. To continue a download, get it again.",
     )
@@ -55,14 +54,13 @@ class DiskError(Exception):
         self.full = full
 
 
-class PartAwayError(TrimaranError):
+class PartAwayError(UnfinishedError):
     """The folder or the disk of an unfinished download is not there now. Nothing is lost: it may come back."""
 
     def __init__(self, target: Path) -> None:
         self.reason = f"the folder {target.parent} is gone, or its disk is not connected"
         super().__init__(
             f"{target} cannot be continued now: {self.reason}.",
-            exit_code=Exit.UNFINISHED,
             code="folder-away",
             hint=f"The download continues when it is back. If it was deleted, give the download up with: {command_line('cancel', 'GROUP/NAME')}",
         )
@@ -132,15 +130,13 @@ class PartStore:
             if is_disk_full(error):
                 raise no_space(target, needed_bytes) from error
             if error.errno == errno.EFBIG:
-                raise TrimaranError(
+                raise DeniedError(
                     f"A file of {format_size(layout.size_bytes)} is too large for the file system of {target.parent}.",
-                    exit_code=Exit.DENIED,
                     code="file-too-large",
                     hint="Choose a folder on another disk with -o. FAT takes files of less than 4 GiB.",
                 ) from error
-            raise TrimaranError(
+            raise DeniedError(
                 f"Nothing can be written beside {target}: {error.strerror}.",
-                exit_code=Exit.DENIED,
                 code="target-unwritable",
                 hint="Choose a folder you may write to with -o.",
             ) from error
@@ -189,9 +185,8 @@ class PartStore:
                 raise
             if is_disk_full(error):
                 raise no_space(target, layout.size_bytes) from error
-            raise TrimaranError(
+            raise UnfinishedError(
                 f"The unfinished download of {target} cannot be opened now: {error.strerror}.",
-                exit_code=Exit.UNFINISHED,
                 code="part-unreadable",
                 hint="It is kept. To continue, get it again.",
             ) from error

@@ -36,7 +36,7 @@ from peer.manifest import (
 from peer.paths import is_unfinished, path_errors
 from peer.patterns import LEFT_BEHIND, Patterns
 from peer.storage.secret_files import is_private, looks_secret, secret_file, secret_folder
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
 from trimaran.values import pattern_of
 
@@ -55,13 +55,12 @@ class Scan(Struct, frozen=True):
     left_out: int = 0
 
 
-class ChangedWhileReadError(TrimaranError):
+class ChangedWhileReadError(ConflictError):
     """The source changed while it was hashed."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(
             f"{path} changed while it was being read; nothing was shared.",
-            exit_code=Exit.CONFLICT,
             code="source-changed",
             hint="Share it again when nothing writes to it.",
         )
@@ -189,9 +188,8 @@ def is_executable(status: os.stat_result) -> bool:
 
 
 def _key_refusal(path: Path, description: str) -> TrimaranError:
-    return TrimaranError(
+    return UsageError(
         f"{str(path)!r} cannot be shared: {description}.",
-        exit_code=Exit.USAGE,
         code="not-shareable",
         hint="Anybody who has it can act in your name. Share the files beside it one by one. Nothing was shared.",
     )
@@ -207,18 +205,17 @@ def _refusal(root: Path, refused: Sequence[tuple[Path, str]]) -> TrimaranError:
     else:
         message = f"{len(refused)} names cannot be shared."
         details = _shortened([f"{str(path)!r}: {reason}" for path, reason in refused])
-        hint = hint.replace(" it", " them")
+        hint = "Rename them, or leave them out with --exclude. Nothing was shared."
     names = [str(path.relative_to(root)) for path, _ in refused if path != root]
     if 0 < len(names) <= _EXCLUDES_PROPOSED_MAX and all(name.isprintable() for name in names):
         hint += " To share the rest, add: " + shell_line(*(f"--exclude={pattern_of(name)}" for name in names))
-    return TrimaranError(message, exit_code=Exit.USAGE, code="not-shareable", hint=hint, details=details)
+    return UsageError(message, code="not-shareable", hint=hint, details=details)
 
 
 def _secrets_found(path: Path, secrets: Sequence[str]) -> TrimaranError:
     what = "a file that looks" if len(secrets) == 1 else f"{len(secrets)} files or folders that look"
-    return TrimaranError(
+    return UsageError(
         f"{str(path)!r} has {what} secret. Nothing was shared.",
-        exit_code=Exit.USAGE,
         code="secrets",
         hint="Leave them out with --exclude, or share them, too, with --all.",
         details=_shortened([repr(each) for each in secrets]),

@@ -28,7 +28,8 @@ _SECRET_FOLDERS: Final = (
         "the home of a peer, with its key and session",
         frozenset({"peer.key", "state.db"}),
         frozenset(
-            {"peer.key", "session.json", "state.db", "state.db-wal", "state.db-shm", "manifests", "maps"}
+            {"peer.key", "session.json", "account.json", "links", "manifests", "maps"}
+            | {"state.db", "state.db-wal", "state.db-shm"}
         ),
     ),
     _SecretFolder(

@@ -27,7 +27,7 @@ from peer.storage.content import Content, RootFolder, SourceChangedError
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import DiskError, no_space
 from peer.storage.verification import names_below
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, TrimaranError
 from trimaran.ownership import is_own, make_own_folder
 
 _SPARE_BYTES: Final = 8 << 20  # left free on the disk
@@ -234,9 +234,8 @@ def lacks_only_files(target: Path, manifest: Manifest) -> bool:
 
 
 def _conflict(path: Path) -> TrimaranError:
-    return TrimaranError(
+    return ConflictError(
         f"{path} exists and has other content. It was left as it is.",
-        exit_code=Exit.CONFLICT,
         code="target-exists",
         hint="Move it away, or choose another folder with -o.",
     )

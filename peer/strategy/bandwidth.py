@@ -18,16 +18,15 @@ BURST_BYTES_MIN: Final = 64 * 1024
 
 
 class RateMeter:
-    """The recent rate of a transfer: an average in which old bytes lose weight with the time constant `memory_seconds`.
+    """The recent rate of a transfer: an average in which old bytes lose weight with the time constant `RATE_MEMORY_SECONDS`.
 
     Only time in which bytes are expected counts, from `busy` to `idle`. The average is therefore right from the first bytes on,
     and pauses between requests do not lower it.
     """
 
-    __slots__ = ("_bytes", "_last", "_memory", "_seconds")
+    __slots__ = ("_bytes", "_last", "_seconds")
 
-    def __init__(self, memory_seconds: float = RATE_MEMORY_SECONDS) -> None:
-        self._memory = memory_seconds
+    def __init__(self) -> None:
         self._bytes = 0.0
         self._seconds = 0.0
         self._last: float | None = None  # up to when time is counted; None while idle
@@ -58,32 +57,26 @@ class RateMeter:
         """Return the weighted bytes and seconds as of `now`."""
         if self._last is None or now <= self._last:
             return self._bytes, self._seconds
-        kept = math.exp(-(now - self._last) / self._memory)
-        return self._bytes * kept, self._seconds * kept + self._memory * (1.0 - kept)
+        kept = math.exp(-(now - self._last) / RATE_MEMORY_SECONDS)
+        return self._bytes * kept, self._seconds * kept + RATE_MEMORY_SECONDS * (1.0 - kept)
 
 
 class Latency:
     """The shortest recent round trip. It shows how long the path takes when no data waits in queues (RTprop in BBR)."""
 
-    __slots__ = ("_measured_at", "_memory", "_shortest")
+    __slots__ = ("_measured_at", "seconds")
 
-    def __init__(self, memory_seconds: float = LATENCY_MEMORY_SECONDS) -> None:
-        self._memory = memory_seconds
-        self._shortest = 0.0
+    def __init__(self) -> None:
+        self.seconds = 0.0  # 0 before the first measurement
         self._measured_at = 0.0
 
     def add(self, seconds: float, now: float) -> None:
         """Add a measured round trip."""
         if seconds <= 0:
             return
-        if not self._shortest or seconds <= self._shortest or now - self._measured_at > self._memory:
-            self._shortest = seconds
+        if not self.seconds or seconds <= self.seconds or now - self._measured_at > LATENCY_MEMORY_SECONDS:
+            self.seconds = seconds
             self._measured_at = now
-
-    @property
-    def seconds(self) -> float:
-        """The round trip; 0 before the first measurement."""
-        return self._shortest
 
 
 class Delivery:
@@ -92,25 +85,19 @@ class Delivery:
     When the number of open requests grows, this maximum follows within one round trip. An average would follow slowly.
     """
 
-    __slots__ = ("_highest", "_measured_at", "_memory", "total_bytes")
+    __slots__ = ("_measured_at", "bytes_per_second", "total_bytes")
 
-    def __init__(self, memory_seconds: float = RATE_MEMORY_SECONDS) -> None:
-        self._memory = memory_seconds
-        self._highest = 0.0
+    def __init__(self) -> None:
+        self.bytes_per_second = 0.0  # 0 before the first measurement
         self._measured_at = 0.0
         self.total_bytes = 0
 
     def sample(self, bytes_before: int, requested_at: float, now: float) -> None:
         """Measure a request that ends now. `bytes_before` is the value of `total_bytes` when it was made."""
         rate = (self.total_bytes - bytes_before) / max(now - requested_at, 1e-4)
-        if rate >= self._highest or now - self._measured_at > self._memory:
-            self._highest = rate
+        if rate >= self.bytes_per_second or now - self._measured_at > RATE_MEMORY_SECONDS:
+            self.bytes_per_second = rate
             self._measured_at = now
-
-    @property
-    def bytes_per_second(self) -> float:
-        """The rate; 0 before the first measurement."""
-        return self._highest
 
 
 class ShownRate:
@@ -138,37 +125,33 @@ class RateLimiter:
     the debt is paid. Transfers that share a limiter get equal rates if they take equal amounts.
     """
 
-    __slots__ = ("_at", "_credit", "_rate")
+    __slots__ = ("_at", "_credit", "bytes_per_second")
 
     def __init__(self, bytes_per_second: float = 0.0) -> None:
-        self._rate = bytes_per_second
+        self.bytes_per_second = bytes_per_second
         self._credit = self._burst()
         self._at: float | None = None
 
     def _burst(self) -> float:
-        return max(BURST_BYTES_MIN, self._rate * BURST_SECONDS)
-
-    @property
-    def bytes_per_second(self) -> float:
-        return self._rate
+        return max(BURST_BYTES_MIN, self.bytes_per_second * BURST_SECONDS)
 
     def set_rate(self, bytes_per_second: float, now: float) -> None:
         """Change the limit. A debt remains, and is paid at the new rate."""
         self._refill(now)
-        self._rate = bytes_per_second
+        self.bytes_per_second = bytes_per_second
         self._credit = min(self._credit, self._burst())
 
     def take(self, count: int, now: float) -> float:
         """Take `count` bytes. Return how many seconds to wait before they may be moved."""
-        if not self._rate:
+        if not self.bytes_per_second:
             return 0.0
         self._refill(now)
         self._credit -= count
-        return max(0.0, -self._credit / self._rate)
+        return max(0.0, -self._credit / self.bytes_per_second)
 
     def _refill(self, now: float) -> None:
         if self._at is not None and now > self._at:
-            self._credit = min(self._credit + (now - self._at) * self._rate, self._burst())
+            self._credit = min(self._credit + (now - self._at) * self.bytes_per_second, self._burst())
         self._at = now
 
 

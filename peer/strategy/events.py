@@ -204,7 +204,7 @@ class DropPeer(Struct, frozen=True, gc=False):
     peer_id: str
     reason: str
     banned: bool = (
-        False  # it sent a wrong piece: accept no connection from it in this swarm, and send it nothing
+        False  # it sent a wrong piece: this swarm accepts no connection from it, and sends it nothing
     )
 
 

@@ -34,7 +34,7 @@ from peer.storage.atomic import rename_new
 from peer.storage.obeyed_names import refuse_homes
 from peer.storage.part_files import remove_part
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, TrimaranError, UsageError
 from trimaran.ownership import is_own, make_own_folder
 from trimaran.reports import State
 
@@ -189,9 +189,8 @@ def _read_source(source: str) -> Any:
             return libtorrent.parse_magnet_uri(source)
         return libtorrent.load_torrent_buffer(Path(source).read_bytes())
     except RuntimeError as error:
-        raise TrimaranError(
+        raise UsageError(
             f"{source[:300]} is not a valid {'magnet link' if source.startswith('magnet:') else 'torrent file'}: {error}.",
-            exit_code=Exit.USAGE,
             code="bad-torrent",
             hint="Fetch it again where you found it.",
         ) from None
@@ -237,9 +236,8 @@ def _sync(folder: Path) -> None:
 
 
 def _conflict(target: Path) -> TrimaranError:
-    return TrimaranError(
+    return ConflictError(
         f"{target} exists and has other content. It was left as it is.",
-        exit_code=Exit.CONFLICT,
         code="target-exists",
         hint="Choose another folder with -o.",
     )

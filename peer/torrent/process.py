@@ -17,7 +17,7 @@ import msgspec
 from peer.extras import install_command
 from peer.torrent.messages import LINE_BYTES_MAX, Answer, Complete, Download, Failed, Running
 from trimaran.child_processes import child_options, module_command
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import TrimaranError, UnfinishedError, UsageError
 
 END_SECONDS_MAX: Final = 10.0  # for writing what has arrived, after an interruption
 
@@ -63,9 +63,8 @@ async def _result(process: Process, request: Download, on_progress: Callable[[Ru
         if isinstance(answer, Failed):
             raise answer.error()
         on_progress(answer)
-    raise TrimaranError(
+    raise UnfinishedError(
         f"The BitTorrent process ended unexpectedly (exit code {await process.wait()}).",
-        exit_code=Exit.UNFINISHED,
         code="torrent-process-ended",
         hint="What has arrived is kept. Run the same command again to continue.",
     )
@@ -88,9 +87,4 @@ def _not_installed() -> TrimaranError:
         hint = "libtorrent is not available for this version of Python. Install Trimaran with Python 3.11 to 3.13, and with the extra `torrent`."
     else:
         hint = f"Install it: {install_command('torrent')}"
-    return TrimaranError(
-        "BitTorrent needs libtorrent, which is not installed.",
-        exit_code=Exit.USAGE,
-        code="no-libtorrent",
-        hint=hint,
-    )
+    return UsageError("BitTorrent needs libtorrent, which is not installed.", code="no-libtorrent", hint=hint)

@@ -59,14 +59,8 @@ class TrackerCache:
         self._load()
 
     def _load(self) -> None:
-        body = self.setting.load()
-        if body is None:
-            return
-        try:
-            content = msgspec.msgpack.decode(body, type=_Content)
-        except msgspec.DecodeError:
-            return
-        if content.user != self._user:
+        content = self.setting.load(_Content)
+        if content is None or content.user != self._user:
             return
         self.last_addresses = content.last_addresses
         for file in content.files:

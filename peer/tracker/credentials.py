@@ -22,7 +22,7 @@ from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_rights import SavedRights, SavedToken
 from peer.tracker.trackers import Trackers
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import DeniedError
 from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -107,9 +107,8 @@ class Credentials:
         if group_id is None and self.session_error is not None:
             raise translate_tracker_error(self.session_error)
         if group_id is None:
-            raise TrimaranError(
+            raise DeniedError(
                 f"You are no longer a member of {group}.",
-                exit_code=Exit.DENIED,
                 code="denied",
                 hint=f"See your groups: {command_line('group list')}",
             )

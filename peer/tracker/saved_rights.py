@@ -54,20 +54,12 @@ class SavedRights:
     def __init__(self, database: StateDatabase, user: str, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
         self.setting = SavedSetting(database, _SETTING, lambda: msgspec.msgpack.encode(self._content))
-        self._content = self._load(user)
+        saved = self.setting.load(_Content)
+        self._content: _Content = saved if saved is not None and saved.user == user else _Content(user=user)
         self._has_ended = False
         self._use_keys()
         for group, revocations in self._content.revocations.items():
             self._use_revocations(group, revocations)
-
-    def _load(self, user: str) -> _Content:
-        body = self.setting.load()
-        if body is not None:
-            with contextlib.suppress(msgspec.DecodeError):
-                content = msgspec.msgpack.decode(body, type=_Content)
-                if content.user == user:
-                    return content
-        return _Content(user=user)
 
     def end(self) -> None:
         """Forget all rights, and take none from answers that are still on their way.

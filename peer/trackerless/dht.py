@@ -10,10 +10,10 @@ import asyncio
 import logging
 import secrets
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 from fastbencode import bdecode, bencode
@@ -22,6 +22,7 @@ from cluster.api.network.addresses import host_and_port
 from peer.torrent.compact import Address, unpack_address
 from peer.tracker.local_addresses import url_of
 from peer.trackerless.keys import FileLinkKeys
+from peer.trackerless.meeting import Found
 
 log = logging.getLogger("trimaran.peer.dht")
 
@@ -38,8 +39,6 @@ PAUSE_SECONDS: Final = 2.0  # after the first lookup; each later pause is twice 
 PAUSE_SECONDS_MAX: Final = 300.0
 _DATAGRAM_BYTES_MAX: Final = 1500
 _ID_BYTES: Final = 20
-
-Found: TypeAlias = Callable[[Iterable[str]], None]
 
 
 class Dht:

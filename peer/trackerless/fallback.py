@@ -19,7 +19,7 @@ from peer.tracker.cache import TrackerCache
 from peer.tracker.saved_rights import SavedRights
 from peer.trackerless.file_link_homes import FileLinkHome, home_for_group
 from peer.trackerless.file_link_trackers import KnownSwarms
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import DeniedError
 from trimaran.hints import command_line
 from trimaran.reports import State
 
@@ -32,9 +32,8 @@ def load_fallback(home: Path, user: str, group: str) -> tuple[FileLinkHome, Know
         cache = TrackerCache(database, user)
         records = [each for each in database.records() if token and each.is_of(group, token.group_id)]
     if not secret:
-        raise TrimaranError(
+        raise DeniedError(
             f"This home has no fallback secret of {group}. The owner did not allow it, or this peer has not run since.",
-            exit_code=Exit.DENIED,
             code="no-fallback",
             hint=f"You can send single files without trackers: {command_line('send', 'PATH')}",
         )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final
 
 from zeroconf import Error, ServiceStateChange
@@ -18,6 +18,7 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 from cluster.api.network.addresses import host_and_port
 from peer.tracker.local_addresses import LocalAddresses, url_of
 from peer.trackerless.keys import FileLinkKeys
+from peer.trackerless.meeting import Found
 
 log = logging.getLogger("trimaran.peer.lan")
 
@@ -31,12 +32,7 @@ NAMES_MAX: Final = 256
 class Lan:
     """Implements `MeetingPlace`."""
 
-    async def visit(
-        self,
-        keys: FileLinkKeys,
-        own_addresses: Callable[[], list[str]],
-        found: Callable[[Iterable[str]], None],
-    ) -> None:
+    async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         while True:
             try:
                 async with AsyncZeroconf() as mdns:
@@ -47,10 +43,7 @@ class Lan:
 
 
 async def _visit_until_change(
-    mdns: AsyncZeroconf,
-    keys: FileLinkKeys,
-    own_addresses: Callable[[], list[str]],
-    found: Callable[[Iterable[str]], None],
+    mdns: AsyncZeroconf, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found
 ) -> None:
     """Publish this peer and look for others, until the day or this peer's addresses change."""
     places, urls = keys.meeting_places(), own_addresses()

@@ -7,16 +7,13 @@ there must prove by TLS that it has the link. `FileLinkTrackers` visits the plac
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from peer.trackerless.keys import FileLinkKeys
 
+Found: TypeAlias = Callable[[Iterable[str]], None]  # gets the URLs of other peers
+
 
 class MeetingPlace(Protocol):
-    async def visit(
-        self,
-        keys: FileLinkKeys,
-        own_addresses: Callable[[], list[str]],
-        found: Callable[[Iterable[str]], None],
-    ) -> None:
+    async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         """Leave this peer's addresses, and call `found` with those of others, until cancelled."""

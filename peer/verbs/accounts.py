@@ -9,13 +9,13 @@ from peer.background.tracker import tracker_for_sign_in
 from peer.home.account import stored_sign_in
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import forget_account, kept_account
-from peer.home.settings_file import is_cluster_of_home, save_new_addresses, save_trackers
+from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.processes import restart_peer
 from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
-from trimaran.settings import HomeOptions
+from trimaran.settings import HomeOptions, is_cluster_of_home
 from trimaran.verbs.account import Account, Peers
 
 

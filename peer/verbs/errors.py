@@ -17,7 +17,15 @@ from cluster.client.errors import TrackerError
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError, SnapshotError
 from cluster.service.authority import AuthorityError
 from peer.errors import sentence, translate_system_error, translate_tracker_error
-from trimaran.errors import Exit, TrimaranError, interrupted, not_utf8, usage_error
+from trimaran.errors import (
+    ConflictError,
+    DeniedError,
+    TrimaranError,
+    UsageError,
+    interrupted,
+    not_utf8,
+    usage_error,
+)
 from trimaran.hints import command_line
 
 
@@ -57,9 +65,8 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
     """The error for an exception from creating, joining or running a node; None for any other exception."""
     message = sentence(str(error))
     if isinstance(error, CertificateError):
-        return TrimaranError(
+        return UsageError(
             message,
-            exit_code=Exit.USAGE,
             code="bad-certificate",
             hint="Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
         )
@@ -73,16 +80,15 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
         )
     if isinstance(error, AuthorityError):
         if error.denied:
-            return TrimaranError(message, exit_code=Exit.DENIED, code="denied", hint=error.hint)
+            return DeniedError(message, code="denied", hint=error.hint)
         return usage_error(message, error.hint)
     if isinstance(error, NodeConflictError):
-        return TrimaranError(message, exit_code=Exit.CONFLICT, code="conflict", hint=error.hint)
+        return ConflictError(message, code="conflict", hint=error.hint)
     if isinstance(error, SnapshotError):
         return usage_error(message, "Nothing was changed. Name the file of another snapshot.")
     if isinstance(error, NodeError):
         return TrimaranError(
             message,
-            exit_code=Exit.UNEXPECTED,
             code="node-stopped",
             hint="Every change that the node acknowledged is kept in its data folder.",
         )
@@ -105,7 +111,6 @@ def _crashed(error: BaseException, home: Path) -> TrimaranError:
         break
     return TrimaranError(
         f"Something unexpected happened ({type(error).__name__}).",
-        exit_code=Exit.UNEXPECTED,
         code="unexpected",
         outcome="indefinite",
         hint=hint,

@@ -42,7 +42,7 @@ from peer.verbs import files
 from peer.verbs.host import Host, performs
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
 from trimaran.settings import HomeOptions
@@ -174,9 +174,8 @@ async def send(
                         lambda: _report_receivers(session, link.size_bytes, on_progress, on_note)
                     )
     except HomeInUseError:
-        raise TrimaranError(
+        raise ConflictError(
             f"Another command sends {path} already.",
-            exit_code=Exit.CONFLICT,
             code="sent-already",
             hint="It has shown the link. To make a new link, end that command first.",
         ) from None
@@ -316,9 +315,8 @@ async def _refuse_while_trackers_work(host: Host) -> None:
     with suppress(TrackerError):
         async with host.trackers() as client:
             if (await client.within(TRACKER_SECONDS_MAX).status()).quorum:
-                raise TrimaranError(
+                raise ConflictError(
                     "The trackers work, so the group needs no fallback.",
-                    exit_code=Exit.CONFLICT,
                     code="trackers-work",
                     hint=f"Share and download as usual: {command_line('start')}",
                 )

@@ -13,15 +13,16 @@ import msgspec
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.settings import FollowOptions, LimitsChange
+from peer.storage.secret_files import looks_secret
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.errors import DeniedError, IntegrityError, NotFoundError, usage_error
+from trimaran.protocol import Lifetime
 from trimaran.values import parse_path_in_group, parse_shared_name
 from trimaran.verbs.files import Downloads, Files, GuestLinks
 
-GROUP_SECONDS_MAX: Final = 3.0  # how long `share` looks for its group before it goes on
 REVISION_SECONDS_MAX: Final = 1.0
 Count = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -42,16 +43,16 @@ async def share(
 ) -> r.ShareReport:
     session = await host.session()
     path.stat()  # a mistyped path must create no group
-    if is_group_new := await _is_missing(host, group):
+    if takes_secrets is False and path.is_file() and looks_secret(path.name, path):
+        raise DeniedError(
+            f"{path} looks secret, and was not shared.", code="secrets", hint="To share it, add --all."
+        )
+    if is_group_new := await groups.is_missing(host, group):
         if not creates_group and (
             own := [each.name for each in await groups.list_groups(host, True) if each.role]
         ):
             closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
-            raise TrimaranError(
-                f"There is no group {group}. You are in: {closest}.",
-                exit_code=Exit.NOT_FOUND,
-                code="new-group",
-            )
+            raise NotFoundError(f"There is no group {group}. You are in: {closest}.", code="new-group")
         await groups.create(host, group)
     report = await session.share(
         path,
@@ -65,14 +66,6 @@ async def share(
         on_progress=on_progress,
     )
     return msgspec.structs.replace(report, is_group_new=is_group_new)
-
-
-async def _is_missing(host: Host, group: str) -> bool:
-    try:
-        await groups.read(host, lambda at: at.within(GROUP_SECONDS_MAX).show_group(group))
-    except TrimaranError as error:
-        return error.code == "not-found"  # of other errors, sharing itself tells
-    return False
 
 
 @performs(Files.unshare)
@@ -112,7 +105,9 @@ async def info(host: Host, shared: str) -> r.FileInfo:
 @performs(Files.list_folder)
 async def list_folder(host: Host, shared: str) -> list[r.FolderFile]:
     group, name, path = parse_path_in_group(shared)
-    listed = await (await host.session()).list_folder(group, name, gives_up=not host.stays)
+    listed = await (await host.session()).list_folder(
+        group, name, gives_up=host.lifetime is Lifetime.ON_DEMAND
+    )
     return [file for file in listed if not path or f"{file.path}/".startswith(f"{path}/")]
 
 
@@ -133,7 +128,7 @@ async def get(
         replace=choices.replace,
         umask=choices.umask,
         only=tuple(choices.only),
-        gives_up=not host.stays,
+        gives_up=host.lifetime is Lifetime.ON_DEMAND,
         on_progress=on_progress,
     )
     return msgspec.structs.replace(report, group=group, name=name)
@@ -173,9 +168,8 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
 async def verify(host: Host, shared: str) -> r.PsRow:
     row = await (await host.session()).verify(*parse_shared_name(shared))
     if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
-        raise TrimaranError(
+        raise IntegrityError(
             f"{shared} has changed on this machine: {row.reason or row.state.value}.",
-            exit_code=Exit.INTEGRITY,
             code="integrity",
             hint="If you changed it on purpose, share it again. If not, download it with --replace: only wrong pieces "
             "are downloaded.",

@@ -24,10 +24,11 @@ from peer.verbs.host import Host, call_peer, performs
 from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.names import name_fault
 from trimaran.client import Client
-from trimaran.connection import is_peer_run
+from trimaran.connection import peer_lifetime
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import KEEP_RUNNING, has_tracker, lock_holder, other_homes
+from trimaran.protocol import Lifetime
 from trimaran.reports import OnNote, StartReport, Status, TrackerCount
 from trimaran.settings import HomeOptions, options_of_home, read_file, uses_cluster_of_home
 
@@ -106,10 +107,13 @@ def note_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) ->
 
 async def keep_running(options: HomeOptions, listen: str | None = None) -> bool:
     """See to it that a peer of this version runs until `stop`. Return whether it had to be started."""
-    if await asyncio.to_thread(is_peer_run, options.home_folder):
+    lifetime = await asyncio.to_thread(peer_lifetime, options.home_folder)
+    if lifetime is Lifetime.ON_DEMAND:  # a peer that the user or a service runs is left to them
+        (options.home_folder / KEEP_RUNNING).touch()
+    if lifetime in (Lifetime.ON_DEMAND, Lifetime.LASTING):
         try:
             with suppress(ConnectionRefusedError):
-                await call_peer(options, Client._stay)
+                await call_peer(options, lambda peer: peer.account.saved())  # any call tells its version
                 return False
         except TrimaranError as error:
             if error.code != "other-version":
@@ -117,12 +121,6 @@ async def keep_running(options: HomeOptions, listen: str | None = None) -> bool:
             await stop_peer(options.home_folder)
     await start_with_own_port(options, listen)
     return True
-
-
-@performs(Client._stay)
-async def stay(host: Host) -> None:
-    if host.is_on_demand:  # a peer that the user or a service runs is left to them
-        (host.options.home_folder / KEEP_RUNNING).touch()
 
 
 @performs(Client.stop)
@@ -141,7 +139,7 @@ async def status(host: Host) -> Status:
         first_steps = f"If you were sent a link, use `{command_line('join')}`. To begin without one: {command_line('start')}"
         raise not_signed_in(None if host.options.tracker_urls else first_steps)
     own = await (await host.session()).status()
-    peer = lock_holder(home) if host.is_peer_run else None
+    peer = None if host.lifetime is Lifetime.COMMAND else lock_holder(home)
     nodes: dict[str, bool] = {}  # for each tracker, whether it answers
     names, requests, is_signed_in = None, [], True
     try:
@@ -184,7 +182,8 @@ async def open_page(host: Host) -> str:
 
 
 @performs(Client._serve)
-async def serve(host: Host, stands_for_peer_run: bool) -> None:
+async def serve(host: Host, is_lasting: bool) -> None:
     session = await host.session()
-    host.is_peer_run |= stands_for_peer_run
+    if is_lasting:
+        host.runs_as = Lifetime.LASTING
     await session.serve_forever()

@@ -13,12 +13,14 @@ from cluster.client.watch_stream import Heartbeat
 from peer.home.account import stored_sign_in
 from peer.home.other_homes import forget_group
 from peer.verbs.host import Host, performs
-from trimaran.errors import usage_error
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line
+from trimaran.home import groups_of
 from trimaran.reports import Change, GroupSettings, WaitingRequest
 from trimaran.verbs.groups import Groups
 
 A = TypeVar("A")
+GROUP_SECONDS_MAX = 3.0
 
 
 async def write(host: Host, action: tuple[str, ...], call: Callable[[TrackerClient, str], Awaitable[A]]) -> A:
@@ -34,7 +36,29 @@ async def read(host: Host, call: Callable[[TrackerClient], Awaitable[A]]) -> A:
 
 @performs(Groups.create)
 async def create(host: Host, group: str) -> t.Done:
+    if group in groups_of(
+        host.options.home_folder
+    ):  # the name has led the call here, and the user may not know that
+        if await is_missing(host, group):
+            forget_group(host.options.home_folder, group)
+            raise NotFoundError(
+                f"{group} was a group of another cluster, and is gone. Nothing was done.",
+                code="group-gone",
+                hint="From now on the name is free for your first cluster. To create it there, repeat the command.",
+            )
+        raise ConflictError(
+            f"You have a group {group} in another cluster.", code="conflict", hint="Choose another name."
+        )
     return await write(host, ("create", group), lambda at, key: at.create_group(group, key=key))
+
+
+async def is_missing(host: Host, group: str) -> bool:
+    """Whether the trackers say soon that there is no such group."""
+    try:
+        await read(host, lambda at: at.within(GROUP_SECONDS_MAX).show_group(group))
+    except TrimaranError as error:
+        return error.code == "not-found"
+    return False
 
 
 @performs(Groups.list)

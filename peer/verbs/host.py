@@ -22,6 +22,7 @@ from trimaran.client import Client
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection, connect_to_peer
 from trimaran.home import is_kept_running
+from trimaran.protocol import Lifetime
 from trimaran.settings import HomeOptions
 from trimaran.verbs.verb import Verb, name_of
 
@@ -50,8 +51,7 @@ class Host(SessionEvents, ABC):
         self.options = options
         self.peer_options = peer_options
         self.make_session: Callable[[PeerSettings, Home, SessionEvents], LocalSession] = LocalSession
-        self.is_peer_run = False  # this process stays, and is no command that ends with its own work
-        self.is_on_demand = False  # but only while it has work, or the home is marked to keep running
+        self.runs_as = Lifetime.COMMAND
         self.open_session: LocalSession | None = None  # see `session`
         self._opening = asyncio.Lock()
 
@@ -71,9 +71,10 @@ class Host(SessionEvents, ABC):
         return Home(self.options.home_folder)
 
     @property
-    def stays(self) -> bool:
-        """False for a peer that the library has started, unless `start` has asked to keep it."""
-        return not self.is_on_demand or is_kept_running(self.options.home_folder)
+    def lifetime(self) -> Lifetime:
+        """`start` turns a peer that runs on demand into a lasting one."""
+        is_kept = self.runs_as is Lifetime.ON_DEMAND and is_kept_running(self.options.home_folder)
+        return Lifetime.LASTING if is_kept else self.runs_as
 
     def other(self, options: HomeOptions) -> Self:
         """Return a host for another home, or for other trackers. The caller closes it."""

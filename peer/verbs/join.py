@@ -25,9 +25,10 @@ from peer.verbs.first_steps import TRACKER_SECONDS_MAX, keep_running, note_unuse
 from peer.verbs.host import Host, performs
 from peer.verbs.link_use import has_ca_of, use_link
 from trimaran.client import Client
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import first_home, has_tracker, home_of_group, is_kept_running, other_homes, tracker_folder
+from trimaran.processes import restart_peer
 from trimaran.reports import JoinReport, NewTracker, OnNote, SharedFile
 from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
 
@@ -43,8 +44,8 @@ async def join(
         parsed = parse_link(link)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from None
-    first = host.options
-    if host.is_peer_run:  # the page asks
+    first, is_for_page = host.options, host.open_session is not None  # others call it apart from the peer
+    if is_for_page:
         if isinstance(parsed, TrackerLink):
             raise usage_error(
                 "This link adds a tracker, which restarts the peer.",
@@ -52,19 +53,23 @@ async def join(
             )
         if (first_folder := first_home(first.home_folder)) != first.home_folder:
             first = options_of_home(first_folder)
+    with suppress(
+        TrimaranError
+    ):  # its tracker says which groups the user has. The link may mend what it lacks
+        await asyncio.to_thread(restart_peer, first)
     options = await _home_for(first, parsed)
     home = options.home_folder
     if isinstance(parsed, TrackerLink):
         _check_has_no_tracker(home)
     elif home == first.home_folder and not takes_group_name:
         await _check_name_is_free(first, parsed.group)
-    if not host.is_peer_run:
+    if not is_for_page:
         note_unused_name(options, name, on_note)
     known = set(options.tracker_urls)
     options, asked = await use_link(host, options, parsed, name, tracker_port, on_note)
     if isinstance(parsed, TrackerLink):
         return JoinReport(user=stored_sign_in(options).user, tracker=await _run_new_tracker(options))
-    is_own_process = host.is_peer_run and home == host.options.home_folder
+    is_own_process = is_for_page and home == host.options.home_folder
     if set(options.tracker_urls) != known and is_kept_running(home) and not is_own_process:
         await stop_peer(home)  # it may know only addresses that the tracker has left
     await keep_running(options)
@@ -140,9 +145,8 @@ async def _report(options: HomeOptions, link: GroupLink, *, asked: bool, home: s
 
 def _check_has_no_tracker(home: Path) -> None:
     if has_tracker(home):
-        raise TrimaranError(
+        raise ConflictError(
             "This home has a tracker already.",
-            exit_code=Exit.CONFLICT,
             code="has-tracker",
             hint="Use the link on another machine: a second tracker helps only where it can fail alone.",
         )

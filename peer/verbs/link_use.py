@@ -24,15 +24,15 @@ from peer.home.account import signed_in, tracker_client
 from peer.home.home import check_home_is_of
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import KeptAccount, forget_account, keep_account, keep_new_account, kept_account
-from peer.home.settings_file import is_cluster_of_home, replace_trackers, save_trackers
+from peer.home.settings_file import replace_trackers, save_trackers
 from peer.verbs.accounts import sign_in_anywhere
 from peer.verbs.first_steps import TRACKER_SECONDS_MAX, name_needed
 from peer.verbs.host import Host
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, DeniedError
 from trimaran.hints import command_line
 from trimaran.home import kept_ca
 from trimaran.reports import OnNote
-from trimaran.settings import HomeOptions
+from trimaran.settings import HomeOptions, is_cluster_of_home
 
 
 def has_ca_of(options: HomeOptions, link: Link) -> bool:
@@ -96,18 +96,16 @@ async def _with_cluster_of(options: HomeOptions, link: Link, waiting: Path) -> H
         if has_ca_of(options, link) and not would_lose_account:
             return await _with_address_of(options, link)
         other = "this home" if has_ca_of(options, link) else "the trackers that you named"
-        raise TrimaranError(
+        raise ConflictError(
             f"The link belongs to another cluster than {other}. Nothing was sent.",
-            exit_code=Exit.CONFLICT,
             code="other-cluster",
             hint="Leave out --trackers, --ca and --config, also in the environment (TRIMARAN_TRACKERS).",
         )
     try:
         pem = await fetch_ca(link)
     except WrongClusterError:
-        raise TrimaranError(
+        raise DeniedError(
             f"Another cluster answers at {link.tracker}. Nothing was sent.",
-            exit_code=Exit.DENIED,
             code="other-cluster",
             hint="Ask for a new link.",
         ) from None

@@ -22,36 +22,34 @@ from state_machine.commands import (
 from state_machine.draft import Draft
 from state_machine.levels import VOID_LINKS_LEVEL
 from state_machine.names import is_sha256, quoted
-from state_machine.outcomes import Code, Refused
+from state_machine.outcomes import Code
 from state_machine.state.rows import GroupLink, group_link_id
 from state_machine.state.state import State
 from trimaran.hints import command_line
 
 from .groups.join_requests import add_request, drop_request
 from .groups.members import add_member, log_action
-from .permissions import end_group_links, require_admin
+from .permissions import end_group_links, require_admin, require_user
 from .tracker_owners import may_invite_newcomers
 from .users import add_user, check_new_user
 
 
 def create_group_link(state: State, command: CreateGroupLink, draft: Draft) -> Any:
     group, secret_hash = command.group, command.secret_hash
-    admin = require_admin(state, draft, group, command.actor, "invite people with a link")
-    if isinstance(admin, Refused):
-        return admin
+    require_admin(state, draft, group, command.actor, "invite people with a link")
     if not is_sha256(secret_hash):
-        return draft.refuse(Code.INVALID, "a link is known by a SHA-256 in hex: 64 characters", "secret_hash")
+        raise draft.refusal(Code.INVALID, "a link is known by a SHA-256 in hex: 64 characters", "secret_hash")
     if command.uses < 1:
-        return draft.refuse(Code.INVALID, "a link can be used at least once", "uses")
+        raise draft.refusal(Code.INVALID, "a link can be used at least once", "uses")
     if command.uses > limits.GROUP_LINK_USES_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT, f"a link can be used at most {limits.GROUP_LINK_USES_MAX} times", "uses"
         )
     links = state.group_links.rows(group)
     if secret_hash in links:
-        return draft.refuse(Code.CONFLICT, "this link exists already", "secret_hash")
+        raise draft.refusal(Code.CONFLICT, "this link exists already", "secret_hash")
     if len(links) >= limits.GROUP_LINKS_PER_GROUP_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT,
             f"{quoted(group)} has {limits.GROUP_LINKS_PER_GROUP_MAX} links already",
             "group",
@@ -69,13 +67,11 @@ def create_group_link(state: State, command: CreateGroupLink, draft: Draft) -> A
 
 def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) -> Any:
     group, link_id = command.group, command.link_id
-    admin = require_admin(state, draft, group, command.actor, "revoke a link")
-    if isinstance(admin, Refused):
-        return admin
+    require_admin(state, draft, group, command.actor, "revoke a link")
     if link_id and all(
         group_link_id(secret_hash) != link_id for secret_hash in state.group_links.rows(group)
     ):
-        return draft.refuse(
+        raise draft.refusal(
             Code.NOT_FOUND,
             f"{quoted(group)} has no link {quoted(link_id)} that can still be used",
             "link_id",
@@ -87,19 +83,17 @@ def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) ->
     return {"links_ended": ended}
 
 
-def end_links_and_invitations(state: State, command: EndLinksAndInvitations, draft: Draft) -> Any:
+def end_links_and_invitations(state: State, command: EndLinksAndInvitations, draft: Draft) -> None:
     """A thief of the old CA's key could pose as a tracker, and collect the secrets of links and invitations."""
     if state.drop_invitations():
         draft.touch()
     for group in sorted(group for group, _ in state.group_links.items()):
         end_group_links(state, draft, group)
-    return None
 
 
 def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
     group, user = command.group, command.actor
-    if user not in state.users:
-        return draft.refuse(Code.DENIED, f"there is no user {quoted(user)}", hint="Register first.")
+    require_user(state, draft, user)
     if state.members.get(group, user) is not None:
         # No refusal, so that `join` can be repeated with a link that it has used up.
         known = state.group_links.get(group, command.secret_hash)
@@ -107,8 +101,6 @@ def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
             return {"asked": False, "is_link_void": True}
         return {"asked": False}
     link = _usable_link(state, draft, group, command.secret_hash, command.at_ms)
-    if isinstance(link, Refused):
-        return link
     if link.ask and state.join_requests.get(group, user) is not None:
         return {"asked": True}
     return _use_link(state, draft, group, command.secret_hash, link, user, command.at_ms)
@@ -116,34 +108,30 @@ def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
 
 def register_by_link(state: State, command: RegisterByLink, draft: Draft) -> Any:
     link = _usable_link(state, draft, command.group, command.secret_hash, command.at_ms)
-    if isinstance(link, Refused):
-        return link
     if not may_invite_newcomers(state, link.made_by):
-        return draft.refuse(
+        raise draft.refusal(
             Code.DENIED,
             "that link works only for people who have an account at its tracker",
             "secret",
             "Ask the tracker's owner for a link to one of their groups. After that, use this link again.",
         )
-    refused = check_new_user(state, draft, command.user, command.password_hash)
-    if refused is not None:
-        return refused
+    check_new_user(state, draft, command.user, command.password_hash)
     add_user(state, draft, command.user, command.password_hash, command.at_ms)
     return _use_link(state, draft, command.group, command.secret_hash, link, command.user, command.at_ms)
 
 
-def _usable_link(state: State, draft: Draft, group: str, secret_hash: str, at_ms: int) -> GroupLink | Refused:
+def _usable_link(state: State, draft: Draft, group: str, secret_hash: str, at_ms: int) -> GroupLink:
     """Return the link if one more person can use it now."""
     link = state.group_links.get(group, secret_hash)
     if link is None or at_ms >= link.expires_ms:
-        return draft.refuse(
+        raise draft.refusal(
             Code.DENIED,
             "that link does not count any more",
             "secret",
             "Ask the person who sent it for a new one.",
         )
     if not link.ask and len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT, f"{quoted(group)} is full", "group", "Ask an admin of the group."
         )
     return link

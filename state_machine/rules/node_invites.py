@@ -29,37 +29,34 @@ ENDED = "that link or invite does not count any more"
 ASK_AGAIN = "Ask the person who sent it for a new one."
 
 
-def create_node_invite(state: State, command: CreateNodeInvite, draft: Draft) -> Any:
+def create_node_invite(state: State, command: CreateNodeInvite, draft: Draft) -> None:
     invite = command.invite
     if not is_sha256(command.secret_hash):
-        return draft.refuse(Code.INVALID, "a link is known by a SHA-256 in hex: 64 characters", "secret_hash")
+        raise draft.refusal(Code.INVALID, "a link is known by a SHA-256 in hex: 64 characters", "secret_hash")
     if invite.maker_key is not None and not is_listed(state, invite.maker_key):
-        return draft.refuse(Code.DENIED, "this operator is not listed, or was revoked")
+        raise draft.refusal(Code.DENIED, "this operator is not listed, or was revoked")
     if command.secret_hash in state.node_invites:
-        return draft.refuse(Code.CONFLICT, "this link exists already", "secret_hash")
+        raise draft.refusal(Code.CONFLICT, "this link exists already", "secret_hash")
     if len(state.node_invites) >= limits.NODE_INVITES_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT,
             f"there are {limits.NODE_INVITES_MAX} invites for trackers already",
             hint="Revoke some, or wait until they have expired.",
         )
     state.node_invites.put(command.secret_hash, invite)
     draft.touch()
-    return None
 
 
-def use_node_invite(state: State, command: UseNodeInvite, draft: Draft) -> Any:
+def use_node_invite(state: State, command: UseNodeInvite, draft: Draft) -> None:
     invite, node = state.node_invites.get(command.secret_hash), command.node
     if invite is None or command.at_ms >= invite.expires_ms or invite.ca_pin != command.ca_pin:
-        return draft.refuse(Code.DENIED, ENDED, "secret", ASK_AGAIN)
+        raise draft.refusal(Code.DENIED, ENDED, "secret", ASK_AGAIN)
     if invite.used_by is not None and invite.used_by.key_fingerprint != node.key_fingerprint:
-        return draft.refuse(Code.DENIED, "this invite was used before", "secret", ASK_AGAIN)
+        raise draft.refusal(Code.DENIED, "this invite was used before", "secret", ASK_AGAIN)
     if invite.only_for is not None and invite.only_for != (node.node_id, node.raft):
-        return draft.refuse(Code.DENIED, f"this invite is for {' at '.join(invite.only_for)}", "id")
+        raise draft.refusal(Code.DENIED, f"this invite is for {' at '.join(invite.only_for)}", "id")
     if invite.used_by is None and command.account is not None:
-        refused = check_new_user(state, draft, *command.account)
-        if refused is not None:
-            return refused
+        check_new_user(state, draft, *command.account)
         add_user(state, draft, *command.account, command.at_ms)
     state.node_invites.put(command.secret_hash, replace(invite, used_by=node))
     subject = f"{group_link_id(command.secret_hash)} of {invite.made_by}"
@@ -68,20 +65,18 @@ def use_node_invite(state: State, command: UseNodeInvite, draft: Draft) -> Any:
     add_act(state, act)
     state.acts_done.put(str(act.number), True)
     draft.touch()
-    return None
 
 
 def end_node_invites(state: State, command: EndNodeInvites, draft: Draft) -> Any:
     return {"links_ended": _end(state, draft, lambda key, _: command.link_id in (None, group_link_id(key)))}
 
 
-def forget_node(state: State, command: ForgetNode, draft: Draft) -> Any:
+def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
     _end(state, draft, lambda _, invite: invite.maker_node == command.node_id)
     owner = state.tracker_owners.get(command.node_id)
     if owner is not None and owner.user is not None and not owner.is_founder:
         state.tracker_owners.put(command.node_id, replace(owner, user=None))
         draft.touch()
-    return None
 
 
 def nodes_with_rights(state: State) -> set[str]:
@@ -93,7 +88,7 @@ def nodes_with_rights(state: State) -> set[str]:
 
 
 def _end(state: State, draft: Draft, ends: Callable[[str, NodeInvite], bool]) -> int:
-    count = state.drop_node_invites(ends)
+    count = state.node_invites.drop_where(ends)
     if count:
         draft.touch()
     return count

@@ -21,16 +21,16 @@ from state_machine.state.state import State
 from trimaran.hints import command_line
 
 
-def put_operator(state: State, command: PutOperator, draft: Draft) -> Any:
+def put_operator(state: State, command: PutOperator, draft: Draft) -> None:
     if not is_sha256(command.key):
-        return draft.refuse(Code.INVALID, "an operator is known by a SHA-256 in hex: 64 characters", "key")
+        raise draft.refusal(Code.INVALID, "an operator is known by a SHA-256 in hex: 64 characters", "key")
     if not 0 < len(command.name) <= limits.OPERATOR_TEXT_CHARS_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.INVALID, f"an operator's name has 1 to {limits.OPERATOR_TEXT_CHARS_MAX} characters", "name"
         )
     existing = state.operators.get(command.key)
     if existing is not None and existing.revoked_ms:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT,
             "this operator was revoked",
             "key",
@@ -40,35 +40,33 @@ def put_operator(state: State, command: PutOperator, draft: Draft) -> Any:
         if command.expires_ms > existing.expires_ms:
             state.operators.put(command.key, replace(existing, expires_ms=command.expires_ms))
             draft.touch()
-        return None
+        return
     if len(state.operators) >= limits.OPERATORS_MAX:
         expires_ms, first_to_end = min((row.expires_ms, key) for key, row in state.operators.items())
         if expires_ms >= command.at_ms:
-            return draft.refuse(Code.OVER_LIMIT, f"the cluster has {limits.OPERATORS_MAX} operators already")
+            raise draft.refusal(Code.OVER_LIMIT, f"the cluster has {limits.OPERATORS_MAX} operators already")
         state.operators.drop(first_to_end)
     operator = Operator(command.name, command.node_id, command.at_ms, command.expires_ms)
     state.operators.put(command.key, operator)
     draft.touch()
-    return None
 
 
-def revoke_operator(state: State, command: RevokeOperator, draft: Draft) -> Any:
+def revoke_operator(state: State, command: RevokeOperator, draft: Draft) -> None:
     """Mark the operator as revoked. The row stays, so that the same key cannot be listed again."""
     operator = state.operators.get(command.key)
     if operator is None:
-        return draft.refuse(Code.NOT_FOUND, f"there is no operator {quoted(command.key)}", "key")
+        raise draft.refusal(Code.NOT_FOUND, f"there is no operator {quoted(command.key)}", "key")
     if not operator.revoked_ms:
         state.operators.put(command.key, replace(operator, revoked_ms=max(1, command.at_ms)))
-        state.drop_node_invites(lambda _, invite: invite.maker_key == command.key)
+        state.node_invites.drop_where(lambda _, invite: invite.maker_key == command.key)
         if state.level >= STOLEN_LINKS_LEVEL:
             state.drop_invitations()  # the state does not know who made which
         draft.touch()
-    return None
 
 
 def record_act(state: State, command: RecordAct, draft: Draft) -> Any:
     if command.key and not is_listed(state, command.key):
-        return draft.refuse(Code.DENIED, "this operator is not listed, or was revoked")
+        raise draft.refusal(Code.DENIED, "this operator is not listed, or was revoked")
     texts = (command.who, command.address, command.action, command.subject)
     who, address, action, subject = (text[: limits.OPERATOR_TEXT_CHARS_MAX] for text in texts)
     act = OperatorAct(state.next_act, command.at_ms, who, command.key, address, action, subject)
@@ -84,12 +82,11 @@ def add_act(state: State, act: OperatorAct) -> None:
         state.acts_done.drop(replaced)
 
 
-def end_act(state: State, command: EndAct, draft: Draft) -> Any:
+def end_act(state: State, command: EndAct, draft: Draft) -> None:
     is_kept = state.next_act - len(state.operator_acts) <= command.number < state.next_act
     if is_kept and str(command.number) not in state.acts_done:
         state.acts_done.put(str(command.number), command.is_done)
         draft.touch()
-    return None
 
 
 def is_listed(state: State, key: str) -> bool:

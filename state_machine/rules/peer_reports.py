@@ -20,7 +20,7 @@ from state_machine.commands import LiftQuarantine, ReportPeer
 from state_machine.draft import Draft
 from state_machine.levels import WITNESSES_LEVEL
 from state_machine.names import quoted
-from state_machine.outcomes import Code, Refused
+from state_machine.outcomes import Code
 from state_machine.state.rows import Holding, Quarantine, Witnesses, swarm_key
 from state_machine.state.state import State
 
@@ -31,14 +31,12 @@ from .swarms import emit_swarm_left
 
 def report_peer(state: State, command: ReportPeer, draft: Draft) -> Any:
     group, name, manifest_id = command.group, command.name, command.manifest_id
-    actor = require_member(state, draft, group, command.actor)
-    if isinstance(actor, Refused):
-        return actor
+    require_member(state, draft, group, command.actor)
     key = swarm_key(group, name, manifest_id)
     holding = state.holdings.get(key, command.peer_id)
     peer = state.peers.get(command.peer_id)
     if holding is None or peer is None or state.piece_count(group, name, manifest_id) is None:
-        return draft.refuse(
+        raise draft.refusal(
             Code.NOT_FOUND, f"the peer is not in the swarm of {quoted(name)} in {quoted(group)}", "peer_id"
         )
     if peer.user != command.actor:
@@ -113,14 +111,12 @@ def _members_among(state: State, group: str, users: tuple[str, ...]) -> tuple[st
     return tuple(user for user in users if state.members.get(group, user) is not None)
 
 
-def lift_quarantine(state: State, command: LiftQuarantine, draft: Draft) -> Any:
+def lift_quarantine(state: State, command: LiftQuarantine, draft: Draft) -> None:
     group, peer_id = command.group, command.peer_id
-    actor = require_admin(state, draft, group, command.actor, "lift a quarantine")
-    if isinstance(actor, Refused):
-        return actor
+    require_admin(state, draft, group, command.actor, "lift a quarantine")
     quarantine = state.quarantines.get(group, peer_id)
     if quarantine is None:
-        return draft.refuse(
+        raise draft.refusal(
             Code.NOT_FOUND, f"the peer is not in quarantine in group {quoted(group)}", "peer_id"
         )
     state.drop_quarantine(group, peer_id)
@@ -129,4 +125,3 @@ def lift_quarantine(state: State, command: LiftQuarantine, draft: Draft) -> Any:
         state.witnesses.put(group, peer_id, Witnesses((), quarantine.witnesses, until_ms))
     draft.emit("peer.lifted", f"/groups/{group}/quarantine/{peer_id}", {"peer_id": peer_id})
     log_action(state, draft, group, command.at_ms, command.actor, "lift quarantine", peer_id)
-    return None

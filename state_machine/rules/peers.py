@@ -26,18 +26,17 @@ from trimaran.hints import command_line
 
 from .permissions import revoke_tokens_of_user
 from .swarms import end_lease
-from .users import end_session
+from .users import end_session, find_user
 
 
-def put_peer(state: State, command: PutPeer, draft: Draft) -> Any:
+def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
     """Bind a peer to a user. At the limit, forget the user's oldest peer that has no lease."""
     peer_id, user = command.peer_id, command.user
     if not is_peer_id(peer_id):
-        return draft.refuse(
+        raise draft.refusal(
             Code.INVALID, f"a peer's id has {limits.PEER_ID_CHARS} characters, a-z and 2-7", "peer_id"
         )
-    if user not in state.users:
-        return draft.refuse(Code.NOT_FOUND, f"there is no user {quoted(user)}", "user", "Register first.")
+    find_user(state, draft, user)
     session_id = command.session_id if state.level >= USER_TOKENS_LEVEL else ""
     existing = state.peers.get(peer_id)
     if existing is not None:
@@ -45,60 +44,53 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> Any:
             if session_id not in ("", existing.session_id):
                 state.put_peer(peer_id, replace(existing, session_id=session_id))
                 draft.touch()
-            return None
-        return draft.refuse(
+            return
+        raise draft.refusal(
             Code.CONFLICT,
             f"peer {peer_id} belongs to another user",
             "peer_id",
             "Use another home (--home) for another user: each home is a peer.",
         )
     users_peers = state.peers_by_user.get(user, ())
-    replaced = None
     if len(users_peers) >= limits.PEERS_PER_USER_MAX:
         unused = [
             (_bound_revision(state, other), other) for other in users_peers if other not in state.leases
         ]
         if not unused:
-            return draft.refuse(
+            raise draft.refusal(
                 Code.OVER_LIMIT,
                 f"{quoted(user)} runs {limits.PEERS_PER_USER_MAX} peers already",
                 "peer_id",
                 "Stop a peer first.",
             )
         _, replaced = min(unused)
-
-    if replaced is not None:
         state.drop_peer(replaced)
     state.put_peer(peer_id, Peer(user, (), False, command.at_ms, draft.revision, session_id))
     draft.touch()
-    return None
 
 
-def remove_peer(state: State, command: RemovePeer, draft: Draft) -> Any:
+def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
     peer_id, user = command.peer_id, command.actor
     peer = state.peers.get(peer_id)
     if peer is None or peer.user != user:
-        return draft.refuse(
+        raise draft.refusal(
             Code.NOT_FOUND,
             f"{quoted(user)} has no peer {quoted(peer_id)}",
             "peer_id",
             f"See your peers: {command_line('peer list')}",
         )
     if not peer.session_id:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT,
             f"the session of peer {peer_id} is not known, because it signed in before the trackers were upgraded",
             "peer_id",
             f"Change your password, which ends all sessions: {command_line('passwd')}",
         )
-    refused = end_session(state, draft, user, peer.session_id, command.session_expiry_ms)
-    if refused is not None:
-        return refused
+    end_session(state, draft, user, peer.session_id, command.session_expiry_ms)
     end_lease(state, draft, peer_id, "removed by its user")
     state.drop_peer(peer_id)
     draft.touch()
     revoke_tokens_of_user(state, draft, user, command.token_expiry_ms)
-    return None
 
 
 def _bound_revision(state: State, peer_id: str) -> int:

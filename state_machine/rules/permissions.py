@@ -1,4 +1,4 @@
-"""Permissions in groups: checking a member's role, and revoking tokens and links when a permission ends.
+"""Permissions: checking a user, a new name and a member's role, and revoking tokens and links when a permission ends.
 
 The rules for groups, files and reports call these functions.
 
@@ -15,18 +15,32 @@ from msgspec.structs import replace
 
 from state_machine.draft import Draft
 from state_machine.levels import STOLEN_LINKS_LEVEL, USER_TOKENS_LEVEL
-from state_machine.names import quoted
-from state_machine.outcomes import Code, Refused
+from state_machine.names import name_fault, quoted
+from state_machine.outcomes import Code
 from state_machine.state.rows import Member, Revocation, group_link_id, revocation_key
 from state_machine.state.state import State
 
 RANKS: Final = {"member": 0, "admin": 1, "owner": 2}
 
 
-def require_member(state: State, draft: Draft, group: str, actor: str) -> Member | Refused:
+def check_name(draft: Draft, name: str, what: str, field: str, chars_max: int) -> None:
+    """Refuse a new name of a user or a group that is not allowed. `what` is its kind, such as "group name"."""
+    if fault := name_fault(name, what):
+        raise draft.refusal(Code.INVALID, fault, field, "Choose another name.")
+    if len(name) > chars_max:
+        message = f"the {what} has {len(name)} characters, more than {chars_max}"
+        raise draft.refusal(Code.OVER_LIMIT, message, field, "Choose a shorter name.")
+
+
+def require_user(state: State, draft: Draft, actor: str) -> None:
+    if actor not in state.users:
+        raise draft.refusal(Code.DENIED, f"there is no user {quoted(actor)}", hint="Register first.")
+
+
+def require_member(state: State, draft: Draft, group: str, actor: str) -> Member:
     member = state.members.get(group, actor)
     if member is None:
-        return draft.refuse(
+        raise draft.refusal(
             Code.DENIED,
             f"{quoted(actor)} is not a member of group {quoted(group)}",
             hint="Ask to join the group, and wait until an admin accepts.",
@@ -34,11 +48,11 @@ def require_member(state: State, draft: Draft, group: str, actor: str) -> Member
     return member
 
 
-def require_admin(state: State, draft: Draft, group: str, actor: str, action: str) -> Member | Refused:
+def require_admin(state: State, draft: Draft, group: str, actor: str, action: str) -> Member:
     """Return the actor's membership if the actor is admin or owner. `action` completes "... may"."""
     member = require_member(state, draft, group, actor)
-    if isinstance(member, Member) and member.role == "member":
-        return draft.refuse(
+    if member.role == "member":
+        raise draft.refusal(
             Code.DENIED,
             f"only an admin or the owner of group {quoted(group)} may {action}",
             hint="Ask an admin of the group.",
@@ -46,10 +60,10 @@ def require_admin(state: State, draft: Draft, group: str, actor: str, action: st
     return member
 
 
-def require_owner(state: State, draft: Draft, group: str, actor: str, action: str) -> Member | Refused:
+def require_owner(state: State, draft: Draft, group: str, actor: str, action: str) -> Member:
     member = require_member(state, draft, group, actor)
-    if isinstance(member, Member) and member.role != "owner":
-        return draft.refuse(
+    if member.role != "owner":
+        raise draft.refusal(
             Code.DENIED,
             f"only the owner of group {quoted(group)} may {action}",
             hint="Ask the owner of the group.",

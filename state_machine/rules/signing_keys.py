@@ -32,21 +32,21 @@ def _event_value(key_id: str, key: SigningKey) -> dict[str, Any]:
     }
 
 
-def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> Any:
+def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
     for field, text in (("key_id", command.key_id), ("node_id", command.node_id)):
         if not 0 < len(text) <= KEY_ID_CHARS_MAX:
-            return draft.refuse(Code.INVALID, f"{field} has 1 to {KEY_ID_CHARS_MAX} characters", field)
+            raise draft.refusal(Code.INVALID, f"{field} has 1 to {KEY_ID_CHARS_MAX} characters", field)
     if len(command.public_key) != PUBLIC_KEY_BYTES:
-        return draft.refuse(Code.INVALID, f"an Ed25519 public key has {PUBLIC_KEY_BYTES} bytes", "public_key")
+        raise draft.refusal(Code.INVALID, f"an Ed25519 public key has {PUBLIC_KEY_BYTES} bytes", "public_key")
     existing = state.signing_keys.get(command.key_id)
     if existing is not None:
         if existing.node_id == command.node_id and existing.public_key == command.public_key:
-            return None
-        return draft.refuse(
+            return
+        raise draft.refusal(
             Code.CONFLICT, f"key id {quoted(command.key_id)} already names another key", "key_id"
         )
     if len(state.signing_keys) >= limits.SIGNING_KEYS_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT,
             f"{limits.SIGNING_KEYS_MAX} signing keys are known already",
             hint="Retire keys that are no longer used.",
@@ -55,16 +55,14 @@ def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> Any:
     key = SigningKey(command.node_id, command.public_key, command.at_ms)
     state.signing_keys.put(command.key_id, key)
     draft.emit("key.added", f"/keys/{command.key_id}", _event_value(command.key_id, key))
-    return None
 
 
-def retire_signing_key(state: State, command: RetireSigningKey, draft: Draft) -> Any:
+def retire_signing_key(state: State, command: RetireSigningKey, draft: Draft) -> None:
     existing = state.signing_keys.get(command.key_id)
     if existing is None:
-        return draft.refuse(Code.NOT_FOUND, f"there is no signing key {quoted(command.key_id)}", "key_id")
+        raise draft.refusal(Code.NOT_FOUND, f"there is no signing key {quoted(command.key_id)}", "key_id")
     if existing.valid_until_ms == command.valid_until_ms:
-        return None
+        return
     key = replace(existing, valid_until_ms=command.valid_until_ms)
     state.signing_keys.put(command.key_id, key)
     draft.emit("key.retired", f"/keys/{command.key_id}", _event_value(command.key_id, key))
-    return None

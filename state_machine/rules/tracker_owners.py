@@ -7,7 +7,7 @@ has no owners, and there every group link makes accounts.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,9 +19,9 @@ from state_machine.state.state import State
 _NEVER_MS: Final = 1 << 62
 
 
-def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> Any:
+def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
     if command.node_id in state.tracker_owners:
-        return None
+        return
     is_chosen = any(act.action == "set_policy" for _, act in state.operator_acts.items())
     if not len(state.tracker_owners) and not is_chosen:
         state.registration = "invitation"
@@ -33,7 +33,6 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> Any:
             state.invitations.put(command.invitation_hash, Invitation(_NEVER_MS))
     state.tracker_owners.put(command.node_id, TrackerOwner(user, command.is_founder))
     draft.touch()
-    return None
 
 
 def note_invited(state: State, draft: Draft, user: str) -> None:

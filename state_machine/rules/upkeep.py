@@ -5,7 +5,9 @@ The nodes propose these commands themselves; `machine.py` calls one rule for eac
 
 from __future__ import annotations
 
-from collections.abc import Sized
+from collections.abc import Callable, Sized
+from math import inf
+from operator import attrgetter
 from typing import Any
 
 from state_machine import limits
@@ -15,6 +17,7 @@ from state_machine.levels import LEVEL, WRONG_CLOCK_LEVEL, NewerLogError
 from state_machine.names import is_sha256
 from state_machine.outcomes import Code
 from state_machine.state.state import State
+from state_machine.state.tables import NestedTable, V
 
 
 def prune(state: State, command: Prune, draft: Draft) -> Any:
@@ -29,84 +32,58 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
     waits = doubts_clocks and command.is_clock_new
     before_ms = command.before_ms
 
-    def is_due(table: Sized, rows_max: int) -> bool:
+    def is_due(table: Sized, rows_max: float) -> bool:
         return not waits or 2 * len(table) >= rows_max
 
-    revocations = [
-        (group, key)
-        for group, rows in state.revocations.items()
-        if is_due(rows, limits.REVOCATIONS_PER_GROUP_MAX) or is_due(state.revocations, limits.REVOCATIONS_MAX)
-        for key, row in rows.items()
-        if row.expires_ms < before_ms
-    ]
-    sessions = [
-        (user, session_id, row.expires_ms)
-        for user, rows in state.revoked_sessions.items()
-        if is_due(state.revoked_sessions, limits.REVOKED_SESSIONS_MAX)
-        for session_id, row in rows.items()
-        if row.expires_ms < before_ms
-    ]
-    invitations = [
-        key
-        for key, row in state.invitations.items()
-        if row.expires_ms < before_ms and is_due(state.invitations, limits.INVITATIONS_MAX)
-    ]
-    links = [
-        (group, key)
-        for group, rows in state.group_links.items()
-        if is_due(rows, limits.GROUP_LINKS_PER_GROUP_MAX)
-        for key, row in rows.items()
-        if row.expires_ms < before_ms
-    ]
-    rejections = [
-        (group, user)
-        for group, rows in state.rejections.items()
-        if is_due(rows, limits.REJECTIONS_PER_GROUP_MAX)
-        for user, row in rows.items()
-        if row.until_ms < before_ms
-    ]
-    keys = [
-        key_id
-        for key_id, row in state.signing_keys.items()
-        if row.valid_until_ms is not None and row.valid_until_ms < before_ms
-        if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX)
-    ]
-    for group, key in revocations:
-        state.revocations.drop(group, key)
-    for user, session_id, expires_ms in sessions:
-        state.revoked_sessions.drop(user, session_id)
+    def drop_expired(
+        table: NestedTable[V], end_ms: Callable[[V], int], rows_max: float = inf, all_rows_max: float = inf
+    ) -> list[tuple[str, V]]:
+        """Return the outer key and the row of each. `rows_max` is the limit under one outer key."""
+        expired = [
+            (outer, inner)
+            for outer, rows in table.items()
+            if is_due(rows, rows_max) or is_due(table, all_rows_max)
+            for inner, row in rows.items()
+            if end_ms(row) < before_ms
+        ]
+        return [(outer, table.drop(outer, inner)) for outer, inner in expired]
+
+    expires_ms = attrgetter("expires_ms")
+    sessions = drop_expired(state.revoked_sessions, expires_ms, all_rows_max=limits.REVOKED_SESSIONS_MAX)
+    for user, session in sessions:
         if doubts_clocks and user in state.users:
-            state.session_floors.put(user, max(expires_ms, state.session_floors.get(user) or 0))
-    for key in invitations:
-        state.invitations.drop(key)
-    for group, key in links:
-        state.group_links.drop(group, key)
-    for group, user in rejections:
-        state.rejections.drop(group, user)
-    for key_id in keys:
-        state.signing_keys.drop(key_id)
-    callers = 0 if waits else state.requests.prune(before_ms)
-    pruned = len(revocations) + len(sessions) + len(invitations) + len(links) + len(rejections) + len(keys)
+            state.session_floors.put(user, max(session.expires_ms, state.session_floors.get(user) or 0))
+    revocations = drop_expired(
+        state.revocations, expires_ms, limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX
+    )
+    links = drop_expired(state.group_links, expires_ms, limits.GROUP_LINKS_PER_GROUP_MAX)
+    rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
+    pruned = len(sessions) + len(revocations) + len(links) + len(rejections)
+    if is_due(state.invitations, limits.INVITATIONS_MAX):
+        pruned += state.invitations.drop_where(lambda _, invitation: invitation.expires_ms < before_ms)
+    if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX):
+        pruned += state.signing_keys.drop_where(
+            lambda _, key: key.valid_until_ms is not None and key.valid_until_ms < before_ms
+        )
     if is_due(state.node_invites, limits.NODE_INVITES_MAX):
-        pruned += state.drop_node_invites(lambda _, invite: invite.kept_until_ms < before_ms)
+        pruned += state.node_invites.drop_where(lambda _, invite: invite.kept_until_ms < before_ms)
+    callers = 0 if waits else state.requests.prune(before_ms)
     if pruned or callers:
         draft.touch()
     return {"pruned": pruned}
 
 
-def note_ca(state: State, command: NoteCa, draft: Draft) -> Any:
+def note_ca(state: State, command: NoteCa, draft: Draft) -> None:
     if not is_sha256(command.key):
-        return draft.refuse(Code.INVALID, "a CA is known by a SHA-256 in hex: 64 characters", "key")
+        raise draft.refusal(Code.INVALID, "a CA is known by a SHA-256 in hex: 64 characters", "key")
     if command.key not in state.new_cas:
         state.new_cas.put(command.key, command.at_ms)
         draft.touch()
-    return None
 
 
-def raise_level(state: State, command: RaiseLevel, draft: Draft) -> Any:
+def raise_level(state: State, command: RaiseLevel, draft: Draft) -> None:
     if command.level > LEVEL:
         raise NewerLogError(command.level)
     if command.level > state.level:
         state.level = command.level
         draft.touch()
-    return None

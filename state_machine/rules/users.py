@@ -24,83 +24,66 @@ from state_machine.commands import (
 )
 from state_machine.draft import Draft
 from state_machine.levels import LASTING_LINKS_LEVEL, WRONG_CLOCK_LEVEL
-from state_machine.names import is_sha256, name_fault, quoted
-from state_machine.outcomes import Code, Refused
+from state_machine.names import is_sha256, quoted
+from state_machine.outcomes import Code
 from state_machine.state.rows import Invitation, RevokedSession, User
 from state_machine.state.state import State
 from trimaran.hints import command_line
 
 from .groups.join_requests import drop_request
 from .groups.members import take_leave
-from .permissions import end_group_links, revoke_tokens_of_user
+from .permissions import check_name, end_group_links, revoke_tokens_of_user
 from .swarms import end_lease
 from .tracker_owners import forget_user, note_invited
 
 SESSION_ID_CHARS_MAX = 128
 _DELETED = "deleted"  # in place of a session id: the sessions of a deleted user
+_SEE_USERS = f"See all users: {command_line('cluster users list')}"  # for an operator
 
 
-def _check_password_hash(draft: Draft, password_hash: str) -> Refused | None:
+def _check_password_hash(draft: Draft, password_hash: str) -> None:
     if not password_hash:
-        return draft.refuse(Code.INVALID, "the password's hash is empty", "password")
+        raise draft.refusal(Code.INVALID, "the password's hash is empty", "password")
     if len(password_hash) > limits.PASSWORD_HASH_CHARS_MAX:
-        return draft.refuse(Code.OVER_LIMIT, "the password's hash is too long", "password")
-    return None
+        raise draft.refusal(Code.OVER_LIMIT, "the password's hash is too long", "password")
 
 
-def _user_not_found(draft: Draft, user: str) -> Refused:
-    return draft.refuse(Code.NOT_FOUND, f"there is no user {quoted(user)}", "user", "Register first.")
-
-
-def _no_such_user(draft: Draft, user: str) -> Refused:
-    """The refusal for an operator."""
-    hint = f"See all users: {command_line('cluster users list')}"
-    return draft.refuse(Code.NOT_FOUND, f"there is no user {quoted(user)}", "user", hint)
+def find_user(state: State, draft: Draft, name: str, hint: str = "Register first.") -> User:
+    user = state.users.get(name)
+    if user is None:
+        raise draft.refusal(Code.NOT_FOUND, f"there is no user {quoted(name)}", "user", hint)
+    return user
 
 
 def register_user(state: State, command: RegisterUser, draft: Draft) -> Any:
     if state.registration == "invitation":
         invitation = state.invitations.get(command.invitation_hash)
         if invitation is None or command.at_ms >= invitation.expires_ms:
-            return draft.refuse(
+            raise draft.refusal(
                 Code.DENIED,
                 "registration needs an invitation, and this one is missing, used or expired",
                 "invitation",
                 "Ask an operator of the cluster for a new invitation.",
             )
-    refused = check_new_user(state, draft, command.user, command.password_hash)
-    if refused is not None:
-        return refused
+    check_new_user(state, draft, command.user, command.password_hash)
     if state.registration == "invitation":
         state.invitations.drop(command.invitation_hash)
     add_user(state, draft, command.user, command.password_hash, command.at_ms)
     return {"user": command.user}
 
 
-def check_new_user(state: State, draft: Draft, user: str, password_hash: str) -> Refused | None:
-    fault = name_fault(user, "user name")
-    if fault is not None:
-        return draft.refuse(Code.INVALID, fault, "user", "Choose another name.")
-    if len(user) > limits.USER_NAME_CHARS_MAX:
-        return draft.refuse(
-            Code.OVER_LIMIT,
-            f"the user name has {len(user)} characters, more than {limits.USER_NAME_CHARS_MAX}",
-            "user",
-            "Choose a shorter name.",
-        )
-    refused = _check_password_hash(draft, password_hash)
-    if refused is not None:
-        return refused
+def check_new_user(state: State, draft: Draft, user: str, password_hash: str) -> None:
+    check_name(draft, user, "user name", "user", limits.USER_NAME_CHARS_MAX)
+    _check_password_hash(draft, password_hash)
     if user in state.users:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT,
             f"the user name {quoted(user)} is taken",
             "user",
             f"Choose another name; or sign in if it is yours: {command_line('login', 'USER')}",
         )
     if len(state.users) >= (users_max := state.quota("users")):
-        return draft.refuse(Code.OVER_LIMIT, f"the cluster has {users_max} users already", "user")
-    return None
+        raise draft.refusal(Code.OVER_LIMIT, f"the cluster has {users_max} users already", "user")
 
 
 def add_user(state: State, draft: Draft, user: str, password_hash: str, at_ms: int) -> None:
@@ -113,19 +96,15 @@ def add_user(state: State, draft: Draft, user: str, password_hash: str, at_ms: i
 
 
 def change_password(state: State, command: ChangePassword, draft: Draft) -> Any:
-    user = state.users.get(command.user)
-    if user is None:
-        return _user_not_found(draft, command.user)
+    user = find_user(state, draft, command.user)
     if command.session_epoch not in (0, user.session_epoch):
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT,
             "the password was changed in the meantime, by another request or an operator",
             "password",
             f"Sign in with the new password: {command_line('login', 'USER')}",
         )
-    refused = _check_password_hash(draft, command.password_hash)
-    if refused is not None:
-        return refused
+    _check_password_hash(draft, command.password_hash)
 
     changed = replace(user, password_hash=command.password_hash)
     return {"session_epoch": _end_access(state, draft, command.user, changed, command.token_expiry_ms)}
@@ -141,35 +120,27 @@ def _end_access(state: State, draft: Draft, name: str, changed: User, token_expi
     return epoch
 
 
-def disable_user(state: State, command: DisableUser, draft: Draft) -> Any:
+def disable_user(state: State, command: DisableUser, draft: Draft) -> None:
     """Disable a user. The links that the user made end, or the user could come back with a new account."""
-    user = state.users.get(command.user)
-    if user is None:
-        return _no_such_user(draft, command.user)
+    user = find_user(state, draft, command.user, _SEE_USERS)
     if user.is_disabled:
-        return None
+        return
     _end_access(state, draft, command.user, replace(user, is_disabled=True), command.token_expiry_ms)
     for group in sorted(state.groups_by_user.get(command.user, ())):
         end_group_links(state, draft, group, made_by=command.user)
-    return None
 
 
-def enable_user(state: State, command: EnableUser, draft: Draft) -> Any:
-    user = state.users.get(command.user)
-    if user is None:
-        return _no_such_user(draft, command.user)
+def enable_user(state: State, command: EnableUser, draft: Draft) -> None:
+    user = find_user(state, draft, command.user, _SEE_USERS)
     if user.is_disabled:
         state.users.put(command.user, replace(user, is_disabled=False))
         draft.touch()
-    return None
 
 
-def delete_user(state: State, command: DeleteUser, draft: Draft) -> Any:
+def delete_user(state: State, command: DeleteUser, draft: Draft) -> None:
     """Delete a user with the user's peers. An owned group goes to its next admin, and ends with its last member."""
     name = command.user
-    user = state.users.get(name)
-    if user is None:
-        return _no_such_user(draft, name)
+    user = find_user(state, draft, name, _SEE_USERS)
     for group in sorted(state.groups_by_user.get(name, ())):
         if state.members.get(group, name) is not None:
             take_leave(state, draft, group, name, command.at_ms, command.token_expiry_ms)
@@ -185,31 +156,26 @@ def delete_user(state: State, command: DeleteUser, draft: Draft) -> Any:
     state.users.drop(name)
     forget_user(state, name)
     draft.emit("user.sessions_voided", f"/users/{name}/sessions", {"session_epoch": user.session_epoch + 1})
-    return None
 
 
-def revoke_session(state: State, command: RevokeSession, draft: Draft) -> Any:
-    if command.user not in state.users:
-        return _user_not_found(draft, command.user)
+def revoke_session(state: State, command: RevokeSession, draft: Draft) -> None:
+    find_user(state, draft, command.user)
     if not 0 < len(command.session_id) <= SESSION_ID_CHARS_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.INVALID, f"a session's id has 1 to {SESSION_ID_CHARS_MAX} characters", "session_id"
         )
     if state.revoked_sessions.get(command.user, command.session_id) is not None:
-        return None
-    refused = end_session(state, draft, command.user, command.session_id, command.expires_ms)
-    if refused is not None:
-        return refused
+        return
+    end_session(state, draft, command.user, command.session_id, command.expires_ms)
     revoke_tokens_of_user(state, draft, command.user, command.token_expiry_ms, is_logout=True)
-    return None
 
 
-def end_session(state: State, draft: Draft, user: str, session_id: str, expires_ms: int) -> Refused | None:
+def end_session(state: State, draft: Draft, user: str, session_id: str, expires_ms: int) -> None:
     """End one session, if it has not ended. The caller also voids the tokens of the user's peers."""
     if state.revoked_sessions.get(user, session_id) is not None:
-        return None
+        return
     if len(state.revoked_sessions) >= limits.REVOKED_SESSIONS_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT,
             "too many sessions were ended before they expired",
             hint="Change the password: that ends all sessions at once. Or try again in some hours.",
@@ -217,42 +183,38 @@ def end_session(state: State, draft: Draft, user: str, session_id: str, expires_
 
     state.revoked_sessions.put(user, session_id, RevokedSession(expires_ms))
     draft.emit("session.revoked", f"/users/{user}/sessions", {"session_id": session_id})
-    return None
 
 
-def set_policy(state: State, command: SetPolicy, draft: Draft) -> Any:
+def set_policy(state: State, command: SetPolicy, draft: Draft) -> None:
     if state.registration != command.registration:
         state.registration = command.registration
         draft.touch()
         if state.level < LASTING_LINKS_LEVEL:
             for group in sorted(group for group, _ in state.group_links.items()):
                 end_group_links(state, draft, group)
-    return None
 
 
-def set_quota(state: State, command: SetQuota, draft: Draft) -> Any:
+def set_quota(state: State, command: SetQuota, draft: Draft) -> None:
     value_max = limits.quota_max(command.quota)
     if not 0 <= command.value <= value_max:
-        return draft.refuse(Code.INVALID, f"this quota is a number from 0 to {value_max}", "value")
+        raise draft.refusal(Code.INVALID, f"this quota is a number from 0 to {value_max}", "value")
     if state.quotas.get(command.quota) != command.value:
         state.quotas.put(command.quota, command.value)
         draft.touch()
-    return None
 
 
-def create_invitation(state: State, command: CreateInvitation, draft: Draft) -> Any:
+def create_invitation(state: State, command: CreateInvitation, draft: Draft) -> None:
     if not is_sha256(command.invitation_hash):
-        return draft.refuse(
+        raise draft.refusal(
             Code.INVALID, "an invitation is known by a SHA-256 in hex: 64 characters", "invitation_hash"
         )
     if command.invitation_hash in state.invitations:
-        return draft.refuse(Code.CONFLICT, "this invitation exists already", "invitation_hash")
+        raise draft.refusal(Code.CONFLICT, "this invitation exists already", "invitation_hash")
     if len(state.invitations) >= limits.INVITATIONS_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT,
             f"there are {limits.INVITATIONS_MAX} unused invitations already",
             hint="Wait until some were used or have expired.",
         )
     state.invitations.put(command.invitation_hash, Invitation(command.expires_ms))
     draft.touch()
-    return None

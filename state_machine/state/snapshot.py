@@ -16,7 +16,6 @@ or another magic line means that newer code wrote the snapshot.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum, auto
 from functools import partial
@@ -315,28 +314,3 @@ _PUT_NESTED: Final[dict[str, Callable[[State, str, str, Any], None]]] = {
     "old_versions": _put_old_version,
     "holdings": State.put_holding,
 }
-
-
-# --- comparing ----------------------------------------------------------------------------------
-
-
-def digest(state: State) -> bytes:
-    """Return a SHA-256 over all rows in the order of their keys. Derived data follows from the rows."""
-    sha = hashlib.sha256()
-    scalars = _Scalars(state.revision, state.registration, state.requests.floor_ms, state.level)
-    sha.update(_encoder.encode(scalars))
-    for name in TABLES:
-        table: Table[Any] | NestedTable[Any] = getattr(state, name)
-        sha.update(name.encode() + b"\n")
-        if isinstance(table, NestedTable):
-            for outer, rows in sorted(table.items()):
-                sha.update(_encoder.encode((outer, sorted(rows.items()))))
-        else:
-            for item in sorted(table.items()):
-                sha.update(_encoder.encode(item))
-    sha.update(b"requests\n")
-    for item in sorted(state.requests.forgotten.items()):
-        sha.update(_encoder.encode(item))
-    for row in state.requests:
-        sha.update(_encoder.encode(row))
-    return sha.digest()

@@ -8,7 +8,7 @@ derived data by calling the same methods.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final, Literal
 
 import msgspec
@@ -172,17 +172,7 @@ class State:
 
     def drop_invitations(self) -> int:
         """Remove all invitations. Return how many."""
-        keys = [key for key, _ in self.invitations.items()]
-        for key in keys:
-            self.invitations.drop(key)
-        return len(keys)
-
-    def drop_node_invites(self, ends: Callable[[str, NodeInvite], bool]) -> int:
-        """Remove the invites for whose key and row `ends` is true. Return how many."""
-        ended = [key for key, invite in self.node_invites.items() if ends(key, invite)]
-        for key in ended:
-            self.node_invites.drop(key)
-        return len(ended)
+        return self.invitations.drop_where(lambda _key, _invitation: True)
 
     # --- files ----------------------------------------------------------------------------------
 

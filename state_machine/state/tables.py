@@ -12,7 +12,7 @@ not. Within a shard the order is that of insertion, which snapshots preserve.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
@@ -58,6 +58,13 @@ class Table(Generic[V]):
         row = self._writable(key).pop(key)
         self._size -= 1
         return row
+
+    def drop_where(self, ends: Callable[[str, V], bool]) -> int:
+        """Remove the rows for whose key and row `ends` is true. Return how many."""
+        keys = [key for key, row in self.items() if ends(key, row)]
+        for key in keys:
+            self.drop(key)
+        return len(keys)
 
     def items(self) -> Iterator[tuple[str, V]]:
         """Yield all rows, in the same order in every process. The table must not change until the last row."""

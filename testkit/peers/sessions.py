@@ -12,6 +12,7 @@ from peer.process.serving import ServingHost
 from peer.session.local import LocalSession
 from peer.settings import PeerSettings
 from testkit.trackers.in_memory import PASSWORD, Trackers
+from trimaran.protocol import Lifetime
 from trimaran.reports import GetReport, Progress, ShareReport
 from trimaran.settings import HomeOptions
 
@@ -39,7 +40,8 @@ def host_of(session: LocalSession) -> ServingHost:
 
 async def serve(session: LocalSession, *, is_peer_run: bool = False) -> asyncio.Task[None]:
     """Let a session serve, and wait until it does. The caller cancels the task."""
-    host_of(session).is_peer_run, ready = is_peer_run, asyncio.Event()
+    host_of(session).runs_as = Lifetime.LASTING if is_peer_run else Lifetime.COMMAND
+    ready = asyncio.Event()
 
     async def tell_and_wait() -> None:
         ready.set()

@@ -16,6 +16,7 @@ from state_machine import codec, outcomes
 from state_machine.commands import CreateGroup, RegisterUser
 from state_machine.machine import StateMachine
 from testkit.ports import free_ports
+from testkit.state_digest import state_digest
 from testkit.trackers.memory_consensus import MemoryCluster
 from testkit.waiting import until
 
@@ -112,7 +113,7 @@ async def test_many_at_once_each_get_their_own_answer(cluster: Cluster) -> None:
     await asyncio.gather(*(one(number) for number in range(300)))
     for node in cluster.nodes:
         await node.read_barrier(deadline_seconds=DEADLINE)
-    assert len({machine.digest() for machine in cluster.machines}) == 1
+    assert len({state_digest(machine) for machine in cluster.machines}) == 1
     assert cluster.machines[0].revision == 300
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def test_the_wheel_holds_exactly_the_four_packages(tmp_path: Path) -> None:
+def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)],
         cwd=ROOT,
@@ -26,6 +26,7 @@ def test_the_wheel_holds_exactly_the_four_packages(tmp_path: Path) -> None:
         "cluster",
         "peer",
         "trimaran",
+        "trimaran_cli",
     }
     assert {"trimaran/py.typed", "trimaran_cli/menu/main.py", "cluster/client/client.py"} <= set(names)
     assert {"peer/page/static/index.html", "peer/page/static/preact.js"} <= set(names)

@@ -13,8 +13,11 @@ from state_machine import commands as c
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Outcome
+from state_machine.rules.files import FileInfo
 from state_machine.state.snapshot import StateSnapshot
 from state_machine.state.state import TABLES, State
+from state_machine.timestamps import rfc3339
+from testkit.state_digest import state_digest
 
 USERS = ["ann", "bob", "cia", "dan", "eve", "fay", "gus"]
 GROUPS = ["g", "h"]
@@ -56,7 +59,7 @@ def copy_of(machine: StateMachine) -> StateMachine:
 
 
 def digest_of(frozen: StateSnapshot) -> bytes:
-    return load(list(frozen.slices())).digest()
+    return state_digest(load(list(frozen.slices())))
 
 
 def derived(state: State) -> dict[str, Any]:
@@ -111,13 +114,13 @@ def view(machine: StateMachine) -> dict[str, Any]:
             if (row := queries.peer(state, p)) is not None
         },
         "revocations": sorted(
-            (r.group, r.user, r.manifest_id, r.epoch, r.expires_ms)
+            (g, r.user, r.manifest_id, r.epoch, r.expires_ms)
             for g in GROUPS
             for r in queries.revocations(state, g)
         ),
         "keys": {
-            row.key_id: (row.node_id, row.public_key, row.valid_until_ms)
-            for row in queries.signing_keys(state)
+            key_id: (row.node_id, row.public_key, row.valid_until_ms)
+            for key_id, row in queries.signing_keys(state).items()
         },
         "operators": {
             key: (row.name, row.node_id, row.expires_ms, row.revoked_ms > 0)
@@ -132,25 +135,26 @@ def _view_group(state: State, group: queries.GroupInfo) -> dict[str, Any]:
     name = group.name
     members = queries.list_members(state, name)
     assert group.members == len(members)
-    for row in members:
-        own = queries.membership(state, name, row.user)
-        assert own == queries.Membership(row.role, row.epoch, row.since_ms)
-        voided = [r.epoch for r in queries.revocations(state, name) if r.user == row.user]
-        assert queries.token_epoch(state, name, row.user) >= max(voided, default=0), "a new token is valid"
-    assert members[0].user == group.owner, "the owner is listed first"
+    for user in members:
+        voided = [r.epoch for r in queries.revocations(state, name) if r.user == user]
+        assert queries.token_epoch(state, name, user) >= max(voided, default=0), "a new token is valid"
+    assert next(iter(members)) == group.owner, "the owner is listed first"
     return {
         "owner": [group.owner],
         "guest links": queries.allows_guest_links(state, name),
-        "members": {m.user: (m.role, m.since_ms, m.epoch) for m in members},
-        "requests": [(r.user, r.requested_ms) for r in queries.list_join_requests(state, name)],
-        "links": [msgspec.structs.astuple(link) for link in queries.list_group_links(state, name)],
+        "members": {user: (m.role, m.since_ms, m.epoch) for user, m in members.items()},
+        "requests": [(user, r.requested_ms) for user, r in queries.list_join_requests(state, name).items()],
+        "links": [
+            (link_id, link.made_by, link.made_ms, link.expires_ms, link.uses_left, link.ask, link.used)
+            for link_id, link in queries.list_group_links(state, name)
+        ],
         "log": [msgspec.structs.astuple(entry) for entry in queries.group_log(state, name)],
         "quarantine": [(p.peer_id, list(p.witnesses)) for p in queries.list_quarantine(state, name)],
         "files": {file.name: _view_file(state, file) for file in queries.list_files(state, name)},
     }
 
 
-def _view_file(state: State, file: queries.FileInfo) -> dict[str, Any]:
+def _view_file(state: State, file: FileInfo) -> dict[str, Any]:
     swarms = {}
     for manifest in MANIFESTS:
         peers = queries.swarm_peers(state, file.group, file.name, manifest)
@@ -159,9 +163,11 @@ def _view_file(state: State, file: queries.FileInfo) -> dict[str, Any]:
             swarms[manifest] = [(p.peer_id, p.pieces, p.complete, p.quarantined) for p in peers]
             assert all(p.user == queries.peer(state, p.peer_id).user for p in peers)
     assert queries.show_file(state, file.group, file.name) == file
+    shared_ms = state.files.rows(file.group)[file.name].shared_ms
+    assert file.shared_at == rfc3339(shared_ms)
     return {
         "file": (
-            file.kind, file.size_bytes, file.pieces, file.manifest_id, file.shared_by, file.shared_ms
+            file.kind, file.size_bytes, file.pieces, file.manifest_id, file.shared_by, shared_ms
         ),
         "seeders": file.seeders,
         "leechers": file.leechers,

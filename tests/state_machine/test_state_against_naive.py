@@ -16,6 +16,7 @@ from state_machine.events import Change
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
 from state_machine.state.snapshot import StateSnapshot
+from testkit.state_digest import state_digest
 
 SMALL = {
     "VERSIONS_PER_FILE_MAX": 1,
@@ -133,7 +134,7 @@ class MachineAgainstModel(RuleBasedStateMachine):
     @rule()
     def freeze(self) -> None:
         if len(self.held) < 2:
-            self.held.append((self.machine.freeze(), self.machine.digest()))
+            self.held.append((self.machine.freeze(), state_digest(self.machine)))
 
     @precondition(lambda self: self.held)
     @rule()
@@ -144,7 +145,7 @@ class MachineAgainstModel(RuleBasedStateMachine):
     @rule()
     def go_on_from_a_snapshot(self) -> None:
         loaded = copy_of(self.machine)
-        assert loaded.digest() == self.machine.digest()
+        assert state_digest(loaded) == state_digest(self.machine)
         assert derived(loaded.state) == derived(self.machine.state)
         self.machine.state = loaded.state
 

@@ -30,7 +30,7 @@ def machine() -> StateMachine:
 
 
 def makers(machine: StateMachine) -> list[str]:
-    return [link.made_by for link in queries.list_group_links(machine.state, "g")]
+    return [link.made_by for _, link in queries.list_group_links(machine.state, "g")]
 
 
 def test_a_refusal_is_the_same_for_every_link_that_does_not_count(machine: StateMachine) -> None:
@@ -100,4 +100,4 @@ def test_from_level_3_on_no_group_goes_to_a_disabled_user(
 ) -> None:
     for each in (c.RaiseLevel(level), c.DisableUser("adm", 2, 9), command):
         run(machine, each)
-    assert queries.list_members(machine.state, "g")[0].user == (owner if level == 3 else "adm")
+    assert next(iter(queries.list_members(machine.state, "g"))) == (owner if level == 3 else "adm")

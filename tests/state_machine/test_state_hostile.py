@@ -18,6 +18,7 @@ from state_machine.levels import FIRST_LEVEL, LEVEL, NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Code, Refused
 from state_machine.state import snapshot
+from testkit.state_digest import state_digest
 
 ROOT = Path(__file__).parents[2] / "state_machine"
 
@@ -40,7 +41,7 @@ _plain = st.recursive(
 @given(st.lists(st.binary(max_size=300) | _plain.map(msgspec.msgpack.encode), max_size=5))
 def test_random_bytes_are_refused(junk: list[bytes]) -> None:
     machine = populated()
-    before = machine.digest()
+    before = state_digest(machine)
     for data in junk:
         try:
             [outcome] = machine.apply([data])
@@ -48,7 +49,7 @@ def test_random_bytes_are_refused(junk: list[bytes]) -> None:
             continue
         assert isinstance(outcome, Refused)
         assert outcome.code == Code.MALFORMED
-    assert machine.digest() == before
+    assert state_digest(machine) == before
 
 
 _tags = [command.__struct_config__.tag for command in RULES]
@@ -99,7 +100,7 @@ def test_wild_values_of_the_right_types(commands: list[Any]) -> None:
     outcomes = machine.apply([codec.encode(command) for command in commands])
     assert len(outcomes) == len(commands)
     loaded = copy_of(machine)
-    assert loaded.digest() == machine.digest()
+    assert state_digest(loaded) == state_digest(machine)
     assert derived(loaded.state) == derived(machine.state)
 
 
@@ -108,11 +109,11 @@ def test_wild_values_of_the_right_types(commands: list[Any]) -> None:
 def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
     machine = populated()
     data = codec.encode(command, caller="ann", request_id=request_id(1), request_hash=request_hash("x"))
-    before = machine.digest()
+    before = state_digest(machine)
     outcomes = machine.apply([data[:cut] for cut in range(len(data))] + [data + b"\x00"])
     assert {outcome.code for outcome in outcomes if isinstance(outcome, Refused)} == {Code.MALFORMED}
     assert not any(isinstance(outcome, Applied) for outcome in outcomes)
-    assert machine.digest() == before
+    assert state_digest(machine) == before
 
 
 @pytest.mark.parametrize(
@@ -190,7 +191,7 @@ def test_queries_take_any_text() -> None:
         assert queries.membership(state, "g", text) is None
         assert queries.show_group(state, text, text) is None
         assert queries.show_file(state, "g", text) is None
-        assert queries.swarm_peers(state, "g", "x", text) is None or text == ""
+        assert queries.swarm_peers(state, "g", "x", text) is None
         assert queries.swarm_peers(state, text, text, text) is None
         assert queries.peer(state, text) is None
         assert queries.revocations(state, text) == []

@@ -16,6 +16,7 @@ from state_machine import commands as c
 from state_machine.invites import InvitedNode, NodeInvite
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Code, Refused
+from testkit.state_digest import state_digest
 
 M = "0" * 64
 
@@ -34,12 +35,12 @@ def ok(machine: StateMachine, *commands: c.AnyCommand) -> None:
 
 
 def over(machine: StateMachine, command: c.AnyCommand, field: str = "") -> None:
-    before = machine.digest()
+    before = state_digest(machine)
     outcome = run(machine, command)
     assert isinstance(outcome, Refused), outcome
     assert (outcome.code, outcome.field) == (Code.OVER_LIMIT, field)
     assert len(outcome.message) < 400
-    assert machine.digest() == before
+    assert state_digest(machine) == before
 
 
 def publish(name: str = "f", manifest: str = M, **more: Any) -> c.PublishFile:

@@ -34,6 +34,7 @@ from state_machine import limits, queries
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
+from testkit.state_digest import state_digest
 
 pytestmark = pytest.mark.slow
 
@@ -249,12 +250,12 @@ def test_a_long_walk(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
             assert revisions[-1] == model.revision, where
             walker.applied.add(type(command).__name__)
         if step % 97 == 50:
-            held = machine.freeze(), machine.digest()
+            held = machine.freeze(), state_digest(machine)
         elif step % 97 == 90 and held is not None:
             assert digest_of(held[0]) == held[1], where
         elif step % 233 == 200:
             loaded = copy_of(machine)
-            assert loaded.digest() == machine.digest(), where
+            assert state_digest(loaded) == state_digest(machine), where
             assert derived(loaded.state) == derived(machine.state), where
             machine.state = loaded.state
     assert set(GROUPS) >= {group.name for group in queries.list_groups(machine.state, "ann", count_max=9)}

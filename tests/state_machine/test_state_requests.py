@@ -12,6 +12,7 @@ from state_machine import codec, limits
 from state_machine import commands as c
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Code, Outcome, Refused
+from testkit.state_digest import state_digest
 
 NOW = 1_700_000_000_000
 
@@ -25,10 +26,10 @@ def test_a_repeated_request_gets_the_first_answer_and_changes_nothing() -> None:
     request = {"caller": "ann", "request_id": request_id(NOW), "request_hash": request_hash("a")}
     first = run(machine, register("ann"), **request)
     run(machine, register("bob"))
-    digest = machine.digest()
+    digest = state_digest(machine)
     again = run(machine, register("ann"), **request)
     assert again == msgspec.structs.replace(first, replayed=True)
-    assert machine.digest() == digest
+    assert state_digest(machine) == digest
 
 
 def test_a_refusal_is_remembered_too() -> None:
@@ -207,7 +208,7 @@ def test_no_request_is_ever_executed_twice(asked: list[tuple[str, int, bool]]) -
                 assert outcome.code == Code.REQUEST_TOO_OLD
             if through_snapshot:
                 loaded = copy_of(machine)
-                assert loaded.digest() == machine.digest()
+                assert state_digest(loaded) == state_digest(machine)
                 machine = loaded
     finally:
         limits.REQUESTS_KEPT_MAX = usual

@@ -13,6 +13,7 @@ from state_machine.events import Change
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import AnnounceValue, Applied, Code, FactDropped, Outcome, Refused
+from testkit.state_digest import state_digest
 
 M0, M1, M2 = MANIFESTS[:3]
 
@@ -45,11 +46,11 @@ class World:
         return outcome.value
 
     def no(self, command: c.AnyCommand) -> Refused:
-        before, seen = self.machine.digest(), len(self.changes)
+        before, seen = state_digest(self.machine), len(self.changes)
         outcome = run(self.machine, command)
         assert isinstance(outcome, Refused), outcome
         assert outcome.message
-        assert (self.machine.digest(), len(self.changes)) == (before, seen), "no partial effect"
+        assert (state_digest(self.machine), len(self.changes)) == (before, seen), "no partial effect"
         return outcome
 
     def role(self, user: str) -> str | None:
@@ -160,10 +161,10 @@ def test_asking_twice_is_one_request_and_can_be_withdrawn(world: World) -> None:
     revision = world.machine.revision
     world.ok(c.RequestJoin("g", "out", 9))
     assert world.machine.revision == revision
-    assert [r.user for r in queries.list_join_requests(world.state, "g")] == ["out"]
+    assert list(queries.list_join_requests(world.state, "g")) == ["out"]
     assert queries.own_groups(world.state, "out")[0].requested
     world.ok(c.WithdrawRequest("g", "out", 10))
-    assert queries.list_join_requests(world.state, "g") == []
+    assert queries.list_join_requests(world.state, "g") == {}
     assert world.no(c.WithdrawRequest("g", "out", 10)).code == Code.NOT_FOUND
     assert world.no(c.RequestJoin("q", "out", 8)).code == Code.NOT_FOUND
 
@@ -173,7 +174,7 @@ def test_the_longest_standing_admin_succeeds(world: World) -> None:
     world.ok(c.PromoteMember("g", "mem", "own", 6))
     assert world.ok(c.LeaveGroup("g", "own", 7, 99)) == {"owner": "adm"}
     assert world.ok(c.LeaveGroup("g", "adm", 7, 99)) == {"owner": "two"}, "admin for longer than mem"
-    assert [m.user for m in queries.list_members(world.state, "g")] == ["two", "mem"]
+    assert list(queries.list_members(world.state, "g")) == ["two", "mem"]
 
 
 def test_without_admins_the_longest_standing_member_succeeds(world: World) -> None:
@@ -351,9 +352,9 @@ def test_an_announcement_is_idempotent_and_says_what_was_dropped(world: World) -
             FactDropped("g", "f", M0, "the version has 2 pieces"),
         ),
     )
-    digest = world.machine.digest()
+    digest = state_digest(world.machine)
     assert world.announce("mem", *facts, whole=True) == value
-    assert world.machine.digest() == digest
+    assert state_digest(world.machine) == digest
     assert world.counts() == (1, 0)
 
 
@@ -449,7 +450,7 @@ def test_three_members_quarantine_a_peer_and_an_admin_lifts_it(world: World) -> 
     assert world.counts() == (1, 0)
     assert report(world, "own", "bad_piece")["quarantined"]
     assert world.counts() == (0, 0)
-    [peer] = queries.swarm_peers(world.state, "g", "f") or []
+    [peer] = queries.swarm_peers(world.state, "g", "f", M0) or []
     assert peer.quarantined
     assert [p.peer_id for p in queries.list_quarantine(world.state, "g")] == [world.peer["mem"]]
     world.announce("mem", fact(), whole=True)
@@ -475,7 +476,7 @@ def test_two_members_hide_an_unreachable_peer_until_it_announces(world: World, f
         assert not report(world, who, fault)["hidden"]
     assert report(world, "adm", fault)["hidden"]
     assert world.counts() == (0, 0)
-    assert queries.swarm_peers(world.state, "g", "f") == []
+    assert queries.swarm_peers(world.state, "g", "f", M0) == []
     heartbeat = c.Announcement(world.peer["mem"], "mem", (), ())
     assert queries.preview_announcement(world.state, heartbeat)[1], "worth a log entry"
     world.ok(c.AnnouncePeers((heartbeat,), 10))
@@ -503,7 +504,7 @@ def test_signing_keys_come_retire_and_go(world: World) -> None:
     assert key is not None
     assert key.valid_until_ms == 50
     assert world.ok(c.Prune(51)) == {"pruned": 1}
-    assert queries.signing_keys(world.state) == []
+    assert queries.signing_keys(world.state) == {}
 
 
 def test_outcomes_carry_the_revision(world: World) -> None:
@@ -565,7 +566,7 @@ def test_a_rejected_user_waits_before_asking_again(world: World) -> None:
         world.ok(c.RequestJoin("g", user, 10))
     assert world.no(c.RejectAllRequests("g", "mem", 20)).code == Code.DENIED
     world.ok(c.RejectAllRequests("g", "adm", 20))
-    assert queries.list_join_requests(world.state, "g") == []
+    assert queries.list_join_requests(world.state, "g") == {}
     assert world.no(c.RequestJoin("g", "out", 30)).code == Code.DENIED
     world.ok(c.RequestJoin("g", "out", 20 + limits.REJECTED_WAIT_MS))
 
@@ -587,7 +588,7 @@ def test_a_new_request_to_join_replaces_the_oldest_of_too_many(
     assert world.no(c.RequestJoin("g", "ben", 9)).code == Code.OVER_LIMIT
     world.ok(c.RaiseLevel(LEVEL))
     world.ok(c.RequestJoin("g", "ben", 9))
-    assert [request.user for request in queries.list_join_requests(world.state, "g")] == ["ben"]
+    assert list(queries.list_join_requests(world.state, "g")) == ["ben"]
 
 
 def test_a_session_of_a_deleted_user_does_not_count_for_the_next_one_of_that_name() -> None:

@@ -38,6 +38,7 @@ from state_machine.outcomes import Applied
 from state_machine.state import snapshot
 from state_machine.state.state import TABLES
 from state_machine.state.tables import NestedTable, Table
+from testkit.state_digest import state_digest
 
 ROOT = Path(__file__).parents[2]
 
@@ -76,7 +77,7 @@ def test_snapshot_and_tail_are_the_whole(
         data = data[cut:]
     loaded = load([*pieces, data])
     assert loaded.apply([codec.encode(command) for command in tail]) == outcomes
-    assert loaded.digest() == machine.digest()
+    assert state_digest(loaded) == state_digest(machine)
     assert derived(loaded.state) == derived(machine.state)
     assert view(loaded) == view(machine)
 
@@ -84,10 +85,10 @@ def test_snapshot_and_tail_are_the_whole(
 def test_every_cut_loads_the_same() -> None:
     machine = populated()
     data = b"".join(machine.freeze().slices())
-    digest = machine.digest()
+    digest = state_digest(machine)
     for cut in range(1, len(data), 7):
-        assert load([data[:cut], data[cut:]]).digest() == digest
-    assert load([data[n : n + 1] for n in range(len(data))]).digest() == digest
+        assert state_digest(load([data[:cut], data[cut:]])) == digest
+    assert state_digest(load([data[n : n + 1] for n in range(len(data))])) == digest
 
 
 def test_small_slices_load_the_same() -> None:
@@ -95,7 +96,7 @@ def test_small_slices_load_the_same() -> None:
     slices = list(machine.freeze().slices(rows_max=2))
     assert len(slices) > 25
     loaded = load(slices)
-    assert loaded.digest() == machine.digest()
+    assert state_digest(loaded) == state_digest(machine)
     assert derived(loaded.state) == derived(machine.state)
 
 
@@ -104,7 +105,7 @@ def test_what_is_cut_off_damaged_or_foreign_is_refused_and_changes_nothing() -> 
     data = b"".join(machine.freeze().slices())
     target = StateMachine()
     run(target, c.RegisterUser("zoe", "h", 1))
-    before = target.digest()
+    before = state_digest(target)
     cases = [data[:cut] for cut in range(0, len(data), 5)]
     for at in range(0, len(data), 3):
         cases.append(data[:at] + bytes([data[at] ^ 0x41]) + data[at + 1 :])
@@ -112,7 +113,7 @@ def test_what_is_cut_off_damaged_or_foreign_is_refused_and_changes_nothing() -> 
     for case in cases:
         with pytest.raises(ValueError, match=r"."):
             load([case], into=target)
-    assert target.digest() == before
+    assert state_digest(target) == before
 
 
 @settings(max_examples=100, deadline=None)
@@ -130,14 +131,14 @@ def test_a_newer_format_says_so() -> None:
 
 def test_freezing_twice_gives_two_moments() -> None:
     machine = populated()
-    first, first_digest = machine.freeze(), machine.digest()
+    first, first_digest = machine.freeze(), state_digest(machine)
     run(machine, c.KickMember("g", "bob", "ann", 9, 99))
-    second, second_digest = machine.freeze(), machine.digest()
+    second, second_digest = machine.freeze(), state_digest(machine)
     run(machine, c.DeleteGroup("g", "ann", 9, 99))
     assert digest_of(second) == second_digest
     assert digest_of(first) == first_digest
     assert digest_of(first) == first_digest, "a frozen state can be encoded again"
-    assert len({first_digest, second_digest, machine.digest()}) == 3
+    assert len({first_digest, second_digest, state_digest(machine)}) == 3
 
 
 def test_restoring_a_snapshot_tells_the_subscriber_and_frees_the_old_state() -> None:
@@ -148,16 +149,16 @@ def test_restoring_a_snapshot_tells_the_subscriber_and_frees_the_old_state() -> 
     replaced = machine.state
     load(list(other.freeze().slices()), into=machine)
     assert restored == [other.revision]
-    assert machine.digest() == other.digest()
+    assert state_digest(machine) == state_digest(other)
     for _ in range(200):  # each call frees some rows
         machine.apply([])
     assert list(replaced.users.items()) == []
-    assert machine.digest() == other.digest()
+    assert state_digest(machine) == state_digest(other)
 
 
 def test_a_snapshot_outlives_its_replaced_state() -> None:
     machine = populated()
-    frozen, digest = machine.freeze(), machine.digest()
+    frozen, digest = machine.freeze(), state_digest(machine)
     run(machine, c.RegisterUser("zoe", "h", 1))
     load(list(StateMachine().freeze().slices()), into=machine)
     for _ in range(200):
@@ -200,7 +201,7 @@ def test_a_snapshot_holds_the_rows_of_every_table() -> None:
     empty = [name for name in TABLES if not len(getattr(machine.state, name))]
     assert not empty, "this test fills every table"
     loaded = copy_of(machine)
-    assert loaded.digest() == machine.digest()
+    assert state_digest(loaded) == state_digest(machine)
     assert derived(loaded.state) == derived(machine.state)
 
 
@@ -211,6 +212,7 @@ from hypothesis import given, settings, seed, Phase
 from hypothesis import strategies as st
 from state_worlds import COMMANDS, HISTORY, run, copy_of
 from state_machine.machine import StateMachine
+from testkit.state_digest import state_digest
 import hashlib
 total = hashlib.sha256()
 events = hashlib.sha256()
@@ -222,7 +224,7 @@ for name in {names!r}:
         run(machine, command)
     for data in open(name, "rb").read().split(b"<>"):
         total.update(repr(machine.apply([data])).encode())
-    total.update(machine.digest())
+    total.update(state_digest(machine))
     total.update(b"".join(machine.freeze().slices()))
 print(total.hexdigest(), events.hexdigest(), hash("x"))
 """
@@ -272,7 +274,7 @@ def test_steps_stay_small_with_many_rows() -> None:
     assert all(isinstance(outcome, Applied) for outcome in machine.apply(entries))
     slices = list(machine.freeze().slices())
     assert max(map(len, slices)) < 400_000
-    assert load(slices).digest() == machine.digest()
+    assert state_digest(load(slices)) == state_digest(machine)
     assert queries.counts(machine.state)["members"] == 900
 
 

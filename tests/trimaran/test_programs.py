@@ -20,7 +20,8 @@ from testkit.people import ROOT, Person
 from testkit.ports import free_base_port
 from testkit.processes import wait_until
 from testkit.wheel import install_wheel
-from trimaran.home import lock_holder
+from trimaran.home import is_kept_running, lock_holder
+from trimaran.settings import options_of_home
 
 pytestmark = pytest.mark.slow
 
@@ -184,6 +185,7 @@ try:
 except ChildProcessError:
     pass
 """)
+    assert "home-in-use" not in (ben.person.home / "background.log").read_text(), "several peers were started"
     wait_until(lambda: lock_holder(ben.person.home) is None, 120, "the end of the peer", [])
 
 
@@ -200,6 +202,39 @@ except KeyboardInterrupt:
     process.stdout.readline()
     process.send_signal(signal.SIGINT)
     assert process.communicate(timeout=120)[0].split() == ["paused", "True"]
+
+
+def test_one_client_joins_two_clusters(ana: Person, ben: Programmer, tmp_path: Path) -> None:
+    lab = Person(tmp_path / "lab")
+    try:
+        lab.answer("start", "--name", "lea", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+        lab.answer("group", "create", "lab")
+        links = [ana.answer("invite", "crew")["link"], lab.answer("invite", "lab")["link"]]
+        ben.run(f"""
+import trimaran
+
+client = trimaran.connect("home-of-ben")
+for link in {links}:
+    client.join(link, name="two")
+assert not client.share("model", "lab").is_group_new
+""")
+        assert [file["name"] for file in lab.answer("files")] == ["model"]
+
+        two = Person(ben.folder / "home-of-ben")
+        foreign = ["--trackers", options_of_home(lab.home).trackers, "--ca", str(lab.home / "ca.pem")]
+        assert "another cluster" in two.refusal("share", str(ben.folder / "model"), "-g", "crew", *foreign)[1]
+        lab.answer("group", "delete", "lab")
+        assert "is gone" in two.refusal("group", "create", "lab")[1]
+        two.answer("group", "create", "lab")
+        assert lab.answer("group", "list") == [], "the name no longer leads to that cluster"
+    finally:
+        lab.run("stop")
+
+
+def test_follow_keeps_a_peer_that_the_library_has_started(ben: Programmer) -> None:
+    ben.run("import trimaran; trimaran.connect().ps()")
+    ben.person.answer("follow", "crew", str(ben.folder / "crew"))
+    assert is_kept_running(ben.person.home)
 
 
 def test_a_client_of_another_version_says_so(ben: Programmer) -> None:

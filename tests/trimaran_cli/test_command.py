@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+from collections import ChainMap
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -160,7 +161,8 @@ def test_every_command_of_the_contract_exists() -> None:
 
 
 def test_summaries_are_the_beginnings_of_the_docstrings() -> None:
-    for name, _, _, about in COMMANDS:
+    for entry, about in ChainMap(*COMMANDS.values()).items():
+        name, _ = entry.split()
         verb = build_app(name)[name]
         whole = verb.help if not verb.default_command else (verb.default_command.__doc__ or "")
         assert " ".join(whole.split("\n\n")[0].split()).startswith(about.removesuffix(".")), name

@@ -23,7 +23,9 @@ from trimaran_cli.cli.arguments import command_first
 from trimaran_cli.cli.command_tree import COMMANDS, build_app
 
 ROOT = Path(__file__).parents[2]
-NAMES_A_COMMAND = re.compile(rf"trimaran ({'|'.join(name for name, *_ in COMMANDS)})\b")
+NAMES_A_COMMAND = re.compile(
+    rf"trimaran ({'|'.join(entry.split()[0] for group in COMMANDS.values() for entry in group)})\b"
+)
 NOT_HINTS = {"trimaran_cli/cli/command_tree.py", "trimaran_cli/demo/narrator.py", "cluster/node/config.py"}
 DANGEROUS = st.text(st.sampled_from(list("'\"\\$`(){}[]*?~=%#!&|;<> -a\n\x1b\u202fü")), max_size=12)
 

@@ -13,7 +13,7 @@ class Account(Subject):
     ) -> r.WhoReport:
         """Create an account, and sign in with it on this peer. The home keeps the trackers' addresses."""
 
-    @verb(repeatable=True, runs=Runs.APART)
+    @verb(runs=Runs.APART)
     def login(
         self, user: str, password: str | None = None, *, on_note: r.OnNote | None = None
     ) -> r.WhoReport:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trimaran import reports as r
 from trimaran.verbs.groups import WEEK_SECONDS
-from trimaran.verbs.verb import AnyPath, Subject, verb
+from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
 
 
 class Files(Subject):
@@ -70,10 +70,10 @@ class GuestLinks(Subject):
         serves the torrent by BitTorrent's own protocol.
         """
 
-    @verb()
+    @verb(asks=Asks.ANY_CLUSTER)
     def end(self, link: str) -> r.GuestLinkReport:
         """End a guest link, given by its id or URL, and all transfers that use it."""
 
-    @verb(repeatable=True, each_cluster=True)
+    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def list(self) -> list[r.GuestLinkReport]:
         """List the guest links of this peer."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trimaran import reports as r
-from trimaran.verbs.verb import Runs, Subject, verb
+from trimaran.verbs.verb import Asks, Runs, Subject, verb
 
 WEEK_SECONDS = 7 * 86_400
 
@@ -113,13 +113,13 @@ class Groups(Subject):
     def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
         """Report the changes of your groups in the home's first cluster, until Ctrl-C, or until `on_change` raises."""
 
-    @verb(repeatable=True, each_cluster=True)
+    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def list(self, *, own: bool = False) -> list[r.Group]:
         """List all groups. With `own`, only those that you are in, or ask to join."""
 
 
 class GroupLinks(Subject):
-    @verb(page=True)
+    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def create(
         self, group: str, *, uses: int = 1, valid_seconds: int = WEEK_SECONDS, ask: bool | None = None
     ) -> r.GroupLink:

@@ -34,13 +34,24 @@ class Runs(Enum):
     APART = auto()  # never that peer: the verb starts or stops it, or needs no account
 
 
+class Asks(Enum):
+    """The cluster that gets a call, when the home has several."""
+
+    GROUP = auto()  # that of the group which the call names; else the first
+    UNAMBIGUOUS_GROUP = (
+        auto()
+    )  # the same, but refused if two have a group of that name: the verb gives access
+    EACH_CLUSTER = auto()  # their lists are joined
+    ANY_CLUSTER = auto()  # the one that finds what the call names
+
+
 @dataclass(frozen=True)
 class Verb:
     name: str  # such as "groups.kick"
     method: Callable[..., Any]
     is_for_page: bool
     is_repeatable: bool
-    is_for_each_cluster: bool
+    asks: Asks
     runs: Runs
 
     @functools.cached_property
@@ -96,16 +107,16 @@ def name_of(method: Callable[..., Any]) -> str:
 
 
 def verb(
-    *, page: bool = False, repeatable: bool = False, each_cluster: bool = False, runs: Runs = Runs.IN_PEER
+    *, page: bool = False, repeatable: bool = False, asks: Asks = Asks.GROUP, runs: Runs = Runs.IN_PEER
 ) -> Callable[[Method], Method]:
     """Declare a method of a `Subject` as a verb.
 
-    `page`: the page may call it. `repeatable`: a second call does no harm, so the client repeats a call whose process
-    ended before it answered. `each_cluster`: it returns a list, and the client joins those of all clusters of the home.
+    `page`: the page may call it. `repeatable`: a second call does no harm, so the client repeats it if the command that
+    ran the peer ends before it has answered.
     """
 
     def declare(method: Method) -> Method:
-        declared = Verb(name_of(method), method, page, repeatable, each_cluster, runs)
+        declared = Verb(name_of(method), method, page, repeatable, asks, runs)
         VERBS[declared.name] = declared
 
         @functools.wraps(method)

@@ -1,1 +1,1 @@
-"""The commands, one module for each subject. They read arguments, call the peer or the trackers, and print the answer."""
+"""The commands, one module for each subject. They read arguments, call a verb, and print the answer."""

@@ -115,7 +115,9 @@ def share(
                         name=name,
                         replace=replace,
                         exclude=exclude,
-                        takes_secrets=all_files,
+                        takes_secrets=bool(all_files)
+                        if len(paths) > 1 and path.is_file()
+                        else all_files,  # `*` is no choice
                         watch=watch,
                         algorithm=algorithm,
                         creates_group=creates_group,

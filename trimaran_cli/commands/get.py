@@ -13,6 +13,7 @@ from cyclopts import Parameter
 
 from peer.settings import PeerOptions
 from trimaran.client import own_umask
+from trimaran.connection import has_background_peer
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_rate, format_size
 from trimaran.hints import command_line
@@ -109,7 +110,7 @@ def get(
                     f"{option} is not possible for magnet links and torrent files.", "Leave it out."
                 )
             _get_torrent(client, shared[0], output, rate, group, out)
-            if group and not seed and not client.has_peer_run(group):
+            if group and not seed and not has_background_peer(client.home_of(group)):
                 out.note(f"The group can get it while this peer runs: {command_line('peer run')}")
             exit_code: int = Exit.DONE
         else:
@@ -120,6 +121,8 @@ def get(
                     "Without trackers, a command downloads from one group, and then ends.",
                     f"To go on sharing: {command_line('group serve', group)}",
                 )
+            if seed and any(client.home_of(other) != client.home_of(group) for other in other_groups):
+                raise usage_error("--seed is for groups of one cluster.", "Run one command for each group.")
             with ProgressDisplay(out) as display:
                 get_one = partial(
                     client.get,
@@ -136,7 +139,7 @@ def get(
                     partial(get_one, name, only=patterns) for name, patterns in selected.items()
                 ]
                 exit_code = _get_all(client, calls, out, display)
-        if seed and exit_code == Exit.DONE and not client.has_peer_run(group):
+        if seed and exit_code == Exit.DONE and not client.has_lasting_peer(group):
             out.note("Complete. Sharing until Ctrl-C.")
             client.serve(group)
         return exit_code

@@ -64,7 +64,7 @@ def _read_password(from_stdin: bool, variable: str, prompt: str, *, repeat: bool
 def type_password(prompt: str) -> str:
     """Ask for a password on the terminal.
 
-    Meanwhile signals raise `KeyboardInterrupt`, because `getpass` blocks the event loop that usually handles them.
+    Meanwhile signals raise `KeyboardInterrupt`, because `getpass` blocks the event loop, which handles them in an operator's command.
     """
     with signal_handlers(
         dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), signal.default_int_handler)

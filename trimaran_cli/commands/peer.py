@@ -10,6 +10,7 @@ from cyclopts import App, Parameter
 
 from peer.settings import PeerOptions
 from trimaran.formatting import format_rate, format_time
+from trimaran.protocol import Lifetime
 from trimaran.values import parse_rate
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -57,7 +58,7 @@ def run(
         PeerOptions(
             listen=listen, advertise=advertise, up=up, down=down, map_port=map_port, guests=guests.address
         ),
-        is_on_demand=on_demand,
+        lifetime=Lifetime.ON_DEMAND if on_demand else Lifetime.LASTING,
         on_ready=report_ready,
         on_request=lambda request: out.note(request_line(request)),
     )

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import TypeVar
 
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.errors import TrimaranError, UsageError, usage_error
 from trimaran.formatting import printable
 from trimaran_cli.common_options import login_name
 from trimaran_cli.signals import signal_handlers
@@ -25,7 +25,7 @@ def confirm(question: str, *, yes: bool) -> None:
         and sys.stdin.isatty()
         and ask_text(f"{printable(question)} [y/N] ").lower() not in ("y", "yes")
     ):
-        raise TrimaranError("Nothing was done.", exit_code=Exit.USAGE, code="declined")
+        raise UsageError("Nothing was done.", code="declined")
 
 
 def ask_name(question: str, default: str) -> str:
@@ -36,7 +36,7 @@ def ask_name(question: str, default: str) -> str:
 def ask_text(prompt: str) -> str:
     """Ask for a line of text on the terminal, or read it from stdin.
 
-    Meanwhile signals raise `KeyboardInterrupt`, because `input` blocks the event loop that usually handles them.
+    Meanwhile signals raise `KeyboardInterrupt`, because `input` blocks the event loop, which handles them in an operator's command.
     """
     with signal_handlers(
         dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), signal.default_int_handler)

@@ -7,7 +7,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import Exit, IntegrityError
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.output import Output
 
@@ -38,9 +38,8 @@ async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: C
     if out.json:
         out.answer(document, "")
     if not document["equal"]:
-        raise TrimaranError(
+        raise IntegrityError(
             "The copy differs from the original.",
-            exit_code=Exit.INTEGRITY,
             code="integrity",
             hint="Run the demo again with --keep, and report its folder.",
         )

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from cluster.api.network.ports import free_base_port
 from trimaran.client import Client
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.processes import BackgroundCommand
 from trimaran.reports import GetReport, Progress, Trackers
 from trimaran.settings import HomeOptions
@@ -108,9 +108,8 @@ class Network:
                         if status.quorum and status.leader not in (None, old_leader):
                             return str(status.leader)
                     await asyncio.sleep(0.1)
-        raise TrimaranError(
+        raise UnavailableError(
             f"The trackers elected no new leader within {ELECTION_SECONDS_MAX:.0f} s.",
-            exit_code=Exit.CLUSTER_UNAVAILABLE,
             code="no-leader",
             hint="Run the demo again with --keep, and report its folder.",
         )

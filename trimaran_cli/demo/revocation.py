@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import TrimaranError
 from trimaran.reports import Progress
 
 from .files import make_random_file
@@ -59,7 +59,6 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
     if not message or seconds > LAST_BYTE_SECONDS_MAX:
         raise TrimaranError(
             "ana's peer went on sending to a user who is no longer a member.",
-            exit_code=Exit.UNEXPECTED,
             code="not-refused",
             hint="Run the demo again with --keep, and report its folder.",
         )

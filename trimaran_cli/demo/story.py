@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from trimaran.client import Client
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import NotFoundError
 from trimaran.formatting import format_count, format_rate, format_size
 from trimaran.reports import GetReport, Progress
 from trimaran_cli.output import Output
@@ -64,12 +64,7 @@ class Story:
             await asyncio.to_thread(make_library_archive, file)
             return file
         if not given_file.exists():
-            raise TrimaranError(
-                f"There is no {given_file}.",
-                exit_code=Exit.NOT_FOUND,
-                code="no-such-path",
-                hint="Check --file.",
-            )
+            raise NotFoundError(f"There is no {given_file}.", code="no-such-path", hint="Check --file.")
         return given_file
 
     async def _start_trackers(self) -> None:

@@ -62,10 +62,6 @@ class ConnectionSlots(Generic[T]):
     def __contains__(self, connection: T) -> bool:
         return connection in self._owners
 
-    def owned(self, owner: str) -> int:
-        """Return the number of slots that the owner has."""
-        return len(self._by_owner.get(owner, ()))
-
     def take(self, connection: T, owner: str) -> T | None:
         """Give the connection a slot. Return the connection that lost its slot and must be closed, or None."""
         loser = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import TrimaranError
 
 
 def free_base_port(first: int) -> int:
@@ -12,7 +12,7 @@ def free_base_port(first: int) -> int:
     for base in range(first, first + 10_000, 10):
         if all(_is_free(base + node + offset) for node in range(3) for offset in (0, 100)):
             return base
-    raise TrimaranError("No free ports were found.", exit_code=Exit.UNEXPECTED, code="no-ports")
+    raise TrimaranError("No free ports were found.", code="no-ports")
 
 
 def free_port(first: int, *, also_above: int = 0) -> int:
@@ -20,7 +20,7 @@ def free_port(first: int, *, also_above: int = 0) -> int:
     for port in range(first, first + 100):
         if _is_free(port) and _is_free(port + also_above):
             return port
-    raise TrimaranError("No free port was found.", exit_code=Exit.UNEXPECTED, code="no-ports")
+    raise TrimaranError("No free port was found.", code="no-ports")
 
 
 def _is_free(port: int) -> bool:

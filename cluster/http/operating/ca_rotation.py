@@ -45,6 +45,3 @@ def _rotation(service: Service) -> Iterator[CaRotation]:
         raise problem_of_authority(error) from None
     except OSError as error:
         raise ProblemError(kinds.UNAVAILABLE, f"This node cannot write its certificates: {error}.") from None
-
-
-HANDLERS = (next_ca, use_ca)

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from cluster.api import certificates
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.group_links import new_secret, pin_of
+from cluster.api.group_links import hash_of, new_secret, pin_of
 from cluster.api.network.acceptor import plain_address
 from cluster.http.group_links import ALL
 from cluster.http.swarms import problem_of_authority
@@ -19,7 +19,6 @@ from cluster.service.authority import Authority, AuthorityError
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from cluster.service.sessions import secret_hash
 from state_machine.commands import CreateNodeInvite, EndNodeInvites, UseNodeInvite
 from state_machine.invites import InvitedNode, NodeInvite
 from state_machine.rules.node_invites import ASK_AGAIN, ENDED
@@ -35,7 +34,7 @@ async def invite_node(service: Service, request: Request) -> t.InviteAnswer:
         link = authority.tracker_link(body, secret)
     assert link.raft is not None
     await service.write_idempotent(
-        await _creation(service, request, secret_hash(secret), expires_ms, (body.id, link.raft))
+        await _creation(service, request, hash_of(secret), expires_ms, (body.id, link.raft))
     )
     return t.InviteAnswer(invite=str(link))
 
@@ -93,7 +92,7 @@ async def revoke_tracker_link(service: Service, request: Request) -> t.LinksEnde
 async def join_node(service: Service, request: Request) -> t.JoinAnswer:
     """Prepare the whole answer first, and use the invite last. So a request that fails costs no invite."""
     body: t.JoinBody = request.body
-    hashed = secret_hash(body.secret)
+    hashed = hash_of(body.secret)
     with _authority(service) as authority:
         await service.barrier()
         # Without the secret, a caller causes no work and no entry in the log.
@@ -132,6 +131,3 @@ def _authority(service: Service) -> Iterator[Authority]:
         yield service.authority
     except AuthorityError as error:
         raise problem_of_authority(error) from None
-
-
-HANDLERS = (invite_node, create_tracker_link, list_tracker_links, revoke_tracker_link, join_node)

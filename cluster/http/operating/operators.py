@@ -28,6 +28,7 @@ from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
 from state_machine.levels import OPERATORS_LEVEL
+from state_machine.rules.operators import is_listed
 from state_machine.state.rows import group_link_id
 from trimaran.hints import command_line
 
@@ -63,9 +64,9 @@ async def check_operator(service: Service, request: Request) -> Operator:
         raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
     operator = service.authority.operator_of(connection)
     if operator is not None:
-        if not queries.is_operator(service.machine.state, operator.key):
+        if not is_listed(service.machine.state, operator.key):
             await service.barrier()  # the operator may be so new that this node does not know it yet
-        if queries.is_operator(service.machine.state, operator.key):
+        if is_listed(service.machine.state, operator.key):
             return operator
         raise ProblemError(
             kinds.OPERATORS_ONLY,
@@ -241,6 +242,3 @@ def _is_ip_address(text: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-HANDLERS = (create_operator, list_operators, revoke_operator, operators_log)

@@ -6,8 +6,8 @@ from typing import Final, get_args
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.files import file_view
-from cluster.http.groups import groups_page, log_view
+from cluster.http.groups import as_view, carry_out, groups_page, log_view
+from cluster.http.swarms import peer_views
 from cluster.http.users import session_expiry_ms
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
@@ -15,7 +15,6 @@ from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import AssignGroup, ChangePassword, DeleteUser, DisableUser, EnableUser, SetQuota
 from state_machine.limits import Quota
-from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
 _USERS_PER_PAGE: Final = 1000
@@ -40,14 +39,14 @@ async def list_users(service: Service, request: Request) -> t.UsersAnswer:
         service.machine.state, after=request.query("after") or "", count_max=_USERS_PER_PAGE
     )
     return t.UsersAnswer(
-        users=[_user_view(user) for user in users],
+        users=as_view(users, list[t.UserView]),
         next_after=users[-1].user if len(users) == _USERS_PER_PAGE else "",
     )
 
 
 async def show_user(service: Service, request: Request) -> t.UserAnswer:
     await service.barrier()
-    return t.UserAnswer(user=_user_view(_user(service, request.params["user"])))
+    return t.UserAnswer(user=_user(service, request.params["user"]))
 
 
 async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
@@ -55,20 +54,11 @@ async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
     state, name = service.machine.state, request.params["user"]
     user = _user(service, name)
     return t.UserExportAnswer(
-        user=_user_view(user),
-        peers=[
-            t.OwnPeerView(
-                peer_id=peer.peer_id,
-                since=rfc3339(peer.bound_ms),
-                running=peer.counter is not None,
-                current=False,
-                addresses=list(peer.addresses),
-            )
-            for peer in queries.peers_of(state, name)
-        ],
+        user=user,
+        peers=peer_views(service, name, None),
         asked_to_join=[group.name for group in queries.own_groups(state, name) if group.requested],
         files=[
-            file_view(file)
+            as_view(file, t.FileView)
             for group in user.groups
             for file in queries.list_files(state, group)
             if file.shared_by == name
@@ -84,7 +74,7 @@ async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
     )
 
 
-def _user(service: Service, name: str) -> queries.UserInfo:
+def _user(service: Service, name: str) -> t.UserView:
     user = queries.show_user(service.machine.state, name)
     if user is None:
         raise ProblemError(
@@ -93,35 +83,22 @@ def _user(service: Service, name: str) -> queries.UserInfo:
             field="user",
             hint=f"See all users: {command_line('cluster users list')}",
         )
-    return user
-
-
-def _user_view(user: queries.UserInfo) -> t.UserView:
-    return t.UserView(
-        user=user.user,
-        registered_at=rfc3339(user.registered_ms),
-        disabled=user.is_disabled,
-        groups=user.groups,
-        peers=user.peers,
-    )
+    return as_view(user, t.UserView)
 
 
 async def disable_user(service: Service, request: Request) -> t.Done:
     command = DisableUser(request.params["user"], service.wall_ms(), service.token_expiry_ms())
-    outcome = await service.write(request, command)
-    return t.Done(revision=outcome.revision)
+    return await carry_out(service, request, command)
 
 
 async def enable_user(service: Service, request: Request) -> t.Done:
-    outcome = await service.write(request, EnableUser(request.params["user"], service.wall_ms()))
-    return t.Done(revision=outcome.revision)
+    return await carry_out(service, request, EnableUser(request.params["user"], service.wall_ms()))
 
 
 async def delete_user(service: Service, request: Request) -> t.Done:
     user = request.params["user"]
     command = DeleteUser(user, service.wall_ms(), session_expiry_ms(service, user), service.token_expiry_ms())
-    outcome = await service.write(request, command)
-    return t.Done(revision=outcome.revision)
+    return await carry_out(service, request, command)
 
 
 async def list_all_groups(service: Service, request: Request) -> t.GroupsAnswer:
@@ -129,8 +106,7 @@ async def list_all_groups(service: Service, request: Request) -> t.GroupsAnswer:
 
 
 async def assign_group(service: Service, request: Request) -> t.Done:
-    outcome = await service.write(request, AssignGroup(request.group, request.body.to, service.wall_ms()))
-    return t.Done(revision=outcome.revision)
+    return await carry_out(service, request, AssignGroup(request.group, request.body.to, service.wall_ms()))
 
 
 async def show_quotas(service: Service, request: Request) -> t.QuotasAnswer:
@@ -139,20 +115,4 @@ async def show_quotas(service: Service, request: Request) -> t.QuotasAnswer:
 
 
 async def set_quota(service: Service, request: Request) -> t.Done:
-    outcome = await service.write(request, SetQuota(request.body.name, request.body.value))
-    return t.Done(revision=outcome.revision)
-
-
-HANDLERS = (
-    reset_password,
-    list_users,
-    show_user,
-    export_user,
-    disable_user,
-    enable_user,
-    delete_user,
-    list_all_groups,
-    assign_group,
-    show_quotas,
-    set_quota,
-)
+    return await carry_out(service, request, SetQuota(request.body.name, request.body.value))

@@ -18,7 +18,6 @@ from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
-from cluster.api.tasks import cancel_and_wait
 from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig, http_address, load_config, render
 from cluster.service.authority import AuthorityError
@@ -88,28 +87,19 @@ class CertificateRenewal:
         *,
         clock_error: Callable[[], str | None] = lambda: None,
         now: Callable[[], datetime] = utc_now,
-        check_seconds: float = CHECK_SECONDS,
     ) -> None:
         self._config = config
         self._contexts = contexts
         self._on_renewed = on_renewed
         self._clock_error = clock_error
         self._now = now
-        self._check_seconds = check_seconds
         self._writing = asyncio.Lock()
         self._warned_at: datetime | None = None
-        self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        self._task = asyncio.create_task(self._check_regularly(), name="trimaran renewal")
-
-    async def stop(self) -> None:
-        await cancel_and_wait(self._task)
-
-    async def _check_regularly(self) -> None:
+    async def keep_checking(self) -> None:
         while True:
             await self.check()
-            await asyncio.sleep(self._check_seconds)
+            await asyncio.sleep(CHECK_SECONDS)
 
     async def check(self) -> bool:
         """Renew what is due, unless this node's clock is wrong. Return whether certificates were renewed."""

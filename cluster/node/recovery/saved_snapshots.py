@@ -62,8 +62,7 @@ async def save_snapshot(
         raise NodeError(f"the snapshot did not arrive whole: {error}") from error
     finally:
         for path in (received, complete):
-            with suppress(FileNotFoundError):
-                path.unlink()
+            path.unlink(missing_ok=True)
     return target, about
 
 

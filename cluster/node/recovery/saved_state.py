@@ -41,9 +41,7 @@ class _DatedMachine(StateMachine):
 class SavedState:
     machine: StateMachine
     cluster_id: str
-    changed_at_ms: (
-        int  # the time of the last change that the state has; changes after it are lost. 0: not known
-    )
+    changed_at_ms: int  # of the last change that the state has; changes after it are lost. 0: not known
     last_index: int = 0  # of the log, 0 in a snapshot
     last_term: int = 0
     members: tuple[NodeInfo, ...] = ()

@@ -59,7 +59,7 @@ def read_folder(folder: Path, identity: Identity, replica: Replica) -> FolderCon
             faults.append(str(error))
             continue
         content.last_index, content.last_term = stored.meta.index, stored.meta.term
-        content.members = _members(decode_snapshot_configuration(stored.meta.config))
+        content.members = decode_snapshot_configuration(stored.meta.config).members
         stored.file.close()
         break
     replay = Replay([])
@@ -76,7 +76,7 @@ def read_folder(folder: Path, identity: Identity, replica: Replica) -> FolderCon
         if command[:1] == COMMANDS:
             replica.apply([command for _, _, batch in decode_batches(command) for command in batch])
         elif command[:1] == CONFIGURATION:
-            content.members = _members(decode_configuration(command))
+            content.members = decode_configuration(command).members
         content.last_index, content.last_term = index, term
     # The advice for a node that starts would be wrong here: this folder may be the last copy.
     content.damage = " ".join(fault.replace(WHAT_TO_DO, "").strip() for fault in faults)
@@ -117,10 +117,6 @@ async def write_folder(
     finally:
         await loop.run_in_executor(None, runtime.syncer.close)
         disk.close()
-
-
-def _members(configuration: Configuration) -> tuple[NodeInfo, ...]:
-    return (*configuration.voters, *configuration.learners)
 
 
 class _ReadOnlyFile(FolderFile):

@@ -10,6 +10,7 @@ anywhere else, a missing segment, the journal of another node, and a foreign or 
 from __future__ import annotations
 
 import itertools
+from contextlib import closing
 from dataclasses import dataclass
 
 from cluster.raft.disk import Disk, File
@@ -56,13 +57,10 @@ def holds_journal(names: list[str]) -> bool:
 
 def write_head(disk: Disk, identity: Identity, last_segment: int) -> None:
     """Replace the head file. Returns when it is on the disk."""
-    file = disk.open_append(HEAD_TEMPORARY)
-    try:
+    with closing(disk.open_append(HEAD_TEMPORARY)) as file:
         file.truncate(0)
         file.append(encode_head(Head(identity.node_id, identity.cluster_id, last_segment)))
         file.sync()
-    finally:
-        file.close()
     disk.rename(HEAD_TEMPORARY, HEAD_NAME)
     disk.sync_folder()
 
@@ -168,11 +166,8 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
 
 
 def _read_all(disk: Disk, name: str) -> bytes:
-    file = disk.open_read(name)
-    try:
+    with closing(disk.open_read(name)) as file:
         return file.read_at(0, file.size())
-    finally:
-        file.close()
 
 
 def _read_head(disk: Disk, names: list[str], numbers: list[int]) -> Head:

@@ -47,8 +47,7 @@ class Renewals:
         for start in range(0, len(heard), PEERS_PER_COMMAND_MAX):
             batch = heard[start : start + PEERS_PER_COMMAND_MAX]
             if not await self._propose(RenewPeers(tuple(batch))):
-                for peer_id in heard[start:]:
-                    self._heard[peer_id] = None
+                self._heard.update(dict.fromkeys(heard[start:]))
                 return
 
 

@@ -91,7 +91,7 @@ function App({ refusal }) {
     if (kind === "trackers") return html`<${Trackers} trackers=${trackers}/>`;
     if (kind === "settings") return html`<${Settings} limits=${documents.get("limits") || {}} me=${me}
       reachability=${([...rows.values()][0] || {}).reachability}/>`;
-    if (kind === "new" || !shown) return html`<${NewGroup} isFirst=${!names.length} me=${me} onDone=${(group) => { location.hash = `#/group/${encodeURIComponent(group)}`; }}/>`;
+    if (kind === "new" || !shown) return html`<${NewGroup} isFirst=${!names.length} me=${me} onDone=${(group, home) => { location.hash = home ? `#/elsewhere/${encodeURIComponent(group)}/${encodeURIComponent(home)}` : `#/group/${encodeURIComponent(group)}`; }}/>`;
     const group = groups.get(shown);
     if (!group) return html`<main><div class="title"><h2>${shown}</h2></div><div class=${`card empty${last.current === shown ? "" : " later"}`}>
       <h3>You are ${last.current === shown ? "no longer" : "not"} in ${shown}</h3><p>Files that you have stay on this computer.</p></div></main>`;

@@ -15,9 +15,10 @@ from state_machine.commands import (
 from state_machine.draft import Draft
 from state_machine.levels import FULL_REQUESTS_LEVEL, REJECTIONS_LEVEL
 from state_machine.names import quoted
-from state_machine.outcomes import Code, Refused
+from state_machine.outcomes import Code
 from state_machine.rules.permissions import (
     require_admin,
+    require_user,
 )
 from state_machine.rules.tracker_owners import may_see_group
 from state_machine.state.rows import JoinRequest, Rejection
@@ -30,21 +31,20 @@ from .members import SEE_MEMBERS, add_member, log_action
 _SEE_GROUPS = f"See all groups, and what you are in them: {command_line('group list')}"
 
 
-def request_join(state: State, command: RequestJoin, draft: Draft) -> Any:
+def request_join(state: State, command: RequestJoin, draft: Draft) -> None:
     group, actor = command.group, command.actor
-    if actor not in state.users:
-        return draft.refuse(Code.DENIED, f"there is no user {quoted(actor)}", hint="Register first.")
+    require_user(state, draft, actor)
     if group not in state.groups or not may_see_group(state, actor, group):
-        return draft.refuse(Code.NOT_FOUND, f"there is no group {quoted(group)}", "group", _SEE_GROUPS)
+        raise draft.refusal(Code.NOT_FOUND, f"there is no group {quoted(group)}", "group", _SEE_GROUPS)
     if state.members.get(group, actor) is not None:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT, f"{quoted(actor)} is already a member of {quoted(group)}", hint=SEE_MEMBERS
         )
     if state.join_requests.get(group, actor) is not None:
-        return None
+        return
     rejection = state.rejections.get(group, actor)
     if rejection is not None and command.at_ms < rejection.until_ms:
-        return draft.refuse(
+        raise draft.refusal(
             Code.DENIED,
             f"an admin of {quoted(group)} has rejected {quoted(actor)}, who may ask again after {rfc3339(rejection.until_ms)}",
             "group",
@@ -52,7 +52,7 @@ def request_join(state: State, command: RequestJoin, draft: Draft) -> Any:
         )
     is_full = len(state.join_requests.rows(group)) >= limits.JOIN_REQUESTS_PER_GROUP_MAX
     if is_full and state.level < FULL_REQUESTS_LEVEL:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT,
             f"{quoted(group)} already has {limits.JOIN_REQUESTS_PER_GROUP_MAX} requests to join",
             "group",
@@ -60,7 +60,6 @@ def request_join(state: State, command: RequestJoin, draft: Draft) -> Any:
         )
 
     add_request(state, draft, group, actor, command.at_ms)
-    return None
 
 
 def add_request(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
@@ -78,31 +77,25 @@ def drop_request(state: State, draft: Draft, group: str, user: str, reason: str)
     draft.emit("request.removed", f"/groups/{group}/join-requests/{user}", {"reason": reason})
 
 
-def withdraw_request(state: State, command: WithdrawRequest, draft: Draft) -> Any:
+def withdraw_request(state: State, command: WithdrawRequest, draft: Draft) -> None:
     if state.join_requests.get(command.group, command.actor) is None:
-        return draft.refuse(
+        raise draft.refusal(
             Code.NOT_FOUND,
             f"{quoted(command.actor)} has not asked to join {quoted(command.group)}",
             hint=_SEE_GROUPS,
         )
     drop_request(state, draft, command.group, command.actor, "withdrawn")
-    return None
 
 
-def _require_request(
-    state: State, draft: Draft, group: str, user: str, actor: str, action: str
-) -> JoinRequest | Refused:
-    admin = require_admin(state, draft, group, actor, action)
-    if isinstance(admin, Refused):
-        return admin
-    request = state.join_requests.get(group, user)
-    if request is not None:
-        return request
+def _require_request(state: State, draft: Draft, group: str, user: str, actor: str, action: str) -> None:
+    require_admin(state, draft, group, actor, action)
+    if state.join_requests.get(group, user) is not None:
+        return
     if state.members.get(group, user) is not None:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT, f"{quoted(user)} is already a member of {quoted(group)}", "user", SEE_MEMBERS
         )
-    return draft.refuse(
+    raise draft.refusal(
         Code.NOT_FOUND,
         f"{quoted(user)} has not asked to join {quoted(group)}",
         "user",
@@ -112,11 +105,9 @@ def _require_request(
 
 def accept_request(state: State, command: AcceptRequest, draft: Draft) -> Any:
     group, user = command.group, command.user
-    request = _require_request(state, draft, group, user, command.actor, "accept a request")
-    if isinstance(request, Refused):
-        return request
+    _require_request(state, draft, group, user, command.actor, "accept a request")
     if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT, f"{quoted(group)} has {limits.MEMBERS_PER_GROUP_MAX} members already", "user"
         )
 
@@ -126,27 +117,21 @@ def accept_request(state: State, command: AcceptRequest, draft: Draft) -> Any:
     return {"epoch": draft.revision}
 
 
-def reject_request(state: State, command: RejectRequest, draft: Draft) -> Any:
+def reject_request(state: State, command: RejectRequest, draft: Draft) -> None:
     group, user = command.group, command.user
-    request = _require_request(state, draft, group, user, command.actor, "reject a request")
-    if isinstance(request, Refused):
-        return request
+    _require_request(state, draft, group, user, command.actor, "reject a request")
     _reject(state, draft, group, user, command.at_ms)
     log_action(state, draft, group, command.at_ms, command.actor, "reject", user)
-    return None
 
 
-def reject_all_requests(state: State, command: RejectAllRequests, draft: Draft) -> Any:
+def reject_all_requests(state: State, command: RejectAllRequests, draft: Draft) -> None:
     group = command.group
-    admin = require_admin(state, draft, group, command.actor, "reject requests")
-    if isinstance(admin, Refused):
-        return admin
+    require_admin(state, draft, group, command.actor, "reject requests")
     users = sorted(state.join_requests.rows(group))
     for user in users:
         _reject(state, draft, group, user, command.at_ms)
     if users:
         log_action(state, draft, group, command.at_ms, command.actor, "reject", "all")
-    return None
 
 
 def _reject(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:

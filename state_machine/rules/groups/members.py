@@ -26,15 +26,17 @@ from state_machine.commands import (
 )
 from state_machine.draft import Draft
 from state_machine.levels import ENABLED_OWNERS_LEVEL
-from state_machine.names import name_fault, quoted
-from state_machine.outcomes import Code, Refused
+from state_machine.names import quoted
+from state_machine.outcomes import Code
 from state_machine.rules.permissions import (
     RANKS,
     change_fallback_secret,
+    check_name,
     end_group_links,
     require_admin,
     require_member,
     require_owner,
+    require_user,
     revoke_tokens,
 )
 from state_machine.rules.swarms import remove_user_from_group_swarms
@@ -76,50 +78,40 @@ def _change_role(state: State, draft: Draft, group: str, user: str, role: Role) 
 SEE_MEMBERS = f"See its members and their roles: {command_line('group members', 'GROUP')}"
 
 
-def _member_not_found(draft: Draft, group: str, user: str) -> Refused:
-    return draft.refuse(
-        Code.NOT_FOUND, f"group {quoted(group)} has no member {quoted(user)}", "user", SEE_MEMBERS
-    )
+def _find_member(state: State, draft: Draft, group: str, user: str) -> Member:
+    member = state.members.get(group, user)
+    if member is None:
+        raise draft.refusal(
+            Code.NOT_FOUND, f"group {quoted(group)} has no member {quoted(user)}", "user", SEE_MEMBERS
+        )
+    return member
 
 
-def _check_owned_groups(state: State, draft: Draft, user: str) -> Refused | None:
+def _check_owned_groups(state: State, draft: Draft, user: str) -> None:
     groups_max = state.quota("groups_per_user")
-    if state.owned_group_counts.get(user, 0) < groups_max:
-        return None
-    return draft.refuse(
-        Code.OVER_LIMIT,
-        f"{quoted(user)} owns {groups_max} groups already",
-        "group",
-        "Delete or transfer a group first.",
-    )
+    if state.owned_group_counts.get(user, 0) >= groups_max:
+        raise draft.refusal(
+            Code.OVER_LIMIT,
+            f"{quoted(user)} owns {groups_max} groups already",
+            "group",
+            "Delete or transfer a group first.",
+        )
 
 
 def create_group(state: State, command: CreateGroup, draft: Draft) -> Any:
     group, actor = command.group, command.actor
-    if actor not in state.users:
-        return draft.refuse(Code.DENIED, f"there is no user {quoted(actor)}", hint="Register first.")
-    fault = name_fault(group, "group name")
-    if fault is not None:
-        return draft.refuse(Code.INVALID, fault, "name", "Choose another name.")
-    if len(group) > limits.GROUP_NAME_CHARS_MAX:
-        return draft.refuse(
-            Code.OVER_LIMIT,
-            f"the group name has {len(group)} characters, more than {limits.GROUP_NAME_CHARS_MAX}",
-            "name",
-            "Choose a shorter name.",
-        )
+    require_user(state, draft, actor)
+    check_name(draft, group, "group name", "name", limits.GROUP_NAME_CHARS_MAX)
     if group in state.groups:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT, f"the group name {quoted(group)} is taken", "name", "Choose another name."
         )
-    refused = _check_owned_groups(state, draft, actor)
-    if refused is not None:
-        return refused
+    _check_owned_groups(state, draft, actor)
     if len(state.groups) >= limits.GROUPS_MAX:
-        return draft.refuse(Code.OVER_LIMIT, f"the cluster has {limits.GROUPS_MAX} groups already", "name")
+        raise draft.refusal(Code.OVER_LIMIT, f"the cluster has {limits.GROUPS_MAX} groups already", "name")
     if len(state.revocations) >= limits.REVOCATIONS_MAX:
         # Deleting a group adds a revocation and is never refused, so creating one is.
-        return draft.refuse(
+        raise draft.refusal(
             Code.OVER_LIMIT,
             "too many rights were withdrawn lately; the cluster keeps each until old tokens have expired",
             hint="Try again in some minutes.",
@@ -147,12 +139,9 @@ def _remove_group(state: State, draft: Draft, group: str, token_expiry_ms: int) 
     draft.emit("group.deleted", f"/groups/{group}", value, members)
 
 
-def delete_group(state: State, command: DeleteGroup, draft: Draft) -> Any:
-    actor = require_owner(state, draft, command.group, command.actor, "delete it")
-    if isinstance(actor, Refused):
-        return actor
+def delete_group(state: State, command: DeleteGroup, draft: Draft) -> None:
+    require_owner(state, draft, command.group, command.actor, "delete it")
     _remove_group(state, draft, command.group, command.token_expiry_ms)
-    return None
 
 
 def add_member(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
@@ -178,15 +167,14 @@ def _can_own(state: State, user: str) -> bool:
     return state.level < ENABLED_OWNERS_LEVEL or (row is not None and not row.is_disabled)
 
 
-def _check_enabled(state: State, draft: Draft, user: str) -> Refused | None:
-    if _can_own(state, user):
-        return None
-    return draft.refuse(
-        Code.CONFLICT,
-        f"{quoted(user)} is disabled, and could not manage the group",
-        "user",
-        "Choose another member.",
-    )
+def _check_enabled(state: State, draft: Draft, user: str) -> None:
+    if not _can_own(state, user):
+        raise draft.refusal(
+            Code.CONFLICT,
+            f"{quoted(user)} is disabled, and could not manage the group",
+            "user",
+            "Choose another member.",
+        )
 
 
 def _successor(state: State, group: str, owner: str) -> str:
@@ -199,9 +187,7 @@ def _successor(state: State, group: str, owner: str) -> str:
 
 def leave_group(state: State, command: LeaveGroup, draft: Draft) -> Any:
     group, actor = command.group, command.actor
-    member = require_member(state, draft, group, actor)
-    if isinstance(member, Refused):
-        return member
+    require_member(state, draft, group, actor)
 
     return {"owner": take_leave(state, draft, group, actor, command.at_ms, command.token_expiry_ms)}
 
@@ -238,17 +224,13 @@ def _make_owner(state: State, draft: Draft, group: str, user: str) -> None:
 def kick_member(state: State, command: KickMember, draft: Draft) -> Any:
     group, user = command.group, command.user
     actor = require_admin(state, draft, group, command.actor, "remove a member")
-    if isinstance(actor, Refused):
-        return actor
-    member = state.members.get(group, user)
-    if member is None:
-        return _member_not_found(draft, group, user)
+    member = _find_member(state, draft, group, user)
     if user == command.actor:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT, "a member cannot remove oneself", "user", "Leave the group instead."
         )
     if RANKS[member.role] >= RANKS[actor.role]:
-        return draft.refuse(
+        raise draft.refusal(
             Code.DENIED,
             f"{quoted(user)} is {member.role} of {quoted(group)}; an {actor.role} cannot remove them",
             "user",
@@ -261,84 +243,66 @@ def kick_member(state: State, command: KickMember, draft: Draft) -> Any:
     return {"epoch": draft.revision} | ({"links_ended": ended} if ended else {})
 
 
-def promote_member(state: State, command: PromoteMember, draft: Draft) -> Any:
+def promote_member(state: State, command: PromoteMember, draft: Draft) -> None:
     group, user = command.group, command.user
-    actor = require_owner(state, draft, group, command.actor, "promote a member to admin")
-    if isinstance(actor, Refused):
-        return actor
-    member = state.members.get(group, user)
-    if member is None:
-        return _member_not_found(draft, group, user)
+    require_owner(state, draft, group, command.actor, "promote a member to admin")
+    member = _find_member(state, draft, group, user)
     if member.role != "member":
-        return draft.refuse(Code.CONFLICT, f"{quoted(user)} is already {member.role}", "user", SEE_MEMBERS)
+        raise draft.refusal(Code.CONFLICT, f"{quoted(user)} is already {member.role}", "user", SEE_MEMBERS)
     _change_role(state, draft, group, user, "admin")
     log_action(state, draft, group, command.at_ms, command.actor, "promote", user)
-    return None
 
 
-def demote_member(state: State, command: DemoteMember, draft: Draft) -> Any:
+def demote_member(state: State, command: DemoteMember, draft: Draft) -> None:
     """Make an admin a plain member. The owner may demote every admin; an admin, only oneself."""
     group, user = command.group, command.user
     actor = require_member(state, draft, group, command.actor)
-    if isinstance(actor, Refused):
-        return actor
     if actor.role == "member" or (actor.role == "admin" and user != command.actor):
-        return draft.refuse(
+        raise draft.refusal(
             Code.DENIED,
             f"only the owner of group {quoted(group)} may demote another admin",
             hint="Ask the owner of the group.",
         )
-    member = state.members.get(group, user)
-    if member is None:
-        return _member_not_found(draft, group, user)
+    member = _find_member(state, draft, group, user)
     if member.role == "owner":
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT, "the owner cannot be demoted", "user", "Transfer the group to another member."
         )
     if member.role != "admin":
-        return draft.refuse(Code.CONFLICT, f"{quoted(user)} is not an admin", "user", SEE_MEMBERS)
+        raise draft.refusal(Code.CONFLICT, f"{quoted(user)} is not an admin", "user", SEE_MEMBERS)
     _change_role(state, draft, group, user, "member")
     end_group_links(state, draft, group, made_by=user)
     log_action(state, draft, group, command.at_ms, command.actor, "demote", user)
-    return None
 
 
-def transfer_group(state: State, command: TransferGroup, draft: Draft) -> Any:
+def transfer_group(state: State, command: TransferGroup, draft: Draft) -> None:
     group, user = command.group, command.user
-    actor = require_owner(state, draft, group, command.actor, "transfer it")
-    if isinstance(actor, Refused):
-        return actor
-    if state.members.get(group, user) is None:
-        return _member_not_found(draft, group, user)
+    require_owner(state, draft, group, command.actor, "transfer it")
+    _find_member(state, draft, group, user)
     if user == command.actor:
-        return draft.refuse(
+        raise draft.refusal(
             Code.CONFLICT, f"{quoted(user)} already owns {quoted(group)}", "user", SEE_MEMBERS
         )
-    refused = _check_enabled(state, draft, user) or _check_owned_groups(state, draft, user)
-    if refused is not None:
-        return refused
+    _check_enabled(state, draft, user)
+    _check_owned_groups(state, draft, user)
     _change_role(state, draft, group, command.actor, "admin")
     _make_owner(state, draft, group, user)
     log_action(state, draft, group, command.at_ms, command.actor, "transfer", user)
-    return None
 
 
-def assign_group(state: State, command: AssignGroup, draft: Draft) -> Any:
+def assign_group(state: State, command: AssignGroup, draft: Draft) -> None:
     """An operator makes a member the owner. The quota does not count, so that a group can always get a new owner."""
     group, user = command.group, command.user
     row = state.groups.get(group)
     if row is None or state.members.get(group, user) is None:
-        return draft.refuse(
+        raise draft.refusal(
             Code.NOT_FOUND,
             f"there is no group {quoted(group)} with the member {quoted(user)}",
             "user",
             f"See the groups of a user: {command_line('cluster users show', 'USER')}",
         )
-    refused = _check_enabled(state, draft, user)
-    if refused is not None:
-        return refused
+    _check_enabled(state, draft, user)
     if row.owner != user:
         _change_role(state, draft, group, row.owner, "admin")
         _make_owner(state, draft, group, user)
         log_action(state, draft, group, command.at_ms, "", "transfer", user)
-    return None

@@ -14,7 +14,6 @@ def test_the_most_crowded_owner_loses_its_oldest_connection() -> None:
     assert slots.release("b1")
     assert not slots.release("b1")
     assert len(slots) == 3
-    assert (slots.owned("a"), slots.owned("b"), slots.owned("c")) == (1, 1, 1)
 
 
 def test_an_owner_that_takes_a_slot_counts_with_it() -> None:

@@ -41,9 +41,9 @@ KEYS = {"n1-a": VerifyingKey("n1-a", KEY.public_key().public_bytes_raw())}
 TOKEN = sign_token(CLAIMS, KEY, "n1-a")
 
 
-def fault(token: str, now_ms: int = NOW_MS, keys: dict[str, VerifyingKey] = KEYS, **more: str) -> TokenFault:
+def fault(token: str, now_ms: int = NOW_MS, keys: dict[str, VerifyingKey] = KEYS) -> TokenFault:
     with pytest.raises(TokenError) as caught:
-        verify_token(token, keys, now_ms, **more)  # type: ignore[arg-type]
+        verify_token(token, keys, now_ms)
     assert token[:20] not in str(caught.value), "a refusal tells nothing of the token"
     return caught.value.fault
 
@@ -53,12 +53,7 @@ def part(value: object) -> str:
 
 
 def test_a_good_token_says_what_was_signed() -> None:
-    assert verify_token(TOKEN, KEYS, NOW_MS, peer_id=CLAIMS.peer_id, group="boats") == CLAIMS
-
-
-def test_it_is_for_one_peer_and_one_group() -> None:
-    assert fault(TOKEN, peer_id="q" * 52) is TokenFault.OTHER_PEER
-    assert fault(TOKEN, group="ships") is TokenFault.OTHER_GROUP
+    assert verify_token(TOKEN, KEYS, NOW_MS) == CLAIMS
 
 
 def test_its_time() -> None:

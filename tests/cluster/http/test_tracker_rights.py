@@ -79,13 +79,9 @@ def now_ms(trackers: Trackers) -> int:
 async def claims_of(trackers: Trackers, node: int = 0) -> Claims:
     status, answer = await token(trackers, node=node)
     assert status == 200, answer
-    return verify_token(
-        answer["token"],
-        await keys(trackers, 1 - node),
-        now_ms(trackers),
-        peer_id=BENS,
-        group="boats",
-    )
+    claims = verify_token(answer["token"], await keys(trackers, 1 - node), now_ms(trackers))
+    assert (claims.peer_id, claims.group) == (BENS, "boats")
+    return claims
 
 
 async def test_a_token_of_any_node_is_verified_with_what_any_other_tells(trackers: Trackers) -> None:

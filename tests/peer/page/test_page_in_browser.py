@@ -158,7 +158,7 @@ async def test_limits_are_set_on_the_page(peers: Peers, browser: Browser) -> Non
     await page.get_by_label("Receive at most").press_sequentially("25.125", delay=30)
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
-    assert await ana.limits(None) == Limits(up_bytes_per_second=5 << 19, down_bytes_per_second=25_125_000)
+    assert await ana.limits(None) == Limits(up_bytes_per_second=5 << 19, down_bytes_per_second=201 << 17)
 
 
 async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser, tmp_path: Path) -> None:

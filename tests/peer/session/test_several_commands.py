@@ -19,9 +19,9 @@ from peer.session.local import LocalSession
 from testkit.peers.sessions import Peers, get, open_session, options_of, serve, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
-from trimaran.connection import is_peer_run
-from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError
-from trimaran.protocol import Call, build, encode_message
+from trimaran.connection import peer_lifetime
+from trimaran.errors import Exit, NotFoundError, TrimaranError, UnavailableError, UnfinishedError, UsageError
+from trimaran.protocol import Call, Lifetime, build, encode_message
 from trimaran.reports import GetReport, Progress, State
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
@@ -277,6 +277,23 @@ async def test_waiting_commands_continue_when_the_command_that_ran_the_peer_ends
     )
 
 
+async def test_only_share_and_files_take_none_for_the_only_group(peers: Peers) -> None:
+    await (await peers.open("ada")).start_engine()
+    client = trimaran.connect(peers.folder / "ada")
+    assert await in_thread(client.files.list, None) == []
+    with pytest.raises(UsageError):
+        await in_thread(client.groups.delete, None)
+
+
+async def test_trackers_that_a_client_names_are_asked_although_a_peer_runs(
+    peers: Peers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await (await peers.open("ada")).start_engine()
+    monkeypatch.setenv("TRIMARAN_INSECURE", "1")
+    with pytest.raises(UnavailableError):
+        await in_thread(trimaran.connect(peers.folder / "ada", trackers=["http://127.0.0.1:1"]).trackers)
+
+
 async def test_only_a_repeatable_verb_is_repeated(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
     ada, calls = await peers.open("ada"), []
     await ada.start_engine()
@@ -305,7 +322,7 @@ async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(peers: P
     await ada.start_engine()
     reader, writer = await asyncio.open_unix_connection(peers.folder / "ada/control.sock")
     # After this answer, the server has also accepted the first connection.
-    assert await in_thread(is_peer_run, peers.folder / "ada") is False
+    assert await in_thread(peer_lifetime, peers.folder / "ada") is Lifetime.COMMAND
     await peers.close(ada)
     writer.write(encode_message(Call("client.ps", {}, build())))
     assert await reader.read() == b""
@@ -346,7 +363,7 @@ async def test_only_the_owner_may_use_the_socket_and_other_files_keep_their_mode
         for _ in range(20):
             await server.listen(tmp_path / "control.sock")
             assert stat.S_IMODE((tmp_path / "control.sock").stat().st_mode) == 0o600
-            assert await in_thread(is_peer_run, tmp_path) is False
+            assert await in_thread(peer_lifetime, tmp_path) is Lifetime.COMMAND
             await server.stop()
     finally:
         writing.cancel()
@@ -374,6 +391,6 @@ async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.Mo
         stale.bind("control.sock")
     server = ServingHost(HomeOptions(home=str(home))).control
     await server.listen(home / "control.sock")
-    assert await in_thread(is_peer_run, home) is False
+    assert await in_thread(peer_lifetime, home) is Lifetime.COMMAND
     await server.stop()
     assert not (home / "control.sock").exists()

@@ -13,14 +13,14 @@ from pathlib import Path
 import orjson
 import pytest
 
-from cluster.client.errors import TrackerError
 from peer.paths import unfinished_name
 from testkit.peers.sessions import Peers, get
-from testkit.people import Person
+from testkit.people import Person, first_answer
 from testkit.torrents import Aria2, missing, python_path
 from testkit.waiting import until
+from trimaran.errors import TrimaranError
 from trimaran_cli.cli.main import dispatch
-from trimaran_cli.commands import files
+from trimaran_cli.commands.get import get as get_command
 from trimaran_cli.common_options import CommonOptions
 
 needs_libtorrent = pytest.mark.skipif(bool(missing()), reason=missing())
@@ -56,21 +56,24 @@ async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
     common = CommonOptions(
         home=str(settings.home), trackers=",".join(settings.trackers), insecure=True, json=True
     )
-    magnet, downloads = seeder.seeded[FOLDER].magnet, str(tmp_path / "downloads")
-    with pytest.raises(TrackerError, match="member"):  # before anything is downloaded
-        await files.get(magnet, group="no-such-group", output=downloads, common=common)
-    await files.get(magnet, group="boats", output=downloads, common=common)
+    magnet, downloads = seeder.seeded[FOLDER].magnet, tmp_path / "downloads"
+    with pytest.raises(TrimaranError, match="member"):  # before anything is downloaded
+        await asyncio.to_thread(get_command, magnet, group="no-such-group", output=downloads, common=common)
+    await asyncio.to_thread(get_command, magnet, group="boats", output=downloads, common=common)
     answer = orjson.loads(capfd.readouterr().out)
     assert (answer["group"], answer["name"], answer["verified"]) == ("boats", FOLDER, True)
 
     # It is there already, so it is only verified.
-    seeding = asyncio.create_task(
-        files.get(magnet, group="boats", output=downloads, seed=True, common=common)
+    seeding = Person(settings.home, python_path()).start(
+        *("get", magnet, "--group", "boats", "--output", str(downloads), "--seed"),
+        *("--trackers", common.trackers, "--insecure"),
     )
-    await get(ben, FOLDER, tmp_path / "bens")
+    try:
+        await asyncio.to_thread(first_answer, seeding)
+        await get(ben, FOLDER, tmp_path / "bens")
+    finally:
+        assert await asyncio.to_thread(seeding.stop, 30, signal.SIGINT) == 0
     assert contents(tmp_path / "bens" / FOLDER) == contents(seeder.folder / FOLDER)
-    seeding.cancel()
-    await seeding
 
 
 @needs_libtorrent

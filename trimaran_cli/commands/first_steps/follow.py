@@ -20,7 +20,9 @@ HELD_BACK_SHOWN_MAX = 10
 
 
 def follow(
-    group: Annotated[str, Parameter(help="The group. Without it, list the followed groups.")] = "",
+    group: Annotated[
+        str | None, Parameter(help="The group. Without it, list the followed groups.", validator=check_name)
+    ] = None,
     folder: Annotated[str, Parameter(name="DIR", help="Where the files arrive; else ~/Trimaran/GROUP.")] = "",
     /,
     *,
@@ -60,10 +62,9 @@ def follow(
     out = Output.of(common)
     if not group:
         return show_each_cluster(common, out, Client.followed, lambda reports: _print_reports(out, reports))
-    check_name(str, group)
     max_size_bytes, room_bytes = parse_size(max_size or "0"), parse_size(room or "0")
     with CommandClient(common) as client:
-        if not client.has_peer_run(group):
+        if not client.has_lasting_peer(group):
             client.start()
         report = client.follow(
             group,

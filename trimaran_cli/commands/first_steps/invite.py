@@ -21,7 +21,7 @@ from trimaran_cli.output import Output
 
 
 def invite(
-    group: Annotated[str, Parameter(help="The group's name.")] = "",
+    group: Annotated[str | None, Parameter(help="The group's name.", validator=check_name)] = None,
     /,
     *,
     uses: Annotated[int, Parameter(metavar="N", help="How many people can use it (1).")] = 1,
@@ -79,7 +79,6 @@ def invite(
         return tracker_links.invite_tracker(common, operator, None if valid is None else parse_time(valid))
     if not group:
         raise usage_error("Which group?", f"Name it: {command_line('invite', 'GROUP')}")
-    check_name(str, group)
     out = Output.of(common)
     with CommandClient(common) as client:
         if list_links:

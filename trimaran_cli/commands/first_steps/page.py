@@ -43,11 +43,11 @@ def open_page(
         return welcome(show, lambda name, link: asyncio.to_thread(_begin, common.home_folder, name, link))
     with CommandClient(common) as client:
         show(client.open_page())
-        if not client.has_peer_run():
+        if not client.has_lasting_peer():
             out.note(
                 f"It is there until you press Ctrl-C. To keep it without this command: {command_line('start')}"
             )
-            client.serve(None, stands_for_peer_run=True)
+            client.serve(None, is_lasting=True)
     return None
 
 

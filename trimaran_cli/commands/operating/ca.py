@@ -6,7 +6,7 @@ from cyclopts import App
 
 from cluster.api.group_links import pin_of
 from cluster.client.errors import Unavailable
-from trimaran.errors import Exit, TrimaranError
+from trimaran.errors import ConflictError, UnfinishedError
 from trimaran.hints import command_line
 from trimaran_cli.commands.arguments import OperatorFolder, Yes
 from trimaran_cli.commands.questions import confirm
@@ -39,9 +39,8 @@ async def rotate(
             for node in nodes:
                 await client.use_ca(node.address, key_pem, publish=True)
         except Unavailable as error:
-            raise TrimaranError(
+            raise UnfinishedError(
                 f"The rotation is not finished, and the cluster serves as before: {error.message.rstrip('.')}.",
-                exit_code=Exit.UNFINISHED,
                 code="rotation-unfinished",
                 hint=f"Start that node. If it is lost, or has missed an earlier rotation, remove it with `{command_line('cluster remove', 'NODE')}`. "
                 "Then run this command again.",
@@ -56,9 +55,8 @@ async def rotate(
 def _check_versions(versions: dict[str, str]) -> None:
     if len(set(versions.values())) > 1:
         listed = ", ".join(f"{node_id} {version}" for node_id, version in versions.items())
-        raise TrimaranError(
+        raise ConflictError(
             f"The nodes run different versions: {listed}. Nothing was done.",
-            exit_code=Exit.CONFLICT,
             code="conflict",
             hint="Finish the upgrade first.",
         )

@@ -191,8 +191,7 @@ async def quotas(
         if name is not None and value is not None:
             await client.set_quota(QuotaBody(name=name, value=value))
         found = (await client.show_quotas()).quotas
-    out = Output.of(common)
-    out.answer(found, lambda: out.table(("QUOTA", "VALUE"), list(found.items()), empty=""))
+    Output.of(common).answer_table(found, ("QUOTA", "VALUE"), list(found.items()), empty="")
 
 
 @app.command

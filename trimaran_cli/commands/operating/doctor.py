@@ -44,21 +44,18 @@ async def doctor(*, data_dir: DataDir = "", common: CommonOptions = DEFAULTS) ->
         lambda: list(check_folder(config.folder, now, insecure=config.insecure))
     )
     findings += [finding async for finding in _check_cluster(with_cluster_of(common, folder), config, now)]
-    out = Output.of(common)
-    out.answer(
+    Output.of(common).answer_table(
         {"checks": findings},
-        lambda: out.table(
-            ("CHECK", "STATE", "FOUND"),
-            [
-                (
-                    each.name,
-                    each.state if each.state is State.FINE else each.state.upper(),
-                    f"{each.detail.removesuffix('.')}. {each.hint}" if each.hint else each.detail,
-                )
-                for each in findings
-            ],
-            empty="",
-        ),
+        ("CHECK", "STATE", "FOUND"),
+        [
+            (
+                each.name,
+                each.state if each.state is State.FINE else each.state.upper(),
+                f"{each.detail.removesuffix('.')}. {each.hint}" if each.hint else each.detail,
+            )
+            for each in findings
+        ],
+        empty="",
     )
     return max(list(State).index(each.state) for each in findings)
 

@@ -17,10 +17,9 @@ async def list_(*, operator: OperatorFolder = "", common: CommonOptions = DEFAUL
     """List all groups."""
     async with operator_client(common, operator) as client:
         groups = (await client.list_all_groups()).groups
-    out = Output.of(common)
     rows = [(group.name, group.owner, group.members) for group in groups]
-    out.answer(
-        groups, lambda: out.table(("GROUP", "OWNER", "MEMBERS"), rows, empty="The cluster has no groups.")
+    Output.of(common).answer_table(
+        groups, ("GROUP", "OWNER", "MEMBERS"), rows, empty="The cluster has no groups."
     )
 
 

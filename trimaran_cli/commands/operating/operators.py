@@ -73,7 +73,6 @@ async def operators(*, operator: OperatorFolder = "", common: CommonOptions = DE
     async with operator_client(common, operator) as client:
         answer = await client.list_operators()
     now_ms = datetime.now(UTC).timestamp() * 1000
-    out = Output.of(common)
 
     def state(revoked_at_ms: int | None, expires_at_ms: int) -> str:
         if revoked_at_ms:
@@ -82,34 +81,20 @@ async def operators(*, operator: OperatorFolder = "", common: CommonOptions = DE
             return "ended"
         return "ends soon" if expires_at_ms < now_ms + WARNING_MS else "active"
 
-    out.answer(
-        {
-            "operators": [
-                {
-                    "key": each.key,
-                    "name": each.name,
-                    "node_id": each.node_id,
-                    "added_at_ms": each.added_at_ms,
-                    "expires_at_ms": each.expires_at_ms,
-                    "revoked_at_ms": each.revoked_at_ms,
-                }
-                for each in answer.operators
-            ]
-        },
-        lambda: out.table(
-            ("OPERATOR", "KEY", "STATE", "ENDS", "KEPT ON"),
-            [
-                (
-                    each.name,
-                    each.key[:12],
-                    state(each.revoked_at_ms, each.expires_at_ms),
-                    format_time(rfc3339(each.expires_at_ms)),
-                    each.node_id or "-",
-                )
-                for each in answer.operators
-            ],
-            empty="No operator is listed yet.",
-        ),
+    Output.of(common).answer_table(
+        {"operators": answer.operators},
+        ("OPERATOR", "KEY", "STATE", "ENDS", "KEPT ON"),
+        [
+            (
+                each.name,
+                each.key[:12],
+                state(each.revoked_at_ms, each.expires_at_ms),
+                format_time(rfc3339(each.expires_at_ms)),
+                each.node_id or "-",
+            )
+            for each in answer.operators
+        ],
+        empty="No operator is listed yet.",
     )
 
 
@@ -154,35 +139,19 @@ async def show_log(
     """
     async with operator_client(common, operator) as client:
         answer = await client.operators_log(limit=max(1, limit))
-    out = Output.of(common)
-    out.answer(
-        {
-            "acts": [
-                {
-                    "at_ms": act.at_ms,
-                    "who": act.who,
-                    "key": act.key,
-                    "address": act.address,
-                    "action": act.action,
-                    "subject": act.subject,
-                    "outcome": act.outcome,
-                }
-                for act in answer.acts
-            ]
-        },
-        lambda: out.table(
-            ("TIME", "OPERATOR", "ADDRESS", "ACT", "OF", "OUTCOME"),
-            [
-                (
-                    format_time(rfc3339(act.at_ms)),
-                    act.who,
-                    act.address,
-                    act.action.replace("_", " "),
-                    act.subject,
-                    act.outcome or "unknown",
-                )
-                for act in answer.acts
-            ],
-            empty="No operator did anything yet.",
-        ),
+    Output.of(common).answer_table(
+        {"acts": answer.acts},
+        ("TIME", "OPERATOR", "ADDRESS", "ACT", "OF", "OUTCOME"),
+        [
+            (
+                format_time(rfc3339(act.at_ms)),
+                act.who,
+                act.address,
+                act.action.replace("_", " "),
+                act.subject,
+                act.outcome or "unknown",
+            )
+            for act in answer.acts
+        ],
+        empty="No operator did anything yet.",
     )

@@ -10,7 +10,7 @@ import os
 import signal
 import sys
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import orjson
 from cyclopts import App, Parameter
@@ -23,11 +23,11 @@ from cluster.node.local_cluster import LocalCluster, prepare
 from cluster.node.node import run_node
 from cluster.node.process import RunningNode
 from peer.background.tracker import note_folder
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.errors import UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
 from trimaran_cli.commands.arguments import DataDir, InvitationSeconds, NodeHttp, NodeRaft, OperatorFolder
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import noted_folder, operator_client
+from trimaran_cli.operator_access import given_flags, noted_folder, operator_client
 from trimaran_cli.output import Output
 
 from .doctor import doctor
@@ -84,9 +84,8 @@ async def local(
         return
     finally:
         await cluster.stop()
-    raise TrimaranError(
+    raise UnavailableError(
         "All nodes have died.",
-        exit_code=Exit.CLUSTER_UNAVAILABLE,
         code="all-dead",
         hint="Run the same command again: every change that the cluster acknowledged is kept.",
     )
@@ -120,7 +119,7 @@ async def init(
     The first node's folder holds the keys of the cluster's CA and of the operator, so keep it safe. To start the node,
     run `trimaran tracker run`.
     """
-    flags = _given(
+    flags = given_flags(
         node_id=node_id,
         http=http,
         raft=raft,
@@ -174,7 +173,7 @@ def run(
 
     A leader makes another node the leader before it stops.
     """
-    flags = _given(
+    flags = given_flags(
         http=http,
         raft=raft,
         http_listen=http_listen,
@@ -250,11 +249,6 @@ def _node_document(config: NodeConfig) -> dict[str, object]:
         "raft": str(config.raft),
         "data_dir": str(config.data_dir),
     }
-
-
-def _given(**options: Any) -> dict[str, Any]:
-    """The options that have a value. The others come from the environment, the node's file, and the defaults."""
-    return {name: value for name, value in options.items() if value}
 
 
 def _read_invite(file: str) -> str:

@@ -66,8 +66,7 @@ async def list_tracker_links(common: CommonOptions, operator: str) -> None:
     """Print the tracker links and invites whose machine is no member yet."""
     async with _client(common, operator) as client:
         links = (await client.list_tracker_links()).links
-    out = Output.of(common)
-    out.answer(
+    Output.of(common).answer_table(
         [
             {
                 "id": link.link_id,
@@ -77,14 +76,9 @@ async def list_tracker_links(common: CommonOptions, operator: str) -> None:
             }
             for link in links
         ],
-        lambda: out.table(
-            ("ID", "MADE BY", "UNTIL", "USED BY"),
-            [
-                (link.link_id, link.made_by, format_time(link.expires_at), link.used_by or "-")
-                for link in links
-            ],
-            empty="No tracker link can be used now.",
-        ),
+        ("ID", "MADE BY", "UNTIL", "USED BY"),
+        [(link.link_id, link.made_by, format_time(link.expires_at), link.used_by or "-") for link in links],
+        empty="No tracker link can be used now.",
     )
 
 

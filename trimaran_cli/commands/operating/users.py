@@ -26,7 +26,6 @@ async def list_(*, operator: OperatorFolder = "", common: CommonOptions = DEFAUL
         while page.next_after:
             page = await client.list_users(after=page.next_after)
             users += page.users
-    out = Output.of(common)
     rows = [
         (
             user.user,
@@ -38,7 +37,7 @@ async def list_(*, operator: OperatorFolder = "", common: CommonOptions = DEFAUL
         for user in users
     ]
     heads = ("USER", "REGISTERED", "STATE", "GROUPS", "RUNNING PEERS")
-    out.answer(users, lambda: out.table(heads, rows, empty="The cluster has no users."))
+    Output.of(common).answer_table(users, heads, rows, empty="The cluster has no users.")
 
 
 @app.command

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 from cyclopts import Parameter
 
@@ -16,14 +16,15 @@ from cluster.node.recovery.saved_snapshots import find_snapshot
 from cluster.node.recovery.saved_state import read_node
 from peer.background.tracker import note_folder
 from state_machine.timestamps import rfc3339
-from trimaran.connection import is_peer_run
-from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.connection import has_background_peer
+from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
 from trimaran_cli.commands.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran_cli.commands.questions import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.operator_access import given_flags
 from trimaran_cli.output import Output
 
 from .snapshots import PASSPHRASE
@@ -90,15 +91,14 @@ async def recover(
     folder = Path(data_dir or tracker_folder(home)).expanduser().absolute()
     if not DataFolder(folder).cluster.exists():
         raise usage_error(f"{folder} is not a node's data folder.", "Check --data-dir.")
-    if _is_of_home(common, folder) and is_peer_run(home):
-        raise TrimaranError(
+    if _is_of_home(common, folder) and has_background_peer(home):
+        raise ConflictError(
             "The tracker of this home runs. Nothing was done.",
-            exit_code=Exit.CONFLICT,
             code="conflict",
             hint=f"Stop it, and then repeat this command. To stop it: {command_line('stop')}",
         )
     confirm("The other nodes can never return. Begin a new cluster with this one?", yes=yes)
-    _report(common, await recover_node(folder, _given(http=http, raft=raft), os.environ))
+    _report(common, await recover_node(folder, given_flags(http=http, raft=raft), os.environ))
 
 
 async def restore(
@@ -125,7 +125,7 @@ async def restore(
     cluster = await restore_snapshot(
         find_snapshot(Path(file).expanduser()),
         Path(data_dir).expanduser().absolute(),
-        _given(node_id=node_id, http=http, raft=raft),
+        given_flags(node_id=node_id, http=http, raft=raft),
         os.environ,
         ca_key=Path(ca_key).expanduser() if ca_key else None,
         passphrase=os.environ.get(PASSPHRASE, ""),
@@ -140,10 +140,6 @@ async def restore(
 
 def _is_of_home(common: CommonOptions, data_dir: Path) -> bool:
     return data_dir.resolve() == tracker_folder(common.home_folder).resolve()
-
-
-def _given(**options: str) -> dict[str, Any]:
-    return {name: value for name, value in options.items() if value}
 
 
 def _report(common: CommonOptions, cluster: NewCluster) -> None:

@@ -1,0 +1,26 @@
+"""Tells whether two state machines hold the same state, whatever the order of their rows."""
+
+from __future__ import annotations
+
+import hashlib
+
+from msgspec.msgpack import encode
+
+from state_machine.machine import StateMachine
+from state_machine.state.state import TABLES
+from state_machine.state.tables import NestedTable
+
+
+def state_digest(machine: StateMachine) -> bytes:
+    """Return a SHA-256 over all rows in the order of their keys. Derived data follows from the rows."""
+    state = machine.state
+    sha = hashlib.sha256(encode((state.revision, state.registration, state.requests.floor_ms, state.level)))
+    for name in TABLES:
+        table = getattr(state, name)
+        sha.update(name.encode() + b"\n")
+        for key, row in sorted(table.items()):
+            sha.update(encode((key, sorted(row.items()) if isinstance(table, NestedTable) else row)))
+    sha.update(b"requests\n")
+    for item in (*sorted(state.requests.forgotten.items()), *state.requests):
+        sha.update(encode(item))
+    return sha.digest()
