@@ -12,31 +12,88 @@ rule means that the state is corrupt. Both stop the node.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from importlib import import_module
-from inspect import isfunction, signature
-from pkgutil import walk_packages
-from typing import Any, Final, get_type_hints
+from typing import Any, Final
 
-from . import codec, limits, rules
+from . import codec, limits
 from . import commands as c
 from .draft import Draft, RefusalError
 from .events import Change
 from .levels import LEVEL
 from .names import uuid7_ms
 from .outcomes import Applied, Code, Outcome, Refused
+from .rules import (
+    announcements,
+    files,
+    group_links,
+    node_invites,
+    operators,
+    peer_reports,
+    peers,
+    signing_keys,
+    tracker_owners,
+    upkeep,
+    users,
+)
+from .rules.groups import join_requests, members, settings
 from .state.answered_requests import HASH_BYTES, request_key
 from .state.comparison import StateComparison
 from .state.snapshot import SnapshotLoader, StateSnapshot
 from .state.state import State
 
 RULES: Final[dict[type[c.Command], Callable[[State, Any, Draft], Any]]] = {
-    get_type_hints(function)["command"]: function
-    for found in walk_packages(rules.__path__, f"{rules.__name__}.")
-    for name, function in vars(import_module(found.name)).items()
-    if isfunction(function) and not name.startswith("_")
-    if list(signature(function).parameters) == ["state", "command", "draft"]
+    c.RegisterUser: users.register_user,
+    c.ChangePassword: users.change_password,
+    c.RevokeSession: users.revoke_session,
+    c.DisableUser: users.disable_user,
+    c.EnableUser: users.enable_user,
+    c.DeleteUser: users.delete_user,
+    c.SetPolicy: users.set_policy,
+    c.SetQuota: users.set_quota,
+    c.CreateInvitation: users.create_invitation,
+    c.CreateGroup: members.create_group,
+    c.DeleteGroup: members.delete_group,
+    c.RequestJoin: join_requests.request_join,
+    c.WithdrawRequest: join_requests.withdraw_request,
+    c.AcceptRequest: join_requests.accept_request,
+    c.RejectRequest: join_requests.reject_request,
+    c.RejectAllRequests: join_requests.reject_all_requests,
+    c.LeaveGroup: members.leave_group,
+    c.KickMember: members.kick_member,
+    c.PromoteMember: members.promote_member,
+    c.DemoteMember: members.demote_member,
+    c.TransferGroup: members.transfer_group,
+    c.AssignGroup: members.assign_group,
+    c.SetFallback: settings.set_fallback,
+    c.AllowGuestLinks: settings.allow_guest_links,
+    c.CreateGroupLink: group_links.create_group_link,
+    c.RevokeGroupLinks: group_links.revoke_group_links,
+    c.EndLinksAndInvitations: group_links.end_links_and_invitations,
+    c.EnterGroup: group_links.enter_group,
+    c.RegisterByLink: group_links.register_by_link,
+    c.PublishFile: files.publish_file,
+    c.RemoveFile: files.remove_file,
+    c.PutPeer: peers.put_peer,
+    c.RemovePeer: peers.remove_peer,
+    c.AnnouncePeers: announcements.announce_peers,
+    c.RenewPeers: peers.renew_peers,
+    c.ExpirePeers: peers.expire_peers,
+    c.ReportPeer: peer_reports.report_peer,
+    c.LiftQuarantine: peer_reports.lift_quarantine,
+    c.PutSigningKey: signing_keys.put_signing_key,
+    c.RetireSigningKey: signing_keys.retire_signing_key,
+    c.Prune: upkeep.prune,
+    c.CreateNodeInvite: node_invites.create_node_invite,
+    c.UseNodeInvite: node_invites.use_node_invite,
+    c.EndNodeInvites: node_invites.end_node_invites,
+    c.ForgetNode: node_invites.forget_node,
+    c.ClaimTracker: tracker_owners.claim_tracker,
+    c.PutOperator: operators.put_operator,
+    c.RevokeOperator: operators.revoke_operator,
+    c.RecordAct: operators.record_act,
+    c.EndAct: operators.end_act,
+    c.NoteCa: upkeep.note_ca,
+    c.RaiseLevel: upkeep.raise_level,
 }
-"""The rule of each command: the public function `(state, command, draft)` in `rules/` that takes its type."""
 
 _FREED_ROWS_MAX: Final = 500  # of a replaced state, with each call of `apply`
 

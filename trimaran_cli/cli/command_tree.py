@@ -25,11 +25,11 @@ but resumable, 8 integrity, 9 no space, 130 interrupted.
 
 # By group: "NAME MODULE:FUNCTION", and the summary. It repeats the beginning of the function's docstring, so that the
 # list of commands loads none of their modules. A test compares the two.
-COMMANDS: dict[str, dict[str, str]] = {
-    "Try it": {
+COMMANDS: dict[Group, dict[str, str]] = {
+    Group("Try it", sort_key=0): {
         "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this machine.",
     },
-    "First steps": {
+    Group("First steps", sort_key=1): {
         "start first_steps.start:start": "Keep this home's peer running in the background, until `trimaran stop`.",
         "stop first_steps.start:stop": "Stop the background peer, and the tracker of this home if it has one.",
         "status first_steps.status:status": "Show what runs, whether others can reach this peer, and what waits for you.",
@@ -39,14 +39,14 @@ COMMANDS: dict[str, dict[str, str]] = {
         "follow first_steps.follow:follow": "Let the files of a group arrive by themselves, also their new versions.",
         "unfollow first_steps.follow:unfollow": "Stop following a group. The files stay.",
     },
-    "Accounts": {
+    Group("Accounts", sort_key=2): {
         "register accounts:register": "Create an account, and sign in with it on this peer.",
         "login accounts:login": "Sign in on this peer. It shares again what you shared before.",
         "logout accounts:logout": "Sign out. This peer stops sharing.",
         "whoami accounts:whoami": "Show who is signed in on this peer.",
         "passwd accounts:passwd": "Change your password. All other sessions of your account end.",
     },
-    "Files": {
+    Group("Files", sort_key=3): {
         "share files:share": "Share files or folders with a group.",
         "unshare files:unshare": "Stop sharing a file from this peer. No copy is deleted.",
         "remove files:remove": "Remove a shared file from its group. No copy is deleted.",
@@ -63,10 +63,10 @@ COMMANDS: dict[str, dict[str, str]] = {
         "cancel downloads:cancel": "Cancel a download, and delete its unfinished file.",
         "verify downloads:verify": "Read a share or download again, and check every piece.",
     },
-    "Groups": {
+    Group("Groups", sort_key=4): {
         "group groups:app": "Create, join and manage groups.",
     },
-    "Peers and the cluster": {
+    Group("Peers and the cluster", sort_key=5): {
         "peer peer:app": "Run a peer, limit its bandwidth, and remove your other peers.",
         "tracker operating.tracker:app": "Create a cluster of trackers, and run its nodes.",
         "cluster operating.cluster:app": "Show the state of the cluster, and manage it as an operator.",
@@ -87,8 +87,7 @@ def build_app(command: str = "") -> App:
         config=fill_options,
         usage="Usage: trimaran COMMAND [OPTIONS] [ARGUMENTS]\n",
     )
-    for group_index, (title, commands) in enumerate(COMMANDS.items()):
-        group = Group(title, sort_key=group_index)
+    for group, commands in COMMANDS.items():
         for index, (entry, summary) in enumerate(commands.items()):
             name, function = entry.split()
             about = None if name == command else summary
