@@ -7,31 +7,14 @@ from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import asdict, replace
 
 from cluster.api.network.addresses import host_and_port
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
-from trimaran.reports import Limits
 from trimaran.settings import HomeOptions
 from trimaran.values import parse_host_port, parse_rate, parse_urls
 
 ANY_ADDRESS: Final = "0.0.0.0:0"
-
-
-class LimitsChange(Struct, frozen=True, kw_only=True):
-    """New limits; None leaves a limit as it is."""
-
-    up_bytes_per_second: int | None = None
-    down_bytes_per_second: int | None = None
-
-    def apply_to(self, limits: Limits) -> Limits:
-        """Return the changed limits. Raises TrimaranError for a rate that is out of range."""
-        changed = replace(
-            limits, **{name: value for name, value in asdict(self).items() if value is not None}
-        )
-        changed.check()
-        return changed
 
 
 class FollowOptions(Struct, frozen=True, kw_only=True):

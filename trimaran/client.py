@@ -110,7 +110,7 @@ class Client(Subject):
         `shared` is GROUP/NAME, or GROUP/NAME/PATH for a part of a folder, or a link that `send` made. `only` takes just
         the files that match these patterns (as in `.gitignore`). `replace` replaces what is there; changes of yours are
         kept beside it. `checksum` adds the SHA-256 of a single file. `without_trackers` asks members who call
-        `groups.serve`.
+        `groups.serve`. `meeting` says where else peers without trackers look for each other.
         """
         choices = r.GetChoices(
             only=only,
@@ -126,6 +126,8 @@ class Client(Subject):
                 shared, to, choices, meeting=meeting, on_progress=on_progress, on_note=on_note
             )
         group, name, path = parse_path_in_group(shared)
+        if path and only:
+            raise usage_error("`only` is for a whole folder.", f"Begin its patterns with /{path}/ instead.")
         if path:
             choices = msgspec.structs.replace(choices, only=(pattern_of(path),))
         if without_trackers:

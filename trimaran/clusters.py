@@ -70,7 +70,9 @@ class Clusters:
         if len(names) != 1:
             raise usage_error(
                 f"You are in several groups: {', '.join(names)}." if names else "You are in no group yet.",
-                f"Name one. To share with a new one: {command_line('share', 'PATH', group='GROUP')}",
+                "Name the one that you mean."
+                if names
+                else f"To create one: {command_line('group create', 'GROUP')}",
                 code="group-needed",
             )
         ((name, connection),) = found

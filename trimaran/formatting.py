@@ -7,12 +7,8 @@ from datetime import datetime
 
 def format_size(size_bytes: float) -> str:
     """`1.4 GiB`"""
-    value = float(size_bytes)
-    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
-        if value < 1024 or unit == "TiB":
-            return f"{value:.0f} B" if unit == "B" else f"{value:.1f} {unit}"
-        value /= 1024
-    raise AssertionError("unreachable")
+    unit = sum(size_bytes >= 1024**power for power in (1, 2, 3, 4))
+    return f"{size_bytes / 1024**unit:.1f} {' KMGT'[unit]}iB" if unit else f"{size_bytes:.0f} B"
 
 
 def format_rate(bytes_per_second: float) -> str:

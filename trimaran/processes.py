@@ -121,9 +121,7 @@ def start_peer(options: HomeOptions, listen: str | None = None) -> None:
     home = options.home_folder
     if lock_holder(home) is not None:
         return
-    if (
-        listen is None and first_home(home) == home
-    ):  # the peer gets neither our environment nor our `--config`
+    if listen is None and first_home(home) == home:  # the peer gets no variables of ours, nor `--config`
         listen = from_environment("--listen") or read_file(options.config, options.home).get("listen")
     with _one_at_a_time(home):
         if lock_holder(home) is None:

@@ -135,10 +135,6 @@ OnProgress = Callable[[Progress], None]
 OnNote = Callable[[str], None]  # gets a sentence for people
 
 
-def ignore_progress(progress: Progress) -> None:
-    """An `OnProgress` for callers that show none."""
-
-
 class WhoReport(Struct, frozen=True, kw_only=True):
     """The result of `whoami`, `login` and `register`."""
 
@@ -251,9 +247,8 @@ NO_MEETING: Final = Meeting()
 
 
 class Done(Struct, frozen=True, kw_only=True):
-    revision: (
-        int | None
-    )  # of the trackers' state; None if the change concerns only this peer, and none answers
+    # Of the trackers' state; None if the change concerns only this peer, and none answers.
+    revision: int | None
 
 
 class LinksEnded(Done, frozen=True, kw_only=True):

@@ -64,9 +64,9 @@ class CommandConnection(Connection):
         ours, theirs = socket.socketpair()
         with self._host_lock:
             if self._host is None:
-                from .own_peer import host_thread  # noqa: PLC0415 - the engine takes long to load
+                from .own_peer import HostThread  # noqa: PLC0415 - the engine takes long to load
 
-                self._host = host_thread(options, self._peer_options)
+                self._host = HostThread(options, self._peer_options)
             self._host.serve(theirs)
         return ours
 
@@ -90,13 +90,12 @@ class CommandClient(Client):
 
     def serve(self, group: str | None, *, is_lasting: bool = False) -> None:
         """Be the peer of this group until Ctrl-C, or wait for the process that is. Return if a lasting one takes over."""
-        connection = self._clusters.of_group(group)
         with suppress(KeyboardInterrupt):
             while not self.has_lasting_peer(group):  # being asked also keeps a peer that runs on demand
-                holder = lock_holder(connection.options.home_folder)
+                holder = lock_holder(self.home_of(group))
                 try:
                     if holder is None or holder.pid == os.getpid():
-                        Client(Clusters(connection))._serve(is_lasting)
+                        Client(Clusters(self._clusters.of_group(group)))._serve(is_lasting)
                 except TrimaranError as error:
                     if error.code != "home-in-use":
                         raise
@@ -129,7 +128,7 @@ def show_each_cluster(
                 reports.append(read(cluster))
             except TrimaranError as error:
                 if len(client.clusters()) == 1:
-                    raise
+                    raise  # so that its hint is completed
                 out.error(error)
                 exit_code = exit_code or error.exit_code
                 continue

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 from contextlib import suppress
 
 from peer.background.at_login import mend_login_files
 from peer.page.welcome import welcome as welcome
 from peer.process.control_server import ControlServer
-from peer.process.host_thread import HostThread as HostThread
 from peer.process.serving import ServingHost
 from peer.process.serving import run_peer as run_peer
 from peer.settings import PeerOptions
@@ -18,10 +18,29 @@ from trimaran.settings import HomeOptions
 from .log import log_to_home
 
 
-def host_thread(options: HomeOptions, peer_options: PeerOptions) -> HostThread:
-    mend_login_files()
-    log_to_home(options.home_folder)
-    return HostThread(options, peer_options)
+class HostThread:
+    """Performs the calls of a command on an event loop of its own, so that the command can block. For any thread."""
+
+    def __init__(self, options: HomeOptions, peer_options: PeerOptions) -> None:
+        mend_login_files()
+        log_to_home(options.home_folder)
+        self._host = ServingHost(options, peer_options)
+        self._server = ControlServer(self._host)
+        self._loop = asyncio.new_event_loop()
+        threading.Thread(target=self._loop.run_forever, name="host", daemon=True).start()
+
+    def serve(self, opened: socket.socket) -> None:
+        """Perform the one call that comes on a socket."""
+        asyncio.run_coroutine_threadsafe(self._server.serve_socket(opened), self._loop)
+
+    def close(self) -> None:
+        """End the calls, stop the engine, and unlock the home."""
+        asyncio.run_coroutine_threadsafe(self._close(), self._loop).result()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+
+    async def _close(self) -> None:
+        await self._server.stop()
+        await self._host.close()
 
 
 async def answer_one_call(options: HomeOptions) -> None:

@@ -1,6 +1,6 @@
 """Live progress of downloads and of hashing, on stderr.
 
-The commands `share`, `get` and `verify`, and the demo show it. On a terminal it is a progress bar for each file.
+The commands `share`, `get`, `send` and `link`, and the demo show it. On a terminal it is a progress bar for each file.
 Elsewhere it is a line whenever a download begins to wait, and when it continues. `--quiet` hides both, `--json` the
 lines.
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 
@@ -32,3 +32,8 @@ def treat_signals_as_ctrl_c() -> None:
     signal.signal(signal.SIGTERM, interrupt)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # `nohup` ignores it
         signal.signal(signal.SIGHUP, interrupt)
+
+
+def while_typing() -> AbstractContextManager[None]:
+    """Let Ctrl-C end a question at once. In an async command it would only cancel a task, and the question would stay."""
+    return signal_handlers({signal.SIGINT: signal.default_int_handler})

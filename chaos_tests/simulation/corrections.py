@@ -252,7 +252,7 @@ WITHOUT: dict[str, Corrections] = {
                 "self._membership.current_index > state.commit_index",
                 "False",
             ),
-            (MembershipChanges, "_reason_to_refuse", "self._transfer.is_running", "False"),
+            (MembershipChanges, "_reason_to_wait", "self._transfer.is_running", "False"),
             (MembershipChanges, "add", "current.learners and found is None", "False"),
             (MembershipChanges, "remove", "reachable <= len(remaining) / 2", "False"),
         )

@@ -37,6 +37,7 @@ from peer.home.kept_account import kept_account
 from peer.home.settings_file import replace_trackers
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
+from trimaran.errors import ConflictError
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, kept_ca, lock_holder, tracker_folder
 from trimaran.settings import HomeOptions
@@ -92,7 +93,11 @@ async def join_as_tracker(
 
 
 def _new_node(options: HomeOptions, node_id: str, host: str, port: int | None) -> NodeConfig:
-    port = port or free_port(FIRST_PORT, also_above=RAFT_PORT_OFFSET)
+    free = free_port(port or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
+    if port and port != free:  # before the home keeps it
+        message = f"The port {port} or {port + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
+        raise ConflictError(message, code="cannot-listen", hint=f"Choose another one: --base-port {free}")
+    port = free
     options.home_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     flags = {
         "node_id": node_id,

@@ -5,9 +5,8 @@ The peer's process serves it on 127.0.0.1. The verb `open_page` returns its addr
     browser   static/app.js        draws the page from documents, and sends what the user does
       ↕ HTTP  server.py            checks who asks (access.py), and sends the documents and their changes
               board.py             the documents: one for each group, file and transfer
-              transfers.py         writes the documents of downloads and shares
+              transfers.py         writes the documents of downloads, shares and followed groups
               groups.py            writes the documents of groups, files and trackers
-              followed.py          writes the documents of followed groups
               clusters.py          writes the documents of groups in the home's other clusters
               actions.py           does what the user asked for, with the same verbs as the commands
 

@@ -41,9 +41,8 @@ class ClusterDocuments:
 
     async def _read_groups(self, home: Path) -> None:
         key = f"elsewhere/{home}"
-        self._board.put(
-            key, sorted({*groups_of(home), *(self._board[key] or ())})
-        )  # until its trackers answer
+        # The names that are known count until its trackers answer.
+        self._board.put(key, sorted({*groups_of(home), *(self._board[key] or ())}))
         with suppress(TrimaranError, ConnectionRefusedError):  # looking starts no peer
             groups = await call_peer(options_of_home(home), lambda peer: peer.groups.list(own=True))
             self._board.put(key, [group.name for group in groups])

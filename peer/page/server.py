@@ -16,6 +16,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -27,10 +29,9 @@ from peer.page.actions import Actions
 from peer.page.board import Board
 from peer.page.clusters import ClusterDocuments
 from peer.page.dropped_files import save_copy
-from peer.page.followed import FollowedDocuments
 from peer.page.groups import GroupDocuments
 from peer.page.site import HEADERS, json_answer, json_body, local_site, refuse, site_runner
-from peer.page.transfers import TransferDocuments
+from peer.page.transfers import keep_reading_followed, keep_reading_transfers
 from peer.verbs.host import Host
 from trimaran.errors import ConflictError
 from trimaran.hints import command_line
@@ -41,6 +42,7 @@ PORT_FIRST: Final = 7080
 PORTS: Final = 20  # tried before any free port is taken
 HEARTBEAT_SECONDS: Final = 5.0  # the page takes a peer for ended that is silent for longer
 RETRY_SECONDS: Final = 5.0  # after an unexpected error
+Reader = Callable[[], Awaitable[None]]  # keeps documents up to date, until cancelled
 
 
 class PageServer:
@@ -52,11 +54,11 @@ class PageServer:
         self._board = Board()
         other_clusters = ClusterDocuments(self._board, host)
         self._actions = Actions(self._board, host, other_clusters)
-        self._documents = (
-            TransferDocuments(self._board, host),
-            GroupDocuments(self._board, host),
-            FollowedDocuments(self._board, host),
-            other_clusters,
+        self._readers: tuple[Reader, ...] = (
+            partial(keep_reading_transfers, self._board, host),
+            GroupDocuments(self._board, host).keep_reading,
+            partial(keep_reading_followed, self._board, host),
+            other_clusters.keep_reading,
         )
         self._reading: list[asyncio.Task[None]] = []  # while a tab is open
         self._runner: web.AppRunner | None = None
@@ -129,7 +131,7 @@ class PageServer:
         response = web.StreamResponse(headers=HEADERS | {"Content-Type": "text/event-stream; charset=utf-8"})
         await response.prepare(request)
         if not self._reading:
-            self._reading = [asyncio.create_task(_keep_reading(each)) for each in self._documents]
+            self._reading = [asyncio.create_task(_keep_reading(each)) for each in self._readers]
         tab = self._board.open_tab()
         self._streams.add(request.protocol)
         try:
@@ -155,12 +157,10 @@ class PageServer:
         self._reading.clear()
 
 
-async def _keep_reading(
-    documents: TransferDocuments | GroupDocuments | FollowedDocuments | ClusterDocuments,
-) -> None:
+async def _keep_reading(reader: Reader) -> None:
     while True:
         try:
-            await documents.keep_reading()
+            await reader()
         except Exception:  # the page must not stand still because of one bad answer
             log.exception("the page could not be brought up to date")
             await asyncio.sleep(RETRY_SECONDS)

@@ -28,9 +28,7 @@ from trimaran.reports import WaitingRequest
 from trimaran.settings import HomeOptions, is_cluster_of_home
 
 LOCK_SECONDS_MAX: Final = 10.0  # how long a starting peer waits for a command, or for a peer that is ending
-IDLE_SECONDS: Final = (
-    10.0  # a peer on demand ends after so long without calls and work; at most twice as long
-)
+IDLE_SECONDS: Final = 10.0  # a peer on demand ends after one whole such period without calls
 RETRY_SECONDS: Final = 10.0
 
 
@@ -41,7 +39,7 @@ class ServingHost(Host):
         self.page = PageServer(self)
 
     async def open_page(self) -> str:
-        await (await self.session()).start_engine()
+        await self.engine()
         return await self.page.open()
 
     async def engine_started(self) -> None:

@@ -1,21 +1,20 @@
 """`LocalSession`: the session of a home. The `Host` of this process (`peer/verbs/host.py`) opens it.
 
-It signs users in and out with `accounts.py`. For sharing and downloads it starts the engine (`engine.py`), whose parts do
-the work. `trimaran/client.py` explains the arguments.
+It signs users in and out with `accounts.py`. It starts and stops the engine (`engine.py`), whose parts the
+verbs call.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from cluster.client.client import TrackerClient
 from peer.download.status import saved_rows
-from peer.errors import translated_errors
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
@@ -23,22 +22,15 @@ from peer.home.home import Home
 from peer.home.identity import SignIn
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
-from peer.settings import FollowOptions, LimitsChange, PeerSettings
+from peer.settings import PeerSettings
 from peer.sharing.listener import raise_descriptor_limit
 from peer.tracker.saved_rights import forget_saved_rights
 from peer.tracker.trackers import Trackers
-from trimaran.errors import TrimaranError, usage_error
-from trimaran.hints import command_line
 from trimaran.reports import (
-    FolderFile,
     FollowReport,
-    GetReport,
     GuestLinkReport,
     Limits,
-    OnProgress,
     PsRow,
-    ShareReport,
-    ignore_progress,
 )
 
 GC_THRESHOLD: Final = 20_000  # new objects between garbage collections; Python's default is 700
@@ -75,11 +67,11 @@ class LocalSession(AccountSession):
         self.engine: Engine | None = None  # while it runs; see `start_engine`
         self._engine_lock = asyncio.Lock()
         self._limits_lock = asyncio.Lock()
-        self._is_serving = False  # whether `serve_while` was called
-        self._is_closing = False
+        self.is_serving = False  # whether `serve_while` was called
+        self.is_closing = False
 
     async def close(self) -> None:
-        self._is_closing = True
+        self.is_closing = True
         await self.events.closing()
         await self._stop_engine()
         if self._client is not None:
@@ -118,7 +110,7 @@ class LocalSession(AccountSession):
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
         """Restart the engine if it runs, because an engine belongs to one sign-in. So do the page's tokens."""
-        was_running = self.engine is not None or self._is_serving
+        was_running = self.engine is not None or self.is_serving
         self.events.access_ended()
         await self._stop_engine()
         await super()._set_sign_in(sign_in)
@@ -141,108 +133,7 @@ class LocalSession(AccountSession):
         assert self._user_client is not None
         return Account(engine.user, self._user_client, self._settings.ca, self._pending_writes)
 
-    # --- sharing --------------------------------------------------------------------------------
-
-    async def share(
-        self,
-        path: Path,
-        group: str,
-        name: str | None,
-        *,
-        replace: bool,
-        algorithm: str | None,
-        exclude: tuple[str, ...] = (),
-        takes_secrets: bool | None = None,
-        watch: bool | None = None,
-        on_progress: OnProgress,
-    ) -> ShareReport:
-        engine = await self.start_engine()
-        return await engine.publisher.share(
-            path,
-            group,
-            name,
-            replace=replace,
-            algorithm=algorithm,
-            exclude=exclude,
-            takes_secrets=takes_secrets,
-            watch=watch,
-            on_progress=on_progress,
-        )
-
-    async def unshare(self, group: str, name: str) -> int:
-        engine = await self.start_engine()
-        revision = await engine.publisher.unshare(group, name)
-        engine.guest_links.check()
-        return revision
-
-    async def forget_group(self, group: str) -> int:
-        engine = await self.start_engine()
-        trackers = self.tracker_client().as_session(self._require_sign_in().session)
-        with translated_errors():
-            own = (await trackers.list_own_groups()).groups
-            is_member = any(each.name == group and each.role for each in own)
-            token = await trackers.issue_token(group, engine.peer_id) if is_member else None
-        count = await engine.forget(group, lambda group_id: token is None or group_id != token.group_id)
-        if not count:
-            raise usage_error(
-                f"{group} is no lost group with rows on this peer. Nothing was changed.",
-                f"Name one file, as GROUP/NAME. To list them: {command_line('ps')}",
-            )
-        return count
-
-    # --- downloading ----------------------------------------------------------------------------
-
-    async def get(
-        self,
-        group: str,
-        name: str,
-        target_folder: Path,
-        *,
-        down_bytes_per_second: int,
-        checksum: bool,
-        replace: bool = False,
-        umask: int | None = None,
-        only: tuple[str, ...] = (),
-        gives_up: bool = False,
-        on_progress: OnProgress,
-    ) -> GetReport:
-        """A session that serves waits for peers for ever, unless it `gives_up`."""
-        engine = await self.start_engine()
-        try:
-            return await engine.downloads.get(
-                group,
-                name,
-                target_folder,
-                down_bytes_per_second=down_bytes_per_second,
-                checksum=checksum,
-                replace=replace,
-                umask=umask,
-                only=only,
-                on_progress=on_progress,
-                foreground=gives_up or not self._is_serving,
-            )
-        except asyncio.CancelledError:
-            # The user interrupted the command, so the download is paused. But if the session is closing, the download
-            # continues at the next start.
-            if not self._is_closing:
-                await engine.downloads.interrupt(group, name)
-            raise
-
-    async def list_folder(self, group: str, name: str, *, gives_up: bool = False) -> list[FolderFile]:
-        engine = await self.start_engine()
-        return await engine.downloads.list_folder(group, name, foreground=gives_up or not self._is_serving)
-
-    async def pause(self, group: str, name: str) -> None:
-        await (await self.start_engine()).downloads.pause(group, name)
-
-    async def resume(self, group: str, name: str) -> None:
-        await (await self.start_engine()).downloads.resume(group, name)
-
-    async def cancel(self, group: str, name: str) -> None:
-        await (await self.start_engine()).downloads.cancel(group, name)
-
-    async def verify(self, group: str, name: str) -> PsRow:
-        return await (await self.start_engine()).downloads.verify(group, name)
+    # --- what is known also while the engine does not run ----------------------------------------
 
     async def ps(self) -> list[PsRow]:
         if self.engine is not None:
@@ -265,64 +156,27 @@ class LocalSession(AccountSession):
             reachability=" ".join(filter(None, reports)),
         )
 
-    async def limits(self, change: LimitsChange | None) -> Limits:
+    async def limits(self, **changes: int | None) -> Limits:
+        """Change the limits that are not None, and return all. Raises TrimaranError for a rate that is out of range."""
         async with self._limits_lock:  # otherwise two changes at once could undo each other
             saved = await asyncio.to_thread(self.database.limits)
             limits = self.engine.limits() if self.engine is not None else saved or Limits()
-            if change is not None:
-                limits = change.apply_to(limits)
+            if given := {name: rate for name, rate in changes.items() if rate is not None}:
+                (limits := replace(limits, **given)).check()
                 await asyncio.to_thread(self.database.put_limits, limits)
                 if self.engine is not None:
                     self.engine.set_limits(limits)
             return limits
-
-    # --- followed groups ------------------------------------------------------------------------
-
-    async def follow(self, group: str, folder: Path, options: FollowOptions) -> FollowReport:
-        return await (await self.start_engine()).follower.follow(group, folder, options)
-
-    async def unfollow(self, group: str) -> None:
-        await (await self.start_engine()).follower.unfollow(group)
 
     async def followed(self) -> list[FollowReport]:
         if self.engine is not None:
             return await self.engine.follower.reports()
         return await asyncio.to_thread(saved_reports, self.database, self._require_sign_in().user)
 
-    # --- guest links ----------------------------------------------------------------------------
-
-    async def make_guest_link(
-        self,
-        group: str,
-        name: str,
-        valid_seconds: int,
-        *,
-        torrent: Path | None = None,
-        metalink: Path | None = None,
-        seed: bool = False,
-        on_progress: OnProgress = ignore_progress,
-    ) -> GuestLinkReport:
-        engine = await self.start_engine()
-        link = await engine.guest_links.make(group, name, valid_seconds)
-        try:
-            await engine.guest_server.open()
-            await engine.guest_server.descriptions.write(
-                link, torrent, metalink, seed=seed, on_progress=on_progress
-            )
-        except BaseException:
-            with contextlib.suppress(TrimaranError):
-                await engine.guest_links.end(link.link_id)
-            raise
-        return engine.guest_links.report(link)
-
     async def guest_links(self) -> list[GuestLinkReport]:
         if self.engine is None:
             return await asyncio.to_thread(saved_guest_links, self.database)
         return [self.engine.guest_links.report(link) for link in self.engine.guest_links]
-
-    async def end_guest_link(self, link: str) -> GuestLinkReport:
-        engine = await self.start_engine()
-        return engine.guest_links.report(await engine.guest_links.end(link))
 
     # --- serving --------------------------------------------------------------------------------
 
@@ -333,7 +187,7 @@ class LocalSession(AccountSession):
         """Offer all shares, continue unfinished downloads, and follow groups. Then do `work`, and return after it."""
         raise_descriptor_limit()
         engine = await self.start_engine(resume=True)
-        self._is_serving = True
+        self.is_serving = True
         _collect_garbage_rarely()
         await engine.downloads.resume_all()
         engine.follower.start()
@@ -341,7 +195,7 @@ class LocalSession(AccountSession):
         await work()
 
     def has_work(self) -> bool:
-        """Whether the user shares, downloads or follows something, or has a guest link. Downloaded copies do not count."""
+        """Whether the user shares or follows something, has a guest link, or a download that advances."""
         if (engine := self.engine) is None:
             return False
         return (
@@ -349,7 +203,7 @@ class LocalSession(AccountSession):
                 record.origin == "share" and not record.is_removed
                 for record in engine.catalog.records.values()
             )
-            or any(True for _ in engine.downloads.drivers())
+            or any(driver.waiting is None for driver in engine.downloads.drivers())
             or any(True for _ in engine.guest_links)
             or engine.follower.is_following
         )

@@ -95,7 +95,9 @@ def _kept_password(options: HomeOptions, user: str) -> str | None:
 
 def _given_or_kept(given: str | None, kept: str | None) -> str:
     if (password := kept if given is None else given) is None:
-        raise usage_error("This home keeps no password for that user.", "Give it.", code="password-needed")
+        raise usage_error(
+            "This home keeps no password for that user.", "Pass it as `password`.", code="password-needed"
+        )
     return password
 
 

@@ -32,7 +32,8 @@ from trimaran.hints import command_line
 def user_error(error: BaseException, home: Path) -> TrimaranError:
     """The error to print for any exception. One that nobody foresaw is written to a crash log in `home`."""
     if isinstance(error, BaseExceptionGroup):
-        return user_error(_most_helpful(error), home)
+        # The first that has a message for users, else the first.
+        return user_error((error.subgroup(TrimaranError) or error).exceptions[0], home)
     if isinstance(error, TrimaranError):
         return error
     if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
@@ -46,19 +47,6 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
     if isinstance(error, OSError) and (known := translate_system_error(error)) is not None:
         return known
     return _crashed(error, home)
-
-
-def _most_helpful(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Of several exceptions: the first with a message for users, else the first."""
-    leaves: list[BaseException] = []
-    waiting: list[BaseException] = [group]
-    while waiting:
-        each = waiting.pop(0)
-        if isinstance(each, BaseExceptionGroup):
-            waiting.extend(each.exceptions)
-        else:
-            leaves.append(each)
-    return next((each for each in leaves if isinstance(each, TrimaranError)), leaves[0])
 
 
 def _of_tracker_node(error: BaseException) -> TrimaranError | None:

@@ -18,6 +18,7 @@ from urllib.parse import parse_qs
 from msgspec.structs import replace
 
 from cluster.api.group_links import LinkError
+from cluster.api.types import ValidSeconds
 from cluster.client.errors import TrackerError
 from peer.errors import path_as_utf8
 from peer.extras import install_command
@@ -39,7 +40,7 @@ from peer.trackerless.file_link_homes import (
 from peer.trackerless.file_link_trackers import GROUP, KnownSwarms
 from peer.trackerless.meeting import MeetingPlace
 from peer.verbs import files
-from peer.verbs.host import Host, performs
+from peer.verbs.host import Host, Port, performs
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import ConflictError, TrimaranError, usage_error
@@ -123,11 +124,11 @@ async def send(
     host: Host,
     path: Path,
     on_ready: Callable[[r.SendReport], None],
-    valid_seconds: int | None,
+    valid_seconds: ValidSeconds | None,
     exclude: tuple[str, ...],
     takes_secrets: bool,
     new_link: bool,
-    port: int | None,
+    port: Port | None,
     addresses: tuple[str, ...],
     map_port: bool,
     meeting: r.Meeting,
@@ -142,7 +143,7 @@ async def send(
         home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
         async with await _link_host(host, settings, home, KnownSwarms(), _places(meeting, on_note)) as linked:
             session = await _start_on_port(linked, home, port)
-            shared = await session.share(
+            shared = await (await linked.engine()).publisher.share(
                 path,
                 GROUP,
                 None,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import difflib
 from collections.abc import Awaitable
 from contextlib import suppress
@@ -9,16 +10,18 @@ from pathlib import Path
 from typing import Annotated, Final, Literal
 
 import msgspec
+from msgspec.structs import asdict
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.settings import FollowOptions, LimitsChange
+from peer.settings import FollowOptions
 from peer.storage.secret_files import looks_secret
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import DeniedError, IntegrityError, NotFoundError, usage_error
+from trimaran.errors import DeniedError, IntegrityError, NotFoundError, TrimaranError, usage_error
+from trimaran.hints import command_line
 from trimaran.protocol import Lifetime
 from trimaran.values import parse_path_in_group, parse_shared_name
 from trimaran.verbs.files import Downloads, Files, GuestLinks
@@ -41,7 +44,7 @@ async def share(
     creates_group: bool,
     on_progress: r.OnProgress,
 ) -> r.ShareReport:
-    session = await host.session()
+    await host.session()  # before a group is created: another process may have to do all this
     path.stat()  # a mistyped path must create no group
     if takes_secrets is False and path.is_file() and looks_secret(path.name, path):
         raise DeniedError(
@@ -54,7 +57,7 @@ async def share(
             closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
             raise NotFoundError(f"There is no group {group}. You are in: {closest}.", code="new-group")
         await groups.create(host, group)
-    report = await session.share(
+    report = await (await host.engine()).publisher.share(
         path,
         group,
         name,
@@ -70,12 +73,24 @@ async def share(
 
 @performs(Files.unshare)
 async def unshare(host: Host, shared: str) -> r.Done:
-    return r.Done(revision=await (await host.session()).unshare(*parse_shared_name(shared)))
+    engine = await host.engine()
+    revision = await engine.publisher.unshare(*parse_shared_name(shared))
+    engine.guest_links.check()
+    return r.Done(revision=revision)
 
 
 @performs(Files.forget)
 async def forget(host: Host, group: str) -> int:
-    return await (await host.session()).forget_group(group)
+    engine = await host.engine()
+    is_member = any(each.name == group and each.role for each in await groups.list_groups(host, own=True))
+    token = await groups.read(host, lambda at: at.issue_token(group, engine.peer_id)) if is_member else None
+    count = await engine.forget(group, lambda group_id: token is None or group_id != token.group_id)
+    if not count:
+        raise usage_error(
+            f"You are still in {group}, or this peer has nothing of it. Nothing was changed.",
+            f"To stop sharing one file: {command_line('unshare', f'{group}/NAME')}",
+        )
+    return count
 
 
 @performs(Files.remove)
@@ -105,9 +120,8 @@ async def info(host: Host, shared: str) -> r.FileInfo:
 @performs(Files.list_folder)
 async def list_folder(host: Host, shared: str) -> list[r.FolderFile]:
     group, name, path = parse_path_in_group(shared)
-    listed = await (await host.session()).list_folder(
-        group, name, gives_up=host.lifetime is Lifetime.ON_DEMAND
-    )
+    downloads = (await host.engine()).downloads
+    listed = await downloads.list_folder(group, name, foreground=await _gives_up(host))
     return [file for file in listed if not path or f"{file.path}/".startswith(f"{path}/")]
 
 
@@ -119,19 +133,22 @@ async def get(
     host: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
 ) -> r.GetReport:
     r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
-    report = await (await host.session()).get(
-        group,
-        name,
-        to,
-        down_bytes_per_second=choices.down_bytes_per_second,
-        checksum=choices.checksum,
-        replace=choices.replace,
-        umask=choices.umask,
-        only=tuple(choices.only),
-        gives_up=host.lifetime is Lifetime.ON_DEMAND,
-        on_progress=on_progress,
-    )
+    session, downloads = await host.session(), (await host.engine()).downloads
+    try:
+        report = await downloads.get(
+            group, name, to, **asdict(choices), on_progress=on_progress, foreground=await _gives_up(host)
+        )
+    except asyncio.CancelledError:
+        # The user interrupted the call, so the download is paused. If the peer stops, it continues at the next start.
+        if not session.is_closing:
+            await downloads.interrupt(group, name)
+        raise
     return msgspec.structs.replace(report, group=group, name=name)
+
+
+async def _gives_up(host: Host) -> bool:
+    """Whether a call gives up when no peer has its file. A peer that stays waits for ever."""
+    return host.lifetime is Lifetime.ON_DEMAND or not (await host.session()).is_serving
 
 
 @performs(Client.ps)
@@ -141,17 +158,17 @@ async def ps(host: Host) -> list[r.PsRow]:
 
 @performs(Downloads.pause)
 async def pause(host: Host, shared: str) -> r.Done:
-    return await _done(host, (await host.session()).pause(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).downloads.pause(*parse_shared_name(shared)))
 
 
 @performs(Downloads.resume)
 async def resume(host: Host, shared: str) -> r.Done:
-    return await _done(host, (await host.session()).resume(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).downloads.resume(*parse_shared_name(shared)))
 
 
 @performs(Downloads.cancel)
 async def cancel(host: Host, shared: str) -> r.Done:
-    return await _done(host, (await host.session()).cancel(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).downloads.cancel(*parse_shared_name(shared)))
 
 
 async def _done(host: Host, change: Awaitable[None]) -> r.Done:
@@ -166,7 +183,7 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
 
 @performs(Downloads.verify)
 async def verify(host: Host, shared: str) -> r.PsRow:
-    row = await (await host.session()).verify(*parse_shared_name(shared))
+    row = await (await host.engine()).downloads.verify(*parse_shared_name(shared))
     if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
         raise IntegrityError(
             f"{shared} has changed on this machine: {row.reason or row.state.value}.",
@@ -179,10 +196,9 @@ async def verify(host: Host, shared: str) -> r.PsRow:
 
 @performs(Client.limits)
 async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_second: int | None) -> r.Limits:
-    change = LimitsChange(
+    return await (await host.session()).limits(
         up_bytes_per_second=up_bytes_per_second, down_bytes_per_second=down_bytes_per_second
     )
-    return await (await host.session()).limits(None if change == LimitsChange() else change)
 
 
 # --- followed groups ----------------------------------------------------------------------------
@@ -200,8 +216,8 @@ async def follow(
     keep_versions: Count,
     from_now: bool,
 ) -> r.FollowReport:
-    session = await host.session()
-    present = {report.group: report.folder for report in await session.followed()}
+    follower = (await host.engine()).follower
+    present = {report.group: report.folder for report in await follower.reports()}
     options = FollowOptions(
         only=only,
         exclude=exclude,
@@ -210,14 +226,14 @@ async def follow(
         keep_versions=keep_versions,
         from_now=from_now,
     )
-    return await session.follow(
+    return await follower.follow(
         group, to or Path(present.get(group, f"~/Trimaran/{group}")).expanduser(), options
     )
 
 
 @performs(Client.unfollow)
 async def unfollow(host: Host, group: str) -> None:
-    await (await host.session()).unfollow(group)
+    await (await host.engine()).follower.unfollow(group)
 
 
 @performs(Client.followed)
@@ -241,9 +257,18 @@ async def create_link(
     group, name = parse_shared_name(shared)
     if seed and torrent is None:
         raise usage_error("--seed needs a torrent.", "Add: --torrent FILE")
-    return await (await host.session()).make_guest_link(
-        group, name, valid_seconds, torrent=torrent, metalink=metalink, seed=seed, on_progress=on_progress
-    )
+    engine = await host.engine()
+    link = await engine.guest_links.make(group, name, valid_seconds)
+    try:
+        await engine.guest_server.open()
+        await engine.guest_server.descriptions.write(
+            link, torrent, metalink, seed=seed, on_progress=on_progress
+        )
+    except BaseException:
+        with suppress(TrimaranError):
+            await engine.guest_links.end(link.link_id)
+        raise
+    return engine.guest_links.report(link)
 
 
 @performs(GuestLinks.list)
@@ -253,4 +278,5 @@ async def list_links(host: Host) -> list[r.GuestLinkReport]:
 
 @performs(GuestLinks.end)
 async def end_link(host: Host, link: str) -> r.GuestLinkReport:
-    return await (await host.session()).end_guest_link(link)
+    links = (await host.engine()).guest_links
+    return links.report(await links.end(link))

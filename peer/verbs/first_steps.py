@@ -20,7 +20,7 @@ from peer.home.identity import load_sign_in
 from peer.home.kept_account import keep_new_account, kept_account
 from peer.home.settings_file import save_settings, save_trackers
 from peer.verbs import groups
-from peer.verbs.host import Host, call_peer, performs
+from peer.verbs.host import Host, Port, call_peer, performs
 from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.names import name_fault
 from trimaran.client import Client
@@ -44,7 +44,7 @@ async def start(
     host: Host,
     name: str | None,
     listen: str | None,
-    tracker_port: int | None,
+    tracker_port: Port | None,
     map_port: bool,
     at_login: bool,
     on_note: OnNote,

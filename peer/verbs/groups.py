@@ -36,9 +36,8 @@ async def read(host: Host, call: Callable[[TrackerClient], Awaitable[A]]) -> A:
 
 @performs(Groups.create)
 async def create(host: Host, group: str) -> t.Done:
-    if group in groups_of(
-        host.options.home_folder
-    ):  # the name has led the call here, and the user may not know that
+    # The name has led the call here, and the user may not know that.
+    if group in groups_of(host.options.home_folder):
         if await is_missing(host, group):
             forget_group(host.options.home_folder, group)
             raise NotFoundError(

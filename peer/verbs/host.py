@@ -9,13 +9,16 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
-from typing import Any, Final, Self, TypeVar
+from typing import Annotated, Any, Final, Self, TypeVar
+
+from msgspec import Meta
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import translate_tracker_error
 from peer.home.account import Account, signed_in, tracker_client
 from peer.home.home import Home, HomeInUseError
+from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
 from peer.settings import NO_PEER_OPTIONS, PeerOptions, PeerSettings, peer_settings
 from trimaran.client import Client
@@ -26,6 +29,7 @@ from trimaran.protocol import Lifetime
 from trimaran.settings import HomeOptions
 from trimaran.verbs.verb import Verb, name_of
 
+Port = Annotated[int, Meta(ge=0, le=65_535)]
 R = TypeVar("R")
 Performer = TypeVar("Performer", bound=Callable[..., Awaitable[Any]])
 PERFORMERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # by the name of the verb
@@ -92,6 +96,10 @@ class Host(SessionEvents, ABC):
                     self.home.unlock()
                     raise
             return self.open_session
+
+    async def engine(self) -> Engine:
+        """Return the running engine; start it first."""
+        return await (await self.session()).start_engine()
 
     async def close(self) -> None:
         """Stop the engine, and unlock the home. A later verb opens it again."""

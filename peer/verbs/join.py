@@ -22,7 +22,7 @@ from peer.background.peer import start_with_own_port, stop_peer
 from peer.home.account import signed_in, stored_sign_in, tracker_client
 from peer.home.other_homes import forget_group, note_group
 from peer.verbs.first_steps import TRACKER_SECONDS_MAX, keep_running, note_unused_name
-from peer.verbs.host import Host, performs
+from peer.verbs.host import Host, Port, performs
 from peer.verbs.link_use import has_ca_of, use_link
 from trimaran.client import Client
 from trimaran.errors import ConflictError, TrimaranError, usage_error
@@ -38,7 +38,12 @@ POLL_SECONDS: Final = 0.2
 
 @performs(Client.join)
 async def join(
-    host: Host, link: str, name: str | None, takes_group_name: bool, tracker_port: int | None, on_note: OnNote
+    host: Host,
+    link: str,
+    name: str | None,
+    takes_group_name: bool,
+    tracker_port: Port | None,
+    on_note: OnNote,
 ) -> JoinReport:
     try:
         parsed = parse_link(link)
@@ -53,9 +58,8 @@ async def join(
             )
         if (first_folder := first_home(first.home_folder)) != first.home_folder:
             first = options_of_home(first_folder)
-    with suppress(
-        TrimaranError
-    ):  # its tracker says which groups the user has. The link may mend what it lacks
+    # Its tracker says which groups the user has. The link may mend what it lacks.
+    with suppress(TrimaranError):
         await asyncio.to_thread(restart_peer, first)
     options = await _home_for(first, parsed)
     home = options.home_folder

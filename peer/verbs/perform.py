@@ -16,7 +16,8 @@ from trimaran.errors import usage_error
 from trimaran.verbs.verb import VERBS
 
 SendEvent = Callable[[str, Any], None]  # gets the name of a callback, and its argument
-_types_of = functools.cache(get_type_hints)
+# `include_extras` keeps the limits that `Annotated` gives a number.
+_types_of = functools.cache(functools.partial(get_type_hints, include_extras=True))
 
 
 async def perform(host: Host, name: str, data: dict[str, Any], send_event: SendEvent) -> Any:

@@ -6,14 +6,28 @@ import asyncio
 import os
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
+
+from msgspec.structs import asdict
 
 from peer.home.state_db import StateDatabase
 from peer.process.serving import ServingHost
 from peer.session.local import LocalSession
-from peer.settings import PeerSettings
+from peer.settings import FollowOptions, PeerSettings
+from peer.verbs import files
 from testkit.trackers.in_memory import PASSWORD, Trackers
 from trimaran.protocol import Lifetime
-from trimaran.reports import GetReport, Progress, ShareReport
+from trimaran.reports import (
+    FolderFile,
+    FollowReport,
+    GetChoices,
+    GetReport,
+    GuestLinkReport,
+    OnProgress,
+    Progress,
+    PsRow,
+    ShareReport,
+)
 from trimaran.settings import HomeOptions
 
 
@@ -26,11 +40,71 @@ def options_of(settings: PeerSettings) -> HomeOptions:
     return HomeOptions(home=str(settings.home), trackers=trackers, ca=ca, insecure=settings.insecure)
 
 
-async def open_session(settings: PeerSettings) -> LocalSession:
+class Session(LocalSession):
+    """A session with the verbs that tests call most, as methods that take the group and the name."""
+
+    async def share(self, path: Path, group: str, name: str | None, **options: Any) -> ShareReport:
+        """Unlike the verb, this creates no group."""
+        return await (await self.start_engine()).publisher.share(path, group, name, **options)
+
+    async def get(
+        self, group: str, name: str, to: Path, *, on_progress: OnProgress, **choices: Any
+    ) -> GetReport:
+        return await files.get(host_of(self), group, name, to, GetChoices(**choices), on_progress)
+
+    async def unshare(self, group: str, name: str) -> int | None:
+        return (await files.unshare(host_of(self), f"{group}/{name}")).revision
+
+    async def forget_group(self, group: str) -> int:
+        return await files.forget(host_of(self), group)
+
+    async def list_folder(self, group: str, name: str) -> list[FolderFile]:
+        return await files.list_folder(host_of(self), f"{group}/{name}")
+
+    async def pause(self, group: str, name: str) -> None:
+        await (await self.start_engine()).downloads.pause(group, name)
+
+    async def resume(self, group: str, name: str) -> None:
+        await (await self.start_engine()).downloads.resume(group, name)
+
+    async def cancel(self, group: str, name: str) -> None:
+        await (await self.start_engine()).downloads.cancel(group, name)
+
+    async def verify(self, group: str, name: str) -> PsRow:
+        return await (await self.start_engine()).downloads.verify(group, name)
+
+    async def follow(self, group: str, folder: Path, options: FollowOptions) -> FollowReport:
+        return await files.follow(host_of(self), group, folder, **asdict(options))
+
+    async def unfollow(self, group: str) -> None:
+        await files.unfollow(host_of(self), group)
+
+    async def make_guest_link(
+        self,
+        group: str,
+        name: str,
+        valid_seconds: int,
+        *,
+        torrent: Path | None = None,
+        metalink: Path | None = None,
+        seed: bool = False,
+        on_progress: OnProgress = ignore,
+    ) -> GuestLinkReport:
+        return await files.create_link(
+            host_of(self), f"{group}/{name}", valid_seconds, torrent, metalink, seed, on_progress
+        )
+
+    async def end_guest_link(self, link: str) -> GuestLinkReport:
+        return await files.end_link(host_of(self), link)
+
+
+async def open_session(settings: PeerSettings) -> Session:
     """Lock a home in this process. While its engine runs, the session answers clients. The caller closes it."""
     host = ServingHost(options_of(settings))
-    host.settings = settings
-    return await host.session()
+    host.settings, host.make_session = settings, Session
+    session = await host.session()
+    assert isinstance(session, Session)
+    return session
 
 
 def host_of(session: LocalSession) -> ServingHost:
@@ -62,7 +136,7 @@ class Peers:
         self.trackers = trackers
         self.folder = folder
         self._owner = ""
-        self._open: list[LocalSession] = []
+        self._open: list[Session] = []
 
     def settings(self, user: str, **changes: object) -> PeerSettings:
         return PeerSettings(
@@ -87,13 +161,13 @@ class Peers:
     def owner(self) -> str:
         return self._owner
 
-    async def open(self, user: str, **changes: object) -> LocalSession:
+    async def open(self, user: str, **changes: object) -> Session:
         """A signed-in session of the user's home."""
         if not (self.folder / user / "session.json").exists():
             await self.account(user)
         return await self.add(user, **changes)
 
-    async def add(self, user: str, **changes: object) -> LocalSession:
+    async def add(self, user: str, **changes: object) -> Session:
         """The same for a user that has an account already, of whatever groups."""
         known = (self.folder / user / "session.json").exists()
         session = await open_session(self.settings(user, **changes))
@@ -102,7 +176,7 @@ class Peers:
             await session.login(user, PASSWORD)
         return session
 
-    async def close(self, session: LocalSession) -> None:
+    async def close(self, session: Session) -> None:
         self._open.remove(session)
         await session.close()
 
@@ -111,14 +185,14 @@ class Peers:
             await session.close()
 
 
-async def share(session: LocalSession, path: Path, name: str | None = None, **options: object) -> ShareReport:
+async def share(session: Session, path: Path, name: str | None = None, **options: object) -> ShareReport:
     return await session.share(
         path, "boats", name, replace=bool(options.get("replace")), algorithm=None, on_progress=ignore
     )
 
 
 async def get(
-    session: LocalSession,
+    session: Session,
     name: str,
     folder: Path,
     *,

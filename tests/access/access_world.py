@@ -23,12 +23,11 @@ from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
 from peer.home.identity import load_sign_in
-from peer.session.local import LocalSession
 from peer.settings import GuestAddress, PeerSettings
 from state_machine.levels import LEVEL
 from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
-from testkit.peers.sessions import open_session, serve, share
+from testkit.peers.sessions import Session, open_session, serve, share
 from testkit.ports import free_ports
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
@@ -66,7 +65,7 @@ class ServingPeer:
 
     async def start(self, *, signs_in: bool = False) -> None:
         session = await open_session(self.settings)
-        assert isinstance(session, LocalSession)
+        assert isinstance(session, Session)
         self.session = session
         self._running.push_async_callback(session.close)
         if signs_in:

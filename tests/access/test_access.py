@@ -21,7 +21,6 @@ from access_world import FILE, GROUP, WAIT_SECONDS, World, is_accepted
 from fastbencode import bdecode
 
 from peer.home.identity import load_sign_in
-from peer.settings import LimitsChange
 from testkit.peers.piece_requester import PieceRequester
 from testkit.peers.sessions import share
 from testkit.waiting import until
@@ -108,7 +107,7 @@ def test_the_documents_print_the_table() -> None:
 async def test_a_refused_peer_cuts_its_running_transfers(world: World) -> None:
     ben = world.ben.session
     link = await ben.make_guest_link(GROUP, FILE, 3600)
-    await ben.limits(LimitsChange(up_bytes_per_second=1024))
+    await ben.limits(up_bytes_per_second=1024)
     member = PieceRequester(
         ben.listen_address, world.file.manifest_id, 1, lambda: world.cho.token, world.cho.tls()
     )

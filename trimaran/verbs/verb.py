@@ -38,9 +38,8 @@ class Asks(Enum):
     """The cluster that gets a call, when the home has several."""
 
     GROUP = auto()  # that of the group which the call names; else the first
-    UNAMBIGUOUS_GROUP = (
-        auto()
-    )  # the same, but refused if two have a group of that name: the verb gives access
+    # The same, but refused if two have a group of that name: the verb gives access.
+    UNAMBIGUOUS_GROUP = auto()
     EACH_CLUSTER = auto()  # their lists are joined
     ANY_CLUSTER = auto()  # the one that finds what the call names
 

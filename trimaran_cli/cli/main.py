@@ -79,10 +79,9 @@ def _run(arguments: list[str]) -> int:
     treat_signals_as_ctrl_c()
     if common is not None and words[0] == "cluster":
         restart_peer(common)  # it runs the home's tracker
-    result = function(
-        *bound.args, **bound.kwargs, **dict.fromkeys(unparsed, app)
-    )  # `completion` takes the parser
-    if inspect.isawaitable(result):
+    # `completion` takes the parser.
+    result = function(*bound.args, **bound.kwargs, **dict.fromkeys(unparsed, app))
+    if inspect.iscoroutine(result):
         from .async_commands import run_async  # noqa: PLC0415
 
         result = run_async(result, common.home_folder if common is not None else home_of(words))

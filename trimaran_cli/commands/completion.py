@@ -13,6 +13,11 @@ Shell = Annotated[
     Literal["bash", "zsh", "fish"] | None, Parameter(help="The shell; else the one that runs this command.")
 ]
 Program = Annotated[App, Parameter(parse=False)]
+# Without them, bash offers no files where cyclopts has nothing, and `source` does nothing in zsh.
+_LAST_LINES = {
+    "bash": "\ncomplete -o default -F _trimaran trimaran\n",
+    "zsh": "\ncompdef _cyclopts_trimaran trimaran",
+}
 
 
 def completion(shell: Shell = None, /, *, program: Program) -> None:
@@ -21,16 +26,16 @@ def completion(shell: Shell = None, /, *, program: Program) -> None:
     To try it in bash: `source <(trimaran completion bash)`. To keep it for your shell: `trimaran --install-completion`
     """
     chosen = shell or _present_shell()
-    print(program.generate_completion(shell=chosen))
-    if chosen == "zsh":
-        print(
-            "compdef _cyclopts_trimaran trimaran"
-        )  # cyclopts's script does not work with `source` by itself
+    print(program.generate_completion(shell=chosen), _LAST_LINES.get(chosen, ""))
 
 
 def install_completion(*, shell: Shell = None, program: Program) -> None:
     """Let each new shell complete commands and options."""
-    path = program.install_completion(shell=shell or _present_shell())
+    path = program.install_completion(shell=(chosen := shell or _present_shell()))
+    if chosen == "bash":
+        path.write_text(path.read_text() + _LAST_LINES[chosen])
+    if chosen == "zsh":
+        print("Your .zshrc must also have this line, after the new one: autoload -U compinit && compinit")
     print(f"New shells complete commands and options. The script is {path}")
 
 

@@ -76,7 +76,8 @@ def share(
 ) -> int:
     """Share files or folders with a group.
 
-    Each path becomes a share of its own. If some fail, the exit code is that of the first.
+    Each path becomes a share of its own. If a path does not exist, nothing is shared. If some are refused,
+    the others are shared, and the exit code is that of the first refusal.
 
     If `trimaran peer run` runs in this home, it serves the file, and this command ends at once. Otherwise this command
     serves the file until Ctrl-C. If the group already has the same content under this name, this peer becomes one more

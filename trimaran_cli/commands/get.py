@@ -242,12 +242,8 @@ def _get_torrent(
 
 def _print_report(out: Output, report: GetReport) -> None:
     document = msgspec.to_builtins(report)
-    if report.sha256 is None:
-        del document["sha256"]
-    if not report.is_own_copy:
-        del document["is_own_copy"]
-    if report.kept_path is None:
-        del document["kept_path"]
+    for unset in (field for field in ("sha256", "is_own_copy", "kept_path") if not getattr(report, field)):
+        del document[unset]
     lines = [
         f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
     ]

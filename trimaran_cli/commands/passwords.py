@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import getpass
 import os
-import signal
 import sys
 
 from cluster.api.types import PASSWORD_CHARS_MIN
 from trimaran.errors import usage_error
-from trimaran_cli.signals import signal_handlers
+from trimaran_cli.signals import while_typing
 
 
 def is_password_given(from_stdin: bool) -> bool:
@@ -62,11 +61,5 @@ def _read_password(from_stdin: bool, variable: str, prompt: str, *, repeat: bool
 
 
 def type_password(prompt: str) -> str:
-    """Ask for a password on the terminal.
-
-    Meanwhile signals raise `KeyboardInterrupt`, because `getpass` blocks the event loop, which handles them in an operator's command.
-    """
-    with signal_handlers(
-        dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), signal.default_int_handler)
-    ):
+    with while_typing():
         return getpass.getpass(prompt)

@@ -125,11 +125,8 @@ def limits(*, up: UploadLimit = "", down: DownloadLimit = "", common: CommonOpti
             up_bytes_per_second=parse_rate(up) if up else None,
             down_bytes_per_second=parse_rate(down) if down else None,
         )
-    Output.of(common).answer(
-        current,
-        f"up {_format_limit(current.up_bytes_per_second)}, down {_format_limit(current.down_bytes_per_second)}",
+    up, down = (
+        format_rate(rate) if rate else "unlimited"
+        for rate in (current.up_bytes_per_second, current.down_bytes_per_second)
     )
-
-
-def _format_limit(bytes_per_second: int) -> str:
-    return format_rate(bytes_per_second) if bytes_per_second else "unlimited"
+    Output.of(common).answer(current, f"up {up}, down {down}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 from collections.abc import Callable
 from typing import TypeVar
@@ -10,7 +9,7 @@ from typing import TypeVar
 from trimaran.errors import TrimaranError, UsageError, usage_error
 from trimaran.formatting import printable
 from trimaran_cli.common_options import login_name
-from trimaran_cli.signals import signal_handlers
+from trimaran_cli.signals import while_typing
 
 R = TypeVar("R")
 
@@ -34,13 +33,8 @@ def ask_name(question: str, default: str) -> str:
 
 
 def ask_text(prompt: str) -> str:
-    """Ask for a line of text on the terminal, or read it from stdin.
-
-    Meanwhile signals raise `KeyboardInterrupt`, because `input` blocks the event loop, which handles them in an operator's command.
-    """
-    with signal_handlers(
-        dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), signal.default_int_handler)
-    ):
+    """Ask for a line of text on the terminal, or read it from stdin."""
+    with while_typing():
         if sys.stdin.isatty():
             sys.stderr.write(prompt)
             sys.stderr.flush()

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from cluster.api.network.ports import free_base_port
+from cluster.api.network.ports import free_port
 from trimaran.client import Client
 from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.processes import BackgroundCommand
@@ -34,9 +34,8 @@ class Network:
         self._cluster: BackgroundCommand | None = None
 
     async def start_trackers(self) -> None:
-        base_port = free_base_port(
-            17000 + os.getpid() % 1000 * 10
-        )  # two demos at a time find different ports
+        # Two demos at a time begin at different ports. Three nodes need three ports, and three more for Raft.
+        base_port = free_port(17000 + os.getpid() % 1000 * 10, also_above=(1, 2, 100, 101, 102))
         self._cluster = self._command(
             *("tracker", "local", "--nodes", "3", "--base-port", str(base_port)),
             *("--data-dir", str(self.folder / "trackers")),

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 
 from rich.console import Console
 
@@ -33,9 +32,7 @@ class BackgroundProcesses:
     def __enter__(self) -> BackgroundProcesses:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._peer is not None and self._peer.is_alive:
             with suppress(OSError):  # the terminal may be gone
                 self._console.print(

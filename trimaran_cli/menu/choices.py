@@ -27,7 +27,7 @@ class Section:
 def _get(ask: Questions) -> list[str]:
     group = ask.my_group()
     names = [f"{group}/{name}" for name in ask.files_of(group)]
-    return ["get", *names, "-o", ask.folder("Download into which folder", ".")]
+    return ["get", *names, "-o", ask.text("Download into which folder", ".")]
 
 
 def _share(ask: Questions) -> list[str]:
@@ -49,18 +49,12 @@ def _limits(ask: Questions) -> list[str]:
     return ["peer", "limits", *(["--up", up] if up else []), *(["--down", down] if down else [])]
 
 
-def _member_command(subcommand: str) -> Callable[[Questions], list[str]]:
+def _user_command(
+    subcommand: str, user_of: Callable[[Questions, str], str] = Questions.member_of
+) -> Callable[[Questions], list[str]]:
     def arguments(ask: Questions) -> list[str]:
         group = ask.my_group()
-        return ["group", subcommand, group, ask.member_of(group)]
-
-    return arguments
-
-
-def _request_command(subcommand: str) -> Callable[[Questions], list[str]]:
-    def arguments(ask: Questions) -> list[str]:
-        group = ask.my_group()
-        return ["group", subcommand, group, ask.request_of(group)]
+        return ["group", subcommand, group, user_of(ask, group)]
 
     return arguments
 
@@ -113,12 +107,12 @@ SIGNED_IN: tuple[Section, ...] = (
         "Managing a group",
         (
             Choice("List requests to join", lambda ask: ["group", "requests", ask.my_group()]),
-            Choice("Accept a request", _request_command("accept")),
-            Choice("Reject a request", _request_command("reject")),
-            Choice("Remove a member", _member_command("kick")),
-            Choice("Make a member an admin", _member_command("promote")),
-            Choice("Make an admin a plain member", _member_command("demote")),
-            Choice("Make a member the owner", _member_command("transfer")),
+            Choice("Accept a request", _user_command("accept", Questions.request_of)),
+            Choice("Reject a request", _user_command("reject", Questions.request_of)),
+            Choice("Remove a member", _user_command("kick")),
+            Choice("Make a member an admin", _user_command("promote")),
+            Choice("Make an admin a plain member", _user_command("demote")),
+            Choice("Make a member the owner", _user_command("transfer")),
             Choice("Read the group's log", lambda ask: ["group", "log", ask.my_group()]),
             Choice("Delete a group", lambda ask: ["group", "delete", ask.my_group()]),
         ),

@@ -74,9 +74,6 @@ class Questions:
                 Text(f"There is no {printable(str(path))}. (An empty answer goes back.)", "yellow")
             )
 
-    def folder(self, question: str, default: str) -> str:
-        return str(Path(self.text(question, default)).expanduser())
-
     def my_group(self) -> str:
         none = "You are not in a group yet. Create one, or ask to join one."
         return self._pick("Which group", self._my_groups(), none)

@@ -14,14 +14,13 @@ import pytest
 from cluster.api.durable_files import sync_folder
 from peer.home.state_db import StateDatabase
 from peer.manifest import Manifest
-from peer.session.local import LocalSession
 from peer.storage.atomic import rename_new
 from peer.storage.completion import move_to_target
 from peer.storage.content import Content, SourceChangedError
 from peer.storage.part_files import remove_part
 from peer.storage.part_store import PartStore
 from testkit.peers.manifests import new_store, random_folder
-from testkit.peers.sessions import Peers, get, names, share, silently_other_bytes
+from testkit.peers.sessions import Peers, Session, get, names, share, silently_other_bytes
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import State
@@ -268,7 +267,7 @@ def contents(folder: Path) -> dict[str, bytes]:
     return {each.name: each.read_bytes() for each in folder.iterdir()}
 
 
-async def two_versions(peers: Peers, there: Path) -> tuple[LocalSession, list[dict[str, bytes]]]:
+async def two_versions(peers: Peers, there: Path) -> tuple[Session, list[dict[str, bytes]]]:
     """Return ben's session and the contents of two versions. Ben has the first one, and ada shares the second one."""
     source = peers.folder / "source/boat"
     source.mkdir(parents=True)

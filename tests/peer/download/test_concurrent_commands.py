@@ -10,11 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from peer.session.local import LocalSession
 from peer.storage import part_store as store_module
 from peer.storage.part_files import PartFile
 from peer.storage.part_store import PartStore
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.sessions import Peers, Session, get, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
@@ -64,9 +63,7 @@ def source(tmp_path: Path) -> Path:
     return source
 
 
-async def begun(
-    peers: Peers, source: Path, *, down: int = 2 << 20
-) -> tuple[LocalSession, asyncio.Task[object]]:
+async def begun(peers: Peers, source: Path, *, down: int = 2 << 20) -> tuple[Session, asyncio.Task[object]]:
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
     return ben, asyncio.create_task(get(ben, source.name, source.parent / "there", down=down))
@@ -119,7 +116,7 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def rotten(ben: LocalSession, getting: asyncio.Task[object], folder: Path) -> None:
+async def rotten(ben: Session, getting: asyncio.Task[object], folder: Path) -> None:
     """Pause a download halfway, and damage its pieces."""
     async with asyncio.timeout(20):
         while not (rows := await ben.ps()) or rows[0].done_bytes < SIZE // 2:

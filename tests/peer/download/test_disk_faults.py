@@ -15,12 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from peer.session.local import LocalSession
 from peer.storage.atomic import rename_new
 from peer.storage.part_files import PartFile
 from peer.storage.part_store import PartStore
 from testkit.peers.manifests import new_store, random_folder
-from testkit.peers.sessions import Peers, get, ignore, names, share
+from testkit.peers.sessions import Peers, Session, get, ignore, names, share
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
@@ -62,7 +61,7 @@ async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def half_done(peers: Peers, source: Path, folder: Path) -> LocalSession:
+async def half_done(peers: Peers, source: Path, folder: Path) -> Session:
     """Return ben's session, with a paused download of a file that ada shares."""
     source.write_bytes(os.urandom(2 << 20))
     ada, ben = await peers.open("ada"), await peers.open("ben")

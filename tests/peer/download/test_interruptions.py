@@ -19,9 +19,8 @@ import pytest
 from cluster.api.types import SwarmPeer
 from peer.home.home import Home
 from peer.home.state_db import StateDatabase
-from peer.session.local import LocalSession
 from peer.storage.part_store import PartStore
-from testkit.peers.sessions import Peers, full, get, share
+from testkit.peers.sessions import Peers, Session, full, get, share
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import State
@@ -142,7 +141,7 @@ async def test_verify_finds_damaged_pieces_and_they_are_fetched_again(peers: Pee
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def paused_halfway(peers: Peers, source: Path, folder: Path) -> LocalSession:
+async def paused_halfway(peers: Peers, source: Path, folder: Path) -> Session:
     """Return ben's session, with a paused download of a file that ada shares."""
     source.write_bytes(os.urandom(1 << 20))
     ada, ben = await peers.open("ada"), await peers.open("ben")

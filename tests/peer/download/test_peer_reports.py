@@ -12,7 +12,6 @@ import pytest
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
-from peer.settings import LimitsChange
 from peer.strategy.events import Fault
 from testkit.peers.sessions import Peers, get, share, silently_other_bytes
 from testkit.waiting import until
@@ -102,7 +101,7 @@ async def test_a_report_of_an_unreachable_peer_is_given_up_soon(
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(16 << 20))
     ada, ben = await peers.open("ada"), await peers.open("ben")
-    await ada.limits(LimitsChange(up_bytes_per_second=1 << 20))
+    await ada.limits(up_bytes_per_second=1 << 20)
     await share(ada, source)
     getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "bens"))
     await until(lambda: ben.engine is not None and list(ben.engine.downloads.drivers()))

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from peer.session.local import LocalSession
 from peer.swarm.connection_errors import WRONG_CLOCK, connection_failure
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.sessions import Peers, Session, get, share
 from testkit.ports import free_ports
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress
@@ -20,7 +19,7 @@ class Stopped(Exception):
     """The test has heard the reason."""
 
 
-async def reason_of_waiting(session: LocalSession, folder: Path) -> str:
+async def reason_of_waiting(session: Session, folder: Path) -> str:
     """Start a `get`; returns the first reason why it waits."""
     reasons: list[str] = []
 
@@ -34,11 +33,11 @@ async def reason_of_waiting(session: LocalSession, folder: Path) -> str:
     return reasons[0]
 
 
-async def stop_peer(peers: Peers, ada: LocalSession) -> None:
+async def stop_peer(peers: Peers, ada: Session) -> None:
     await peers.close(ada)
 
 
-async def quarantine(peers: Peers, ada: LocalSession) -> None:
+async def quarantine(peers: Peers, ada: Session) -> None:
     state = peers.trackers[0].machine.state
     assert ada.engine is not None
     from state_machine.state.rows import Quarantine
@@ -46,7 +45,7 @@ async def quarantine(peers: Peers, ada: LocalSession) -> None:
     state.put_quarantine("boats", ada.engine.peer_id, Quarantine(0, 0))
 
 
-async def refuse_tokens(peers: Peers, ada: LocalSession) -> None:
+async def refuse_tokens(peers: Peers, ada: Session) -> None:
     assert ada.engine is not None
     ada.engine.authorizer._wall_ms = lambda: 0  # a clock that was never set
 

@@ -14,9 +14,8 @@ import pytest
 
 from peer.download import activity, runner
 from peer.follow import follower, old_versions
-from peer.session.local import LocalSession
 from peer.settings import FollowOptions
-from testkit.peers.sessions import Peers, get, ignore, names, share
+from testkit.peers.sessions import Peers, Session, get, ignore, names, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import FollowReport, Progress, State
@@ -28,7 +27,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follower, "LOOK_SECONDS", 0.5)
 
 
-async def follows(peers: Peers, folder: Path, **options: object) -> LocalSession:
+async def follows(peers: Peers, folder: Path, **options: object) -> Session:
     """Open ben's peer, which follows the group."""
     ben = await peers.open("ben")
     await ben.follow("boats", folder, FollowOptions(**options))  # type: ignore[arg-type]
@@ -37,7 +36,7 @@ async def follows(peers: Peers, folder: Path, **options: object) -> LocalSession
     return ben
 
 
-async def reported(session: LocalSession, is_right: Callable[[FollowReport], bool]) -> None:
+async def reported(session: Session, is_right: Callable[[FollowReport], bool]) -> None:
     """Wait for a report."""
 
     async def is_reported() -> bool:

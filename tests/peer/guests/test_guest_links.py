@@ -11,9 +11,8 @@ from urllib.parse import unquote
 import aiohttp
 import pytest
 
-from peer.session.local import LocalSession
 from peer.settings import GuestAddress
-from testkit.peers.sessions import Peers, share, silently_other_bytes
+from testkit.peers.sessions import Peers, Session, share, silently_other_bytes
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
 from trimaran.reports import GuestLinkReport
@@ -30,20 +29,20 @@ async def http() -> AsyncIterator[aiohttp.ClientSession]:
 
 
 @pytest.fixture
-async def ana(peers: Peers) -> LocalSession:
+async def ana(peers: Peers) -> Session:
     """The owner of a group that allows guest links."""
     ana = await peers.open("ana", guests=HERE)
     await allow(ana, True)
     return ana
 
 
-async def allow(session: LocalSession, allowed: bool) -> None:
+async def allow(session: Session, allowed: bool) -> None:
     account = await session.account()
     await account.trackers.allow_guest_links("boats", allowed)
 
 
 async def shared(
-    session: LocalSession, folder: Path, size_bytes: int = 700_001, name: str = NAME
+    session: Session, folder: Path, size_bytes: int = 700_001, name: str = NAME
 ) -> tuple[bytes, GuestLinkReport]:
     """A new file, and a link to it."""
     content = os.urandom(size_bytes)
@@ -58,7 +57,7 @@ async def status(http: aiohttp.ClientSession, url: str) -> int:
 
 
 async def test_a_program_gets_the_file_and_any_range_of_it(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     content, link = await shared(ana, tmp_path)
     async with http.get(link.url) as answer:
@@ -87,7 +86,7 @@ async def test_a_program_gets_the_file_and_any_range_of_it(
 
 
 async def test_a_person_sees_a_page_that_runs_nothing(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     content, link = await shared(ana, tmp_path)
     async with http.get(link.url, headers=BROWSER) as answer:
@@ -104,7 +103,7 @@ async def test_a_person_sees_a_page_that_runs_nothing(
 
 
 async def test_a_folder_has_pages_and_files(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     folder = tmp_path / "boat"
     (folder / "in ü").mkdir(parents=True)
@@ -127,7 +126,7 @@ async def test_a_folder_has_pages_and_files(
 
 
 async def test_an_ended_link_cuts_its_transfers_and_counts_no_more(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     _, link = await shared(ana, tmp_path, 30_000_000)
     _, other = await shared(ana, tmp_path, 1000, "other")
@@ -146,7 +145,7 @@ async def test_an_ended_link_cuts_its_transfers_and_counts_no_more(
 
 
 async def test_a_link_needs_the_owners_permission_and_ends_with_its_time(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     await shared(ana, tmp_path, 1000)
     await allow(ana, False)
@@ -169,7 +168,7 @@ async def until_gone(http: aiohttp.ClientSession, link: GuestLinkReport) -> None
 
 
 async def test_links_have_the_same_url_after_a_restart(
-    peers: Peers, ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     content, link = await shared(ana, tmp_path)
     await peers.close(ana)
@@ -191,7 +190,7 @@ async def test_links_have_the_same_url_after_a_restart(
 
 
 async def test_a_guest_gets_no_damaged_bytes(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     _, link = await shared(ana, tmp_path)
     silently_other_bytes(tmp_path / NAME)
@@ -202,7 +201,7 @@ async def test_a_guest_gets_no_damaged_bytes(
 
 
 async def test_conditions_are_obeyed_and_no_answer_names_a_version(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     _, link = await shared(ana, tmp_path, 1000)
     async with http.head(link.url) as answer:
@@ -221,7 +220,7 @@ async def test_conditions_are_obeyed_and_no_answer_names_a_version(
             assert (answer.status, answer.headers["Server"]) == (expected, "Trimaran"), headers
 
 
-async def test_a_new_version_keeps_the_grant(ana: LocalSession, tmp_path: Path) -> None:
+async def test_a_new_version_keeps_the_grant(ana: Session, tmp_path: Path) -> None:
     await shared(ana, tmp_path, 1000)
     trackers = (await ana.account()).trackers
     before = (await trackers.show_file("boats", NAME)).guest_grant

@@ -9,7 +9,6 @@ import os
 import re
 from pathlib import Path
 
-from peer.settings import LimitsChange
 from testkit.browser import Browser, take_picture
 from testkit.peers.sessions import Peers, host_of, share
 from testkit.trackers.in_memory import stop_node
@@ -38,7 +37,7 @@ async def test_a_file_arrives_by_a_click(
     made(photos, "harbour.jpg", 3_100_000)
     await share(ana, photos)
     await share(ana, film)
-    await ben.limits(LimitsChange(down_bytes_per_second=4_000_000))
+    await ben.limits(down_bytes_per_second=4_000_000)
 
     page = await browser.open(await host_of(ben).open_page())
     await page.get_by_role("button", name="Get regatta.mkv").click()
@@ -48,7 +47,7 @@ async def test_a_file_arrives_by_a_click(
     await take_picture(page, "page")
     await page.get_by_role("button", name="Pause regatta.mkv").click()
     await page.get_by_text("Paused at").wait_for()
-    await ben.limits(LimitsChange(down_bytes_per_second=0))
+    await ben.limits(down_bytes_per_second=0)
     await page.get_by_role("button", name="Continue regatta.mkv").click()
     row = page.get_by_role("listitem").filter(has_text="regatta.mkv")
     await row.get_by_text("On this computer").wait_for()
@@ -154,11 +153,11 @@ async def test_limits_are_set_on_the_page(peers: Peers, browser: Browser) -> Non
     await page.get_by_label("Send at most").fill("2.5")
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
-    assert (await ana.limits(None)).up_bytes_per_second == 5 << 19
+    assert (await ana.limits()).up_bytes_per_second == 5 << 19
     await page.get_by_label("Receive at most").press_sequentially("25.125", delay=30)
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
-    assert await ana.limits(None) == Limits(up_bytes_per_second=5 << 19, down_bytes_per_second=201 << 17)
+    assert await ana.limits() == Limits(up_bytes_per_second=5 << 19, down_bytes_per_second=201 << 17)
 
 
 async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser, tmp_path: Path) -> None:

@@ -16,8 +16,7 @@ import pytest
 
 from peer.page.access import is_of_this_user
 from peer.page.welcome import welcome
-from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers, host_of, share
+from testkit.peers.sessions import Peers, Session, host_of, share
 from testkit.waiting import until
 from trimaran.verbs.verb import VERBS
 
@@ -50,11 +49,11 @@ async def http() -> AsyncIterator[aiohttp.ClientSession]:
 
 
 @pytest.fixture
-async def ana(peers: Peers) -> LocalSession:
+async def ana(peers: Peers) -> Session:
     return await peers.open("ana")
 
 
-async def test_a_code_lets_one_browser_in_once(ana: LocalSession, http: aiohttp.ClientSession) -> None:
+async def test_a_code_lets_one_browser_in_once(ana: Session, http: aiohttp.ClientSession) -> None:
     first = Client(http, await host_of(ana).open_page())
     assert (await first.ask("POST", "/api/do/downloads.pause", json={}))[0] == 401
     assert await first.enter() == 200
@@ -85,7 +84,7 @@ async def status_for(user_id: int, host: str, page: Client, request: str) -> int
 @pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
 @pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1"])
 async def test_every_request_of_another_user_of_the_machine_is_refused(
-    ana: LocalSession, http: aiohttp.ClientSession, host: str
+    ana: Session, http: aiohttp.ClientSession, host: str
 ) -> None:
     if ":" in host and not socket.has_dualstack_ipv6():
         pytest.skip("optional: needs IPv6")
@@ -132,7 +131,7 @@ def test_a_connection_whose_user_is_not_known_is_refused() -> None:
     ],
 )
 async def test_other_sites_are_refused(
-    ana: LocalSession, http: aiohttp.ClientSession, headers: dict[str, str], status: int
+    ana: Session, http: aiohttp.ClientSession, headers: dict[str, str], status: int
 ) -> None:
     page = Client(http, await host_of(ana).open_page())
     await page.enter()
@@ -140,7 +139,7 @@ async def test_other_sites_are_refused(
 
 
 async def test_the_page_cannot_sign_in_or_read_the_disk(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     page = Client(http, await host_of(ana).open_page())
     await page.enter()
@@ -164,7 +163,7 @@ def test_the_page_gets_no_new_right_unnoticed() -> None:
 
 
 async def test_the_page_obeys_the_rules_of_the_commands(
-    ana: LocalSession, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     page = Client(http, await host_of(ana).open_page())
     await page.enter()
@@ -177,7 +176,7 @@ async def test_the_page_obeys_the_rules_of_the_commands(
     assert answer["result"]["is_group_new"]
 
 
-async def test_wrong_arguments_are_refused(ana: LocalSession, http: aiohttp.ClientSession) -> None:
+async def test_wrong_arguments_are_refused(ana: Session, http: aiohttp.ClientSession) -> None:
     page = Client(http, await host_of(ana).open_page())
     await page.enter()
     for action, body in (
@@ -193,7 +192,7 @@ async def test_wrong_arguments_are_refused(ana: LocalSession, http: aiohttp.Clie
 
 
 async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
-    ana: LocalSession, peers: Peers, http: aiohttp.ClientSession, home_folder: Path, tmp_path: Path
+    ana: Session, peers: Peers, http: aiohttp.ClientSession, home_folder: Path, tmp_path: Path
 ) -> None:
     (own := tmp_path / "project").write_text("ana's")
     await share(ana, own)
@@ -210,7 +209,7 @@ async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
 
 
 async def test_a_copy_never_replaces_a_file(
-    ana: LocalSession, http: aiohttp.ClientSession, home_folder: Path
+    ana: Session, http: aiohttp.ClientSession, home_folder: Path
 ) -> None:
     page = Client(http, await host_of(ana).open_page())
     await page.enter()

@@ -10,9 +10,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from peer.session.local import LocalSession
 from peer.settings import PeerSettings
-from testkit.peers.sessions import get, open_session, share
+from testkit.peers.sessions import Session, get, open_session, share
 from testkit.ports import free_ports
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
@@ -31,14 +30,14 @@ async def trackers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
         await started.close()
 
 
-async def opened(trackers: Trackers, folder: Path, user: str, owner: str = "") -> LocalSession:
+async def opened(trackers: Trackers, folder: Path, user: str, owner: str = "") -> Session:
     """A signed-in member of `boats` whose announced address does not answer, as behind a router."""
     settings = PeerSettings(
         home=folder / user, trackers=tuple(trackers.urls), ca=trackers.ca, listen="127.0.0.1:0",
         advertise=(f"https://127.0.0.1:{free_ports(1)[0]}",),
     )  # fmt: skip
     session = await open_session(settings)
-    assert isinstance(session, LocalSession)
+    assert isinstance(session, Session)
     await session.register(user, PASSWORD)
     await session.login(user, PASSWORD)
     assert session.identity.sign_in is not None

@@ -15,10 +15,9 @@ import pytest
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import PEER_DAYS, PeerAuthority, utc_now
-from peer.session.local import LocalSession
 from peer.settings import PeerSettings
 from testkit.peers.piece_requester import PieceRequester
-from testkit.peers.sessions import get, open_session, share
+from testkit.peers.sessions import Session, get, open_session, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
@@ -28,9 +27,9 @@ class Cluster:
     def __init__(self, trackers: Trackers, folder: Path) -> None:
         self.trackers = trackers
         self.folder = folder
-        self.sessions: dict[str, LocalSession] = {}
+        self.sessions: dict[str, Session] = {}
 
-    async def peer(self, user: str, *, first: str = "n1", up: int = 0) -> LocalSession:
+    async def peer(self, user: str, *, first: str = "n1", up: int = 0) -> Session:
         """A signed-in member of `boats` that prefers one tracker."""
         order = sorted(self.trackers.nodes, key=lambda node: (node != first, node))
         settings = PeerSettings(
@@ -38,7 +37,7 @@ class Cluster:
             listen="127.0.0.1:0", up_bytes_per_second=up,
         )  # fmt: skip
         session = await open_session(settings)
-        assert isinstance(session, LocalSession)
+        assert isinstance(session, Session)
         self.sessions[user] = session
         await session.register(user, PASSWORD)
         await session.login(user, PASSWORD)

@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from cluster.client.errors import Unavailable
-from peer.session.local import LocalSession
 from peer.swarm.authorization import AccessRefusedError, Authorizer
-from testkit.peers.sessions import Peers, get, share, silently_other_bytes
+from testkit.peers.sessions import Peers, Session, get, share, silently_other_bytes
 from testkit.ports import free_ports
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
@@ -135,7 +134,7 @@ async def test_ps_shows_the_rate_of_uploads(peers: Peers, tmp_path: Path) -> Non
     )
 
 
-async def until_row(session: LocalSession, is_expected: Callable[[PsRow], bool]) -> PsRow:
+async def until_row(session: Session, is_expected: Callable[[PsRow], bool]) -> PsRow:
     """Wait until the only row of `ps` is as expected, and return it."""
 
     async def is_so() -> bool:

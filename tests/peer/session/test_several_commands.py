@@ -15,8 +15,7 @@ import pytest
 
 import trimaran
 from peer.process.serving import ServingHost
-from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers, get, open_session, options_of, serve, share
+from testkit.peers.sessions import Peers, Session, get, open_session, options_of, serve, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
 from trimaran.connection import peer_lifetime
@@ -30,14 +29,14 @@ SIZE = 8 << 20
 SLOW = 1 << 20
 
 
-async def under_way(session: LocalSession) -> None:
+async def under_way(session: Session) -> None:
     async with asyncio.timeout(10):
         while not any(row.done_bytes for row in await session.ps()):
             await asyncio.sleep(0.01)
 
 
 @pytest.fixture
-async def two(peers: Peers, tmp_path: Path) -> tuple[LocalSession, LocalSession]:
+async def two(peers: Peers, tmp_path: Path) -> tuple[Session, Session]:
     """ada, who shares hull.bin, and ben."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(SIZE))
@@ -47,7 +46,7 @@ async def two(peers: Peers, tmp_path: Path) -> tuple[LocalSession, LocalSession]
 
 
 async def test_a_waiting_get_reports_that_its_download_was_paused(
-    two: tuple[LocalSession, LocalSession], tmp_path: Path
+    two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
@@ -61,7 +60,7 @@ async def test_a_waiting_get_reports_that_its_download_was_paused(
 
 
 async def test_a_waiting_get_reports_that_its_download_was_cancelled(
-    two: tuple[LocalSession, LocalSession], tmp_path: Path
+    two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
@@ -77,7 +76,7 @@ async def test_a_waiting_get_reports_that_its_download_was_cancelled(
 
 @pytest.mark.parametrize("verb", ["cancel", "pause"])
 async def test_cancel_and_pause_are_answered_although_they_end_the_process_that_runs_the_peer(
-    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path, verb: str
+    peers: Peers, two: tuple[Session, Session], tmp_path: Path, verb: str
 ) -> None:
     """The `get` that runs the peer ends when its download is cancelled. It must finish the cancelling first."""
     _, ben = two
@@ -91,9 +90,7 @@ async def test_cancel_and_pause_are_answered_although_they_end_the_process_that_
     assert len(list((tmp_path / "there").iterdir())) == (verb == "pause")
 
 
-async def test_get_waits_while_its_download_is_verified(
-    two: tuple[LocalSession, LocalSession], tmp_path: Path
-) -> None:
+async def test_get_waits_while_its_download_is_verified(two: tuple[Session, Session], tmp_path: Path) -> None:
     _, ben = two
     waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
     await under_way(ben)
@@ -103,7 +100,7 @@ async def test_get_waits_while_its_download_is_verified(
 
 
 async def test_one_of_several_waiting_gets_may_be_interrupted(
-    two: tuple[LocalSession, LocalSession], tmp_path: Path
+    two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     first = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
@@ -121,7 +118,7 @@ async def test_one_of_several_waiting_gets_may_be_interrupted(
 
 
 async def test_several_gets_of_one_file_make_one_download(
-    two: tuple[LocalSession, LocalSession], tmp_path: Path
+    two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     ada, ben = two
     reports = await asyncio.gather(
@@ -134,7 +131,7 @@ async def test_several_gets_of_one_file_make_one_download(
 
 
 async def test_get_refuses_another_folder_than_the_one_its_download_has(
-    two: tuple[LocalSession, LocalSession], tmp_path: Path
+    two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
@@ -153,7 +150,7 @@ async def test_get_refuses_another_folder_than_the_one_its_download_has(
 
 
 async def test_a_complete_file_stays_complete_when_its_user_is_removed_from_the_group(
-    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+    peers: Peers, two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     await get(ben, "hull.bin", tmp_path / "there")
@@ -180,13 +177,13 @@ def in_thread(call: Callable[..., Any], *positional: Any, **named: Any) -> async
 
 
 async def test_verbs_have_the_same_results_through_the_socket(
-    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+    peers: Peers, two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     serving = await serve(ben)
     client = trimaran.connect(peers.folder / "ben")
     assert await in_thread(client.account.whoami) == await ben.whoami()
-    assert await in_thread(client.limits) == await ben.limits(None)
+    assert await in_thread(client.limits) == await ben.limits()
     progress: list[Progress] = []
     report = await in_thread(
         client.get, "boats/hull.bin", tmp_path / "there", checksum=True, on_progress=progress.append
@@ -203,7 +200,7 @@ async def test_verbs_have_the_same_results_through_the_socket(
 
 @pytest.mark.parametrize("way", ["callback", "close"])
 async def test_a_cancelled_get_has_paused_its_download_when_it_returns(
-    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path, way: str
+    peers: Peers, two: tuple[Session, Session], tmp_path: Path, way: str
 ) -> None:
     _, ben = two
     serving = await serve(ben, is_peer_run=True)
@@ -228,7 +225,7 @@ async def test_a_cancelled_get_has_paused_its_download_when_it_returns(
 
 
 async def test_stopping_peer_run_ends_waiting_calls_and_the_next_start_continues(
-    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+    peers: Peers, two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     serving = await serve(ben, is_peer_run=True)
@@ -247,7 +244,7 @@ async def test_stopping_peer_run_ends_waiting_calls_and_the_next_start_continues
 
 
 async def test_waiting_commands_continue_when_the_command_that_ran_the_peer_ends(
-    peers: Peers, two: tuple[LocalSession, LocalSession], tmp_path: Path
+    peers: Peers, two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     """One of them runs the peer then, and the others use it."""
     _, ben = two
@@ -285,6 +282,17 @@ async def test_only_share_and_files_take_none_for_the_only_group(peers: Peers) -
         await in_thread(client.groups.delete, None)
 
 
+async def test_numbers_out_of_range_are_refused(peers: Peers) -> None:
+    await (await peers.open("ada")).start_engine()
+    client = trimaran.connect(peers.folder / "ada")
+    for call in (
+        lambda: client.guest_links.create("boats/x", valid_seconds=10**15),
+        lambda: client.follow("boats", room_bytes=-1),
+    ):
+        with pytest.raises(UsageError, match="Expected `int`"):
+            await in_thread(call)
+
+
 async def test_trackers_that_a_client_names_are_asked_although_a_peer_runs(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -298,11 +306,11 @@ async def test_only_a_repeatable_verb_is_repeated(peers: Peers, monkeypatch: pyt
     ada, calls = await peers.open("ada"), []
     await ada.start_engine()
 
-    async def never_ends(*arguments: str) -> None:
+    async def never_ends(*arguments: object) -> None:
         calls.append(arguments)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(ada, "unshare", never_ends)
+    monkeypatch.setattr((await ada.start_engine()).publisher, "unshare", never_ends)
     monkeypatch.setattr(ada, "whoami", never_ends)
     with CommandClient(options_of(peers.settings("ada"))) as client:
         unsharing, whoami = (

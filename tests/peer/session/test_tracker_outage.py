@@ -11,9 +11,8 @@ from pathlib import Path
 
 from aiohttp import web
 
-from peer.session.local import LocalSession
 from peer.strategy.events import WaitReason
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.sessions import Peers, Session, get, share
 from testkit.trackers.in_memory import Trackers
 from testkit.waiting import until
 from trimaran.reports import Limits, Progress, PsRow, State
@@ -25,7 +24,7 @@ async def all_gone(trackers: Trackers) -> None:
         await node.runner.cleanup()
 
 
-def known(session: LocalSession, name: str, seeder: LocalSession) -> bool:
+def known(session: Session, name: str, seeder: Session) -> bool:
     """Return whether a peer has the file in its cache, with this seeder."""
     engine = session.engine
     assert engine is not None
@@ -131,9 +130,7 @@ async def reachable(trackers: Trackers) -> None:
 
 
 @asynccontextmanager
-async def download_without_trackers(
-    peers: Peers, folder: Path
-) -> AsyncIterator[tuple[LocalSession, LocalSession]]:
+async def download_without_trackers(peers: Peers, folder: Path) -> AsyncIterator[tuple[Session, Session]]:
     """Yield a seeder and a peer that downloads slowly from it, while no tracker can be reached.
 
     Afterwards the trackers return, and the download must come to its end by itself.
@@ -157,7 +154,7 @@ async def download_without_trackers(
         await asyncio.gather(getting, return_exceptions=True)
 
 
-async def row_when(session: LocalSession, holds: Callable[[PsRow], bool]) -> PsRow:
+async def row_when(session: Session, holds: Callable[[PsRow], bool]) -> PsRow:
     async with asyncio.timeout(30):
         while not (rows := await session.ps()) or not holds(rows[0]):
             await asyncio.sleep(0.02)

@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 
 from cluster.client.client import TrackerClient
-from peer.session.local import LocalSession
 from peer.strategy.events import WaitReason
 from peer.swarm import connections
-from testkit.peers.sessions import Peers, get, share, silently_other_bytes
+from testkit.peers.sessions import Peers, Session, get, share, silently_other_bytes
 from testkit.waiting import until
 from trimaran.reports import PsRow, State
 
@@ -28,12 +27,12 @@ def make_folder(root: Path, files: int = 8) -> Path:
     return root
 
 
-async def only_row(session: LocalSession) -> PsRow:
+async def only_row(session: Session) -> PsRow:
     (row,) = await session.ps()
     return row
 
 
-async def row_in_state(session: LocalSession, state: State) -> PsRow:
+async def row_in_state(session: Session, state: State) -> PsRow:
     async with asyncio.timeout(10):
         while (row := await only_row(session)).state is not state:
             await asyncio.sleep(0.02)

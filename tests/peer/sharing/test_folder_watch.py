@@ -9,9 +9,8 @@ from typing import Any
 
 import pytest
 
-from peer.session.local import LocalSession
 from peer.sharing.publisher import Publisher
-from testkit.peers.sessions import Peers, get, ignore, names, share
+from testkit.peers.sessions import Peers, Session, get, ignore, names, share
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import PsRow, ShareReport, State
@@ -30,13 +29,13 @@ def make_folder(root: Path) -> Path:
     return root
 
 
-async def watch(session: LocalSession, folder: Path) -> ShareReport:
+async def watch(session: Session, folder: Path) -> ShareReport:
     return await session.share(
         folder, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore
     )
 
 
-async def row_with(session: LocalSession, text: str) -> PsRow:
+async def row_with(session: Session, text: str) -> PsRow:
     async with asyncio.timeout(20):
         while True:
             (row,) = await session.ps()

@@ -19,12 +19,11 @@ from msgspec.structs import replace
 from cluster.client.client import TrackerClient
 from peer.home.state_db import ShareRecord, StateDatabase
 from peer.manifest import FileEntry, Layout, Manifest
-from peer.session.local import LocalSession
 from peer.storage.content import Content
 from peer.swarm.authorization import Authorizer
 from peer.tracker.saved_rights import SavedRights
 from testkit.peers.manifests import PIECE
-from testkit.peers.sessions import Peers, get, ignore, share
+from testkit.peers.sessions import Peers, Session, get, ignore, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress, State
@@ -37,7 +36,7 @@ def folder_of_two_pieces(path: Path) -> Path:
     return path
 
 
-async def share_in_board(peers: Peers, ana: LocalSession, path: Path) -> Manifest:
+async def share_in_board(peers: Peers, ana: Session, path: Path) -> Manifest:
     await peers.trackers.group("board", peers.owner)
     report = await ana.share(path, "board", None, replace=False, algorithm=None, on_progress=ignore)
     manifest = (await ana.start_engine()).home.load_manifest(report.manifest_id)
@@ -45,7 +44,7 @@ async def share_in_board(peers: Peers, ana: LocalSession, path: Path) -> Manifes
     return manifest
 
 
-async def publish_bait(mal: LocalSession, manifest: Manifest, *, sends_manifest: bool = True) -> None:
+async def publish_bait(mal: Session, manifest: Manifest, *, sends_manifest: bool = True) -> None:
     engine = await mal.start_engine()
     await engine.agent.ensure_token("boats")
     await engine.publisher.publish(manifest, "boats", "pay", replace=True)
@@ -60,7 +59,7 @@ async def publish_bait(mal: LocalSession, manifest: Manifest, *, sends_manifest:
 
 
 @asynccontextmanager
-async def getting(ana: LocalSession, folder: Path, **options: Any) -> AsyncIterator[None]:
+async def getting(ana: Session, folder: Path, **options: Any) -> AsyncIterator[None]:
     """Enter when ana's download has taken all that it finds on her disk."""
     seen: list[Progress] = []
     task = asyncio.create_task(get(ana, "pay", folder, on_progress=seen.append, **options))
@@ -74,7 +73,7 @@ async def getting(ana: LocalSession, folder: Path, **options: Any) -> AsyncItera
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def is_sent(ana: LocalSession, mal: LocalSession, manifest_id: str, what: str = "pieces/0") -> bool:
+async def is_sent(ana: Session, mal: Session, manifest_id: str, what: str = "pieces/0") -> bool:
     token = await (await mal.start_engine()).agent.ensure_token("boats")
     url = f"http://{ana.listen_address}/v1/swarms/{manifest_id}/{what}"
     async with (

@@ -14,23 +14,22 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.tokens import Claims, sign_token
-from peer.session.local import LocalSession
 from peer.strategy.events import WaitReason
 from peer.swarm.authorization import AccessRefusedError
 from peer.swarm.messages import NextBody
 from testkit.peers.piece_requester import PieceRequester
-from testkit.peers.sessions import Peers, get, ignore, share
+from testkit.peers.sessions import Peers, Session, get, ignore, share
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Limits, State
 
 
-def address(session: LocalSession) -> str:
+def address(session: Session) -> str:
     return f"http://{session.listen_address}"
 
 
-def token_of(session: LocalSession, group: str = "boats") -> str:
+def token_of(session: Session, group: str = "boats") -> str:
     assert session.engine is not None
     token = session.engine.agent.credentials.token(group)
     assert token is not None
@@ -314,7 +313,7 @@ async def test_a_file_that_is_shared_again_is_offered_by_all_peers_that_have_it(
     await until_state(ben, State.COMPLETE)
 
 
-async def until_state(session: LocalSession, state: State) -> None:
+async def until_state(session: Session, state: State) -> None:
     """Wait until all rows of the peer have this state."""
     async with asyncio.timeout(10):
         while {row.state for row in await session.ps()} != {state}:
@@ -412,7 +411,7 @@ async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     assert together, "they were never connected to her together"
 
 
-async def quarantine(peers: Peers, session: LocalSession, name: str, manifest_id: str) -> None:
+async def quarantine(peers: Peers, session: Session, name: str, manifest_id: str) -> None:
     """Put a peer in quarantine: three members report it."""
     for witness in ("wim", "wanda", "wes"):
         await peers.account(witness)

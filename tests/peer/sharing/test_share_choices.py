@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from peer.session.local import LocalSession
-from testkit.peers.sessions import Peers, get, ignore
+from testkit.peers.sessions import Peers, Session, get, ignore
 from trimaran.errors import TrimaranError
 from trimaran.reports import ShareReport
 
@@ -22,7 +21,7 @@ def course(tmp_path: Path) -> Path:
     return tmp_path / "course"
 
 
-async def share(ana: LocalSession, path: Path, name: str | None = None, **options: Any) -> ShareReport:
+async def share(ana: Session, path: Path, name: str | None = None, **options: Any) -> ShareReport:
     return await ana.share(
         path, "boats", name, replace=True, on_progress=ignore, **{"algorithm": None} | options
     )

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 from one_seeder import PIECE, Line, Seeder
 
-from peer.settings import LimitsChange
 from testkit.peers.sessions import Peers
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import RATE_MAX, Limits
@@ -29,13 +28,13 @@ async def test_the_upload_limit_holds_for_all_downloaders_together(seeder: Seede
 async def test_limits_are_saved_for_the_next_start(peers: Peers) -> None:
     ada = await peers.open("ada")
     said = Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
-    assert await ada.limits(LimitsChange(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)) == said
+    assert await ada.limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20) == said
     await peers.close(ada)
     ada = await peers.open("ada")
     engine = await ada.start_engine()
-    assert await ada.limits(None) == said
+    assert await ada.limits() == said
     assert engine.server.uploads.limiter.bytes_per_second == 3 << 20
-    await ada.limits(LimitsChange(up_bytes_per_second=0))
+    await ada.limits(up_bytes_per_second=0)
     assert engine.server.uploads.limiter.bytes_per_second == 0
 
 
@@ -45,24 +44,22 @@ async def test_two_changes_at_once_do_not_undo_each_other(peers: Peers, running:
     if running:
         await ada.start_engine()
     await asyncio.gather(
-        ada.limits(LimitsChange(up_bytes_per_second=3 << 20)),
-        ada.limits(LimitsChange(down_bytes_per_second=5 << 20)),
+        ada.limits(up_bytes_per_second=3 << 20),
+        ada.limits(down_bytes_per_second=5 << 20),
     )
-    assert await ada.limits(None) == Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
+    assert await ada.limits() == Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
 
 
 async def test_limits_of_an_earlier_version_are_read(peers: Peers) -> None:
     ada = await peers.open("ada")
     ada.database.put_setting("limits", msgspec.msgpack.encode({"up_bytes_per_second": 5000, "up_slots": 3}))
-    assert await ada.limits(None) == Limits(up_bytes_per_second=5000)
+    assert await ada.limits() == Limits(up_bytes_per_second=5000)
 
 
-@pytest.mark.parametrize(
-    "bad", [LimitsChange(up_bytes_per_second=-1), LimitsChange(down_bytes_per_second=RATE_MAX + 1)]
-)
-async def test_invalid_limits_are_refused(peers: Peers, bad: LimitsChange) -> None:
+@pytest.mark.parametrize("bad", [{"up_bytes_per_second": -1}, {"down_bytes_per_second": RATE_MAX + 1}])
+async def test_invalid_limits_are_refused(peers: Peers, bad: dict[str, int]) -> None:
     ada = await peers.open("ada")
     with pytest.raises(TrimaranError) as refused:
-        await ada.limits(bad)
+        await ada.limits(**bad)
     assert refused.value.exit_code is Exit.USAGE
-    assert await ada.limits(None) == Limits()
+    assert await ada.limits() == Limits()

@@ -11,10 +11,9 @@ import msgspec
 import pytest
 
 from peer.manifest import FileEntry, Layout, ManifestError
-from peer.session.local import LocalSession
 from peer.storage.content import Content
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
-from testkit.peers.sessions import Peers, get, share, silently_other_bytes
+from testkit.peers.sessions import Peers, Session, get, share, silently_other_bytes
 from trimaran.errors import Exit, TrimaranError
 
 Start = Callable[[asyncio.Transport, int], Awaitable[None]]
@@ -46,7 +45,7 @@ async def sends_wrong_bytes(transport: asyncio.Transport, length: int) -> None:
     transport.close()
 
 
-def misbehave(session: LocalSession, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+def misbehave(session: Session, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace how one peer sends pieces."""
     assert session.engine is not None
 

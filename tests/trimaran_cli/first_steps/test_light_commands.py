@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Callable
 from pathlib import Path
 
@@ -62,3 +63,10 @@ def test_after_an_upgrade_start_replaces_the_peer(person: Callable[[str], Person
     assert now.answer("start")["pid"] != before["pid"]
     assert now.answer("ps") == []
     assert "version" in earlier.refusal("ps")[1]
+
+
+def test_a_port_in_use_is_not_kept_for_the_tracker(person: Callable[[str], Person]) -> None:
+    dan = person("dan")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        assert dan.refusal("start", "--name", "dan", "--base-port", str(taken.getsockname()[1]))[0] == 5
+    assert not (dan.home / "tracker").exists()
