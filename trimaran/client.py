@@ -203,7 +203,7 @@ class Client(Subject):
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
     ) -> None:
-        """Serve a file or a folder to whoever has its link, for `valid_seconds` or until Ctrl-C. `on_ready` gets the link.
+        """Serve a file or a folder to everyone with its link, for `valid_seconds` or until Ctrl-C. `on_ready` gets the link.
 
         The same path has the same link next time, unless `new_link`. `addresses` (HOST:PORT) replace those of this
         machine in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.

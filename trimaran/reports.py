@@ -303,7 +303,7 @@ class GroupLink(Struct, frozen=True, kw_only=True):
     group: str
     uses: int
     used: int = 0
-    ask: bool  # whoever uses it only asks to join
+    ask: bool  # people who use it only ask to join
     made_by: str
     expires_at: str
     makes_accounts: bool | None = None  # False: only people with an account can use it. None in lists

@@ -237,7 +237,7 @@ async def receive(
         parsed = parse_file_link(link)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from error
-    on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from whoever has it of those with this link.")
+    on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from the peers that have this link.")
     settings, places = _without_trackers(host), _places(meeting, on_note, lan=parsed.lan, dht=parsed.dht)
     home = home_for_receiving(settings.home, parsed, to)
     async with await _link_host(host, settings, home, KnownSwarms.of_link(parsed), places) as linked:

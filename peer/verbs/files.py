@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import difflib
+import stat
 from collections.abc import Awaitable
 from contextlib import suppress
 from pathlib import Path
@@ -45,15 +46,14 @@ async def share(
     on_progress: r.OnProgress,
 ) -> r.ShareReport:
     await host.session()  # before a group is created: another process may have to do all this
-    path.stat()  # a mistyped path must create no group
-    if takes_secrets is False and path.is_file() and looks_secret(path.name, path):
+    is_file = stat.S_ISREG((await asyncio.to_thread(path.stat)).st_mode)  # a mistyped path creates no group
+    if takes_secrets is False and is_file and await asyncio.to_thread(looks_secret, path.name, path):
         raise DeniedError(
             f"{path} looks secret, and was not shared.", code="secrets", hint="To share it, add --all."
         )
     if is_group_new := await groups.is_missing(host, group):
-        if not creates_group and (
-            own := [each.name for each in await groups.list_groups(host, True) if each.role]
-        ):
+        own = [each.name for each in await groups.list_groups(host, own=True) if each.role]
+        if own and not creates_group:
             closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
             raise NotFoundError(f"There is no group {group}. You are in: {closest}.", code="new-group")
         await groups.create(host, group)

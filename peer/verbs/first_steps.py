@@ -11,11 +11,10 @@ from msgspec.structs import asdict
 
 from cluster.api import types as t
 from cluster.api.tracker_health import health_in_words
-from cluster.client.errors import TrackerError
 from peer.background.at_login import do_not_start_at_login, start_at_login
 from peer.background.peer import start_with_own_port, stop_peer
 from peer.background.tracker import create_tracker, outside_url
-from peer.errors import not_signed_in, translate_tracker_error
+from peer.errors import not_signed_in, translated_errors
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import keep_new_account, kept_account
 from peer.home.settings_file import save_settings, save_trackers
@@ -169,11 +168,9 @@ async def status(host: Host) -> Status:
 
 @performs(Client.trackers)
 async def trackers(host: Host) -> t.StatusAnswer:
-    try:
+    with translated_errors():
         async with host.trackers() as client:
             return await client.within(TRACKER_SECONDS_MAX).status()
-    except TrackerError as error:
-        raise translate_tracker_error(error) from error
 
 
 @performs(Client.open_page)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from typing import TypeVar
@@ -39,7 +40,7 @@ async def create(host: Host, group: str) -> t.Done:
     # The name has led the call here, and the user may not know that.
     if group in groups_of(host.options.home_folder):
         if await is_missing(host, group):
-            forget_group(host.options.home_folder, group)
+            await asyncio.to_thread(forget_group, host.options.home_folder, group)
             raise NotFoundError(
                 f"{group} was a group of another cluster, and is gone. Nothing was done.",
                 code="group-gone",
@@ -92,14 +93,14 @@ async def withdraw(host: Host, group: str) -> t.Done:
 async def leave(host: Host, group: str) -> t.Done:
     user = stored_sign_in(host.options).user
     done = await write(host, ("leave", group), lambda at, key: at.remove_member(group, user, key=key))
-    forget_group(host.options.home_folder, group)
+    await asyncio.to_thread(forget_group, host.options.home_folder, group)
     return done
 
 
 @performs(Groups.delete)
 async def delete(host: Host, group: str) -> t.Done:
     done = await write(host, ("delete", group), lambda at, key: at.delete_group(group, key=key))
-    forget_group(host.options.home_folder, group)
+    await asyncio.to_thread(forget_group, host.options.home_folder, group)
     return done
 
 

@@ -14,8 +14,7 @@ from typing import Annotated, Any, Final, Self, TypeVar
 from msgspec import Meta
 
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
-from peer.errors import translate_tracker_error
+from peer.errors import translated_errors
 from peer.home.account import Account, signed_in, tracker_client
 from peer.home.home import Home, HomeInUseError
 from peer.session.engine import Engine
@@ -110,14 +109,12 @@ class Host(SessionEvents, ABC):
     @asynccontextmanager
     async def account(self) -> AsyncIterator[Account]:
         """The signed-in user. Needs no lock. Errors of the trackers leave the block as `TrimaranError`."""
-        try:
+        with translated_errors():
             if self.open_session is not None and self.open_session.engine is not None:
                 yield await self.open_session.account()
             else:
                 async with signed_in(self.options) as account:
                     yield account
-        except TrackerError as error:
-            raise translate_tracker_error(error) from error
 
     @asynccontextmanager
     async def trackers(self) -> AsyncIterator[TrackerClient]:

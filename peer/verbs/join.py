@@ -126,11 +126,11 @@ async def _let_name_lead_to(home: Path, first: HomeOptions, group: str, on_note:
     if present == home:
         return True
     if home == first.home_folder:
-        forget_group(present, group)
+        await asyncio.to_thread(forget_group, present, group)
         on_note(f"From now on, commands for your other group {group} need: {shell_line('--home', present)}")
         return True
     if present == first.home_folder and not await _may_have_group(first, group):
-        note_group(home, group)
+        await asyncio.to_thread(note_group, home, group)
         return True
     on_note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
     return False
