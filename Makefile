@@ -7,14 +7,17 @@ SEEDS ?= 1000
 RUNS ?= 1000
 # Tests wait about as long as they compute, so four workers suit two cores.
 JOBS ?= 4
+MARKS ?= not slow and not long
 HOURS ?= 1
+YEARS ?= 10
+ROUNDS ?= 3
 SECONDS ?= 60
 SEED ?=
 
 # Tests start thousands of Python processes. With this variable, each would compile the product anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: setup wheel demo test test-slow test-tools pictures lint simulate swarm downloads chaos chaos-nightly chaos-long revocation bench bench-full clean
+.PHONY: setup wheel demo test test-slow test-long test-tools pictures lint simulate swarm downloads folders year disasters chaos chaos-nightly chaos-long revocation bench bench-full clean
 
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
@@ -32,10 +35,13 @@ demo: setup
 	@$(BIN)/trimaran demo $(if $(FILE),--file "$(FILE)")
 
 test: test-tools
-	$(BIN)/python -m pytest -n $(JOBS) -m "not slow"
+	$(BIN)/python -m pytest -n $(JOBS) -m "$(MARKS)"
 
 test-slow: test-tools
-	$(BIN)/python -m pytest -n $(JOBS) -m slow
+	$(BIN)/python -m pytest -n $(JOBS) -m "slow and not long"
+
+test-long: test-tools
+	$(BIN)/python -m pytest -n $(JOBS) -m long
 
 # Playwright drives chromium, and libtorrent speaks BitTorrent. Where they cannot be installed, their tests are skipped.
 $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
@@ -60,6 +66,18 @@ simulate: setup
 downloads: setup
 	$(BIN)/python -m chaos_tests.downloads.campaign --runs $(RUNS)
 
+# Real peers whose folders change on both sides, through restarts, kills and a full disk: some minutes.
+folders: setup
+	$(BIN)/python -m chaos_tests.folders.campaign
+
+# The rules for copies through simulated years of 20 computers: YEARS for each of four teams, or one with SEED=n.
+year: setup
+	$(BIN)/python -m chaos_tests.copies.year $(if $(SEED),--seed $(SEED),--seeds $(YEARS))
+
+# Real trackers and keepers whose computers are destroyed: ROUNDS seeds of some minutes each, or one with SEED=n.
+disasters: setup
+	$(BIN)/python -m chaos_tests.copies.disasters $(if $(SEED),--seed $(SEED),--seeds $(ROUNDS))
+
 lint: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -70,11 +88,13 @@ lint: setup
 # docs/benchmarks.md names the programs that these need.
 bench: test-tools
 	$(BIN)/python -m benchmarks.swarm
+	$(BIN)/python -m benchmarks.versions
 	$(BIN)/python -m benchmarks.consensus --rounds 2 --trials 5
 	$(BIN)/python -m benchmarks.commands
 
 bench-full: test-tools
 	$(BIN)/python -m benchmarks.swarm --full
+	$(BIN)/python -m benchmarks.versions
 	$(BIN)/python -m benchmarks.consensus
 
 chaos: setup

@@ -31,7 +31,7 @@ from benchmarks.contenders.contender import Contender, Distance, Run, Work
 from benchmarks.contenders.one_by_one import RsyncOneByOne, TrimaranOneByOne
 from benchmarks.contenders.ssh import Rsync, Scp
 from benchmarks.contenders.syncthing import Syncthing
-from benchmarks.contenders.trimaran import Trimaran, TrimaranBlake3
+from benchmarks.contenders.trimaran import Trimaran
 from testkit import network_namespaces
 from testkit.network_namespaces import Host
 
@@ -86,7 +86,7 @@ _UNEQUAL = [2_000_000, 8_000_000, 32_000_000]
 
 SCENARIOS = (
     Scenario("one-to-one", "1 GiB, CPU-bound, loopback", 1024 * MIB, loopback(1),
-             (Trimaran, TrimaranBlake3, Libtorrent, Rsync, Scp, Syncthing)),
+             (Trimaran, Libtorrent, Rsync, Scp, Syncthing)),
     Scenario("one-to-eight", "256 MiB to eight, CPU-bound, loopback", 256 * MIB, loopback(8),
              (Trimaran, Libtorrent, Rsync, Scp, Syncthing)),
     Scenario("one-to-eight-limited", "128 MiB to eight, 20 MB/s of upload each", 128 * MIB, _EIGHT,

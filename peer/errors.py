@@ -138,7 +138,7 @@ def in_quarantine(group: str, peer_id: str) -> TrimaranError:
         f"This peer is in quarantine in {group}: several members reported that it sent wrong pieces. It gets and "
         "gives nothing there.",
         code="quarantined",
-        hint="What was fetched is kept. Check this machine's disk and memory, then ask an admin of the group: "
+        hint="What was fetched is kept. Check this computer's disk and memory, then ask an admin of the group: "
         f"{command_line('group quarantine', group, lift=peer_id)}",
     )
 

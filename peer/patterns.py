@@ -16,12 +16,12 @@ from trimaran.errors import TrimaranError, UsageError
 PATTERNS_MAX: Final = 1_000
 PATTERN_CHARS_MAX: Final = 1_024
 
-# Files that systems put into folders when somebody looks into them. Nobody misses them.
-MADE_BY_SYSTEMS: Final = frozenset({".DS_Store", "Thumbs.db", "desktop.ini", ".directory"})
-
 # What editors and systems leave behind. `share` leaves these files out; "!NAME" takes one of them again.
 LEFT_BEHIND: Final = (
-    *sorted(MADE_BY_SYSTEMS),
+    ".DS_Store",
+    ".directory",
+    "Thumbs.db",
+    "desktop.ini",
     "._*",
     "Icon[\r]",
     ".Spotlight-V100/",

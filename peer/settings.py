@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from cluster.api.network.addresses import host_and_port
 from trimaran.errors import usage_error
@@ -15,6 +16,8 @@ from trimaran.settings import HomeOptions
 from trimaran.values import parse_host_port, parse_rate, parse_urls
 
 ANY_ADDRESS: Final = "0.0.0.0:0"
+
+Compress: TypeAlias = Literal["auto", "always", "never"]  # pieces; "auto": while the link is the limit
 
 
 class FollowOptions(Struct, frozen=True, kw_only=True):
@@ -25,8 +28,7 @@ class FollowOptions(Struct, frozen=True, kw_only=True):
     only: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     max_size_bytes: int = 0  # of a file
-    room_bytes: int = 0  # for all files of the group, with their old versions
-    keep_versions: int = 1  # old versions of each file that stay after their 30 days
+    room_bytes: int = 0  # for all files of the group, with their trash
     from_now: bool = False  # only what is shared after the command
 
 
@@ -53,11 +55,10 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     up_bytes_per_second: int = 0
     down_bytes_per_second: int = 0
     memory_bytes: int = 128 << 20
+    compress: Compress = field(default_factory=lambda: _compress_in_environment())
     map_port: bool = False  # ask the router to forward a port to this peer
     # Called when the requests to join any group of the user may have changed.
     on_join_requests: Callable[[], None] = lambda: None
-    # Returns what `status` says of the home's own tracker.
-    tracker_report: Callable[[], str] = lambda: ""
     guests: GuestAddress | None = None  # None: as at the last start
 
 
@@ -101,6 +102,15 @@ def peer_settings(options: HomeOptions, given: PeerOptions = NO_PEER_OPTIONS) ->
         map_port=given.map_port,
         guests=given.guests,
     )
+
+
+def _compress_in_environment() -> Compress:
+    """Raises TrimaranError."""
+    match os.environ.get("TRIMARAN_COMPRESS") or "auto":
+        case "auto" | "always" | "never" as value:
+            return value
+        case other:
+            raise usage_error(f"TRIMARAN_COMPRESS is {other!r}.", "Set it to auto, always or never.")
 
 
 def _peer_addresses(text: str, *, insecure: bool) -> tuple[str, ...]:

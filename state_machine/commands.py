@@ -106,7 +106,7 @@ class DeleteGroup(Command, frozen=True, tag="group.delete"):
     group: str
     actor: str
     at_ms: int
-    token_expiry_ms: int  # when the last token issued until now expires; the revocation is kept until then
+    token_expiry_ms: int  # when the last token issued until now expires; but see `rules/offline_time.py`
 
 
 class RequestJoin(Command, frozen=True, tag="group.request"):
@@ -193,11 +193,7 @@ class AssignGroup(Command, frozen=True, tag="group.assign"):
 
 
 class SetFallback(Command, frozen=True, tag="group.fallback"):
-    """Allow the members to exchange the group's files without trackers; with an empty `seed`, forbid it.
-
-    The members get a secret that is derived from the random `seed`. They never get the seed, so a removed member cannot
-    compute the next secret.
-    """
+    """Only earlier builds propose it. Nothing reads the `seed` any more, but their logs must give the same state."""
 
     group: str
     seed: bytes
@@ -242,6 +238,33 @@ class AllowGuestLinks(Command, frozen=True, tag="group.guest_links"):
     at_ms: int
 
 
+class SetEditors(Command, frozen=True, tag="group.editors"):
+    """Let all members replace and revert the group's files; or only each file's owner, and admins."""
+
+    group: str
+    all_edit: bool
+    actor: str
+    at_ms: int
+
+
+class SetOfflineTime(Command, frozen=True, tag="group.offline"):
+    """Set how long the group's new tokens last, and so how long its members go on while no tracker answers."""
+
+    group: str
+    seconds: int
+    actor: str
+    at_ms: int
+    token_expiry_ms: int
+
+
+class NoteHeard(Command, frozen=True, tag="peer.heard"):
+    """Note that a peer of this user has saved the revocations up to `epoch`."""
+
+    peer_id: str
+    user: str
+    epoch: int
+
+
 class EnterGroup(Command, frozen=True, tag="group.enter"):
     """Use a link: become a member of its group, or ask to join it."""
 
@@ -268,7 +291,7 @@ class PublishFile(Command, frozen=True, tag="file.publish"):
     """Share a file under a name. Publishing the same manifest again changes nothing.
 
     Another manifest under a taken name is refused without `replace`. The member who shared the file, or an admin, may
-    replace it.
+    replace it. From level 4 on, this is a `PublishVersion` with its defaults.
     """
 
     group: str
@@ -285,6 +308,59 @@ class PublishFile(Command, frozen=True, tag="file.publish"):
     token_expiry_ms: int
 
 
+class PublishVersion(Command, frozen=True, tag="version.publish"):
+    """As `PublishFile`, and the version gets a number. With `replaces`, refused unless that is the current number."""
+
+    group: str
+    name: str
+    kind: Literal["file", "folder"]
+    size_bytes: int
+    pieces: int
+    piece_bytes: int
+    algorithm: Literal["sha256", "blake3"]
+    manifest_id: str
+    replace: bool
+    actor: str
+    at_ms: int
+    token_expiry_ms: int
+    format: int = 1  # of the manifest
+    replaces: int | None = None
+    message: str = ""
+    is_watch: bool = False  # a watch made it, so it may be thinned
+
+
+class RevertFile(Command, frozen=True, tag="file.revert"):
+    """Publish the content of an earlier version as a new version. Refused if no running peer has all of it."""
+
+    group: str
+    name: str
+    version: int
+    message: str
+    actor: str
+    at_ms: int
+
+
+class RemoveVersion(Command, frozen=True, tag="version.remove"):
+    """Withdraw an earlier version. Its author, the file's owner and admins may do this."""
+
+    group: str
+    name: str
+    version: int
+    actor: str
+    at_ms: int
+    token_expiry_ms: int
+
+
+class RenameFile(Command, frozen=True, tag="file.rename"):
+    """Give a file a free name. Its id, history and swarms move with it. Its owner and admins may do this."""
+
+    group: str
+    name: str
+    new_name: str
+    actor: str
+    at_ms: int
+
+
 class RemoveFile(Command, frozen=True, tag="file.remove"):
     """Remove a file from the group. The member who shared the file, or an admin, may remove it."""
 
@@ -293,6 +369,79 @@ class RemoveFile(Command, frozen=True, tag="file.remove"):
     actor: str
     at_ms: int
     token_expiry_ms: int
+
+
+class RestoreFile(Command, frozen=True, tag="file.restore"):
+    """Bring back a removed file that keepers hold: the one with this id, or else the latest with this name."""
+
+    group: str
+    name: str
+    file_id: int | None
+    actor: str
+    at_ms: int
+
+
+class PurgeFile(Command, frozen=True, tag="file.purge"):
+    """Let the keepers delete a removed file now. Without `file_id`, refused if several have had this name."""
+
+    group: str
+    name: str
+    actor: str
+    at_ms: int
+    file_id: int | None = None
+
+
+# --- keepers ------------------------------------------------------------------------------------
+
+
+class SetCopies(Command, frozen=True, tag="group.copies"):
+    """Set how many keepers should hold each version."""
+
+    group: str
+    copies: int
+    actor: str
+    at_ms: int
+
+
+class PutKeeper(Command, frozen=True, tag="keeper.put"):
+    """Make a peer of the actor a keeper. Unless the actor is an admin, it waits until one accepts it."""
+
+    group: str
+    peer_id: str
+    actor: str
+    at_ms: int
+
+
+class AcceptKeeper(Command, frozen=True, tag="keeper.accept"):
+    group: str
+    peer_id: str
+    actor: str
+    at_ms: int
+
+
+class RemoveKeeper(Command, frozen=True, tag="keeper.remove"):
+    """End a keeper and its claims. Its user and admins may do this."""
+
+    group: str
+    peer_id: str
+    actor: str
+    at_ms: int
+
+
+class ChangeClaims(Command, frozen=True, tag="keeper.claims"):
+    """Let a keeper claim files, each from a version on: (name, number). The same claim again reports progress.
+
+    It may delete the files whose release is granted. A keeper that is off for `silence_ms` does not count.
+    """
+
+    group: str
+    peer_id: str
+    claims: tuple[tuple[str, int], ...]
+    releases: tuple[str, ...]
+    is_full: bool
+    silence_ms: int
+    actor: str
+    at_ms: int
 
 
 # --- peers and swarms ---------------------------------------------------------------------------
@@ -305,16 +454,70 @@ class PutPeer(Command, frozen=True, tag="peer.put"):
     user: str
     at_ms: int
     session_id: str = ""  # of the session with which the peer is signed in
+    name: str = ""  # of its computer; from level 5 on, a peer without a name gets it
 
 
 class RemovePeer(Command, frozen=True, tag="peer.remove"):
-    """Forget a user's peer, end its session, and void the tokens of the user's peers."""
+    """Forget a user's peer, end its session, and void the tokens of the user's peers.
+
+    From level 5 on, the passwords that it keeps end, too, and so do the peers of homes that were copied from it.
+    """
 
     peer_id: str
     actor: str
     at_ms: int
     session_expiry_ms: int  # when the last session issued until now expires
     token_expiry_ms: int
+    session_id: str = ""  # of the caller, whose own peer stays even if it is such a copy
+
+
+class CreateDeviceLink(Command, frozen=True, tag="device.link"):
+    """Create a link with which one more computer can sign in as the actor. At the limit, the one that expires first ends."""
+
+    peer_id: str  # of the home that makes it
+    secret_hash: str  # hex SHA-256
+    expires_ms: int
+    is_for_copy: bool  # a copy of that home uses it, to get a key of its own
+    keeps_account_password: bool  # that home has shown that it keeps the password of the account
+    actor: str
+    at_ms: int
+
+
+class EndDeviceLinks(Command, frozen=True, tag="device.unlink"):
+    actor: str
+    at_ms: int
+
+
+class RecoverUser(Command, frozen=True, tag="user.recover"):
+    """End all passwords, sessions and tokens of a user, and create a device link in their place. By an operator."""
+
+    user: str
+    secret_hash: str
+    expires_ms: int
+    at_ms: int
+    token_expiry_ms: int
+
+
+class UseDeviceLink(Command, frozen=True, tag="device.add"):
+    """Bind a peer to the link's user, with a password that only this computer has."""
+
+    user: str
+    secret_hash: str
+    peer_id: str
+    name: str
+    password_hash: str  # hex SHA-256, because the password is random
+    at_ms: int
+    session_expiry_ms: int  # as in `RemovePeer`
+
+
+class ClaimRun(Command, frozen=True, tag="peer.run"):
+    """Note that a run of a peer begins. With `run`: that this one goes on, so `later_run` is that of a copied home."""
+
+    peer_id: str
+    run: int
+    later_run: int
+    actor: str
+    at_ms: int
 
 
 class Fact(msgspec.Struct, frozen=True, array_like=True):
@@ -326,6 +529,7 @@ class Fact(msgspec.Struct, frozen=True, array_like=True):
     pieces: int
     complete: bool
     gone: bool = False
+    kept: bool = False  # it is complete in the folder of a keeper
 
 
 class Announcement(msgspec.Struct, frozen=True, array_like=True):
@@ -338,6 +542,7 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     facts: tuple[Fact, ...]
     whole: bool = False
     leaving: bool = False  # the peer stops and leaves all swarms
+    machine: str = ""  # the id of its computer; "" if it is not given
 
 
 class AnnouncePeers(Command, frozen=True, tag="peers.announce"):
@@ -364,6 +569,7 @@ class ExpirePeers(Command, frozen=True, tag="peers.expire"):
     """
 
     peers: tuple[tuple[str, int], ...]
+    at_ms: int = 0  # 0 in the logs of earlier builds
 
 
 class ReportPeer(Command, frozen=True, tag="peer.report"):

@@ -11,8 +11,13 @@ follows from its path (`cluster/service/watch/hub.py`).
 | request.added / request.removed | /groups/{g}/join-requests/{u} | {"user","requested_at"} / {"reason"} |
 | link.added / link.used / link.removed | /groups/{g}/links/{id} | {"link_id"} / {"link_id","uses_left"} / {"link_id"} |
 | guest_links.changed | /groups/{g}/guest-links | {"allowed"} |
-| fallback.changed | /groups/{g}/fallback | {"allowed"} |
-| file.published / file.replaced | /groups/{g}/files/{n} | the file / the file plus "replaced_manifest_id" |
+| editors.changed | /groups/{g}/editors | {"editors"} |
+| offline.changed | /groups/{g}/offline | {"seconds"} |
+| fallback.changed | /groups/{g}/fallback | {"allowed"}; only in groups of earlier builds |
+| keepers.changed | /groups/{g}/keepers | {} |
+| file.published / file.replaced | /groups/{g}/files/{n} | the file; a restored one with "restored_manifest_ids" / the file plus "replaced_manifest_id" and "unlisted_manifest_ids" |
+| file.renamed | /groups/{g}/files/{new name} | the file plus "old_name" |
+| version.removed | /groups/{g}/files/{n} | {"version","manifest_id","epoch","unlisted_manifest_ids","revoked_manifest_ids"} |
 | file.removed | /groups/{g}/files/{n} | {"manifest_id","epoch","revoked_manifest_ids"} |
 | swarm.changed | /groups/{g}/files/{n}/swarm/{peer_id} | {"peer_id","user","addresses","manifest_id","pieces","complete","quarantined"} |
 | swarm.left | /groups/{g}/files/{n}/swarm/{peer_id} | {"peer_id","reason","manifest_id"} |
@@ -23,7 +28,8 @@ follows from its path (`cluster/service/watch/hub.py`).
 
 The removal of a resource has one event, without others for what was below it: `group.deleted` covers the group's
 members and files, and `file.removed` the swarms of all its versions. `revoked_manifest_ids` are the manifests that
-the group no longer shares under any name. A replaced version is not revoked; its swarm stays while it has peers.
+the group no longer shares under any name. `unlisted_manifest_ids` are those that this file's history has lost; their
+swarms end. A version that goes to make room is not revoked. `file.renamed` covers the swarms, which move with the file.
 Some revisions have no events, such as that of a renewed lease.
 
 The `epoch` of a removal is its revision. It voids every token with a lower epoch. A token's epoch is the revision at which

@@ -19,7 +19,7 @@ from typing import Final
 from . import commands as c
 
 FIRST_LEVEL: Final = 1  # of the builds that did not know of levels
-LEVEL: Final = 3  # of this build
+LEVEL: Final = 5  # of this build
 
 _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.RaiseLevel: 2,
@@ -36,6 +36,11 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.EnableUser: 2,
     c.DeleteUser: 2,
     c.RemovePeer: 2,
+    c.CreateDeviceLink: 5,
+    c.EndDeviceLinks: 5,
+    c.RecoverUser: 5,
+    c.UseDeviceLink: 5,
+    c.ClaimRun: 5,
     c.RejectAllRequests: 2,
     c.AllowGuestLinks: 2,
     c.AssignGroup: 2,
@@ -47,6 +52,20 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.EndLinksAndInvitations: 3,
     c.ForgetNode: 3,
     c.ClaimTracker: 3,
+    c.PublishVersion: 4,
+    c.RevertFile: 4,
+    c.RemoveVersion: 4,
+    c.RenameFile: 4,
+    c.SetEditors: 4,
+    c.SetCopies: 5,
+    c.PutKeeper: 5,
+    c.AcceptKeeper: 5,
+    c.RemoveKeeper: 5,
+    c.ChangeClaims: 5,
+    c.RestoreFile: 5,
+    c.PurgeFile: 5,
+    c.SetOfflineTime: 5,
+    c.NoteHeard: 5,
 }
 
 
@@ -74,6 +93,10 @@ REJECTIONS_LEVEL: Final = 2
 USER_TOKENS_LEVEL: Final = 2
 
 
+# From this level on, peers have names, and may have passwords of their own (`rules/computers.py`).
+COMPUTERS_LEVEL: Final = 5
+
+
 # From this level on, the state knows since when a group has had a file, and has allowed guest links.
 GUEST_GRANTS_LEVEL: Final = 3
 
@@ -93,6 +116,18 @@ ENABLED_OWNERS_LEVEL: Final = 3
 
 # From this level on, a member who uses a link to their own group is told if it does not count.
 VOID_LINKS_LEVEL: Final = 3
+
+
+# From this level on, groups have an offline time (`rules/offline_time.py`), and peers confirm removals.
+OFFLINE_LEVEL: Final = 5
+
+
+# From this level on, files have numbered versions (`rules/history.py`), and two refusals have plainer words.
+HISTORY_LEVEL: Final = 4
+
+
+# From this level on, a complete holding stays while its peer is off (`copies.py`).
+COPIES_LEVEL: Final = 5
 
 
 class NewerLogError(ValueError):

@@ -28,11 +28,31 @@ GROUP_LINKS_PER_GROUP_MAX: Final = 100  # that can still be used
 GROUP_LINK_USES_MAX: Final = 1_000  # of one link
 FILES_PER_GROUP_MAX: Final = 100_000
 PEERS_PER_USER_MAX: Final = 256
+COMPUTER_NAME_CHARS_MAX: Final = 60  # without the number that makes it unique
+DEVICE_LINKS_PER_USER_MAX: Final = 16  # that are unused
 ADDRESSES_PER_PEER_MAX: Final = 8
 ADDRESS_CHARS_MAX: Final = 256
 SEEDERS_PER_SWARM_MAX: Final = 10_000
-VERSIONS_PER_FILE_MAX: Final = 8  # replaced ones, kept while their swarms have peers
+VERSIONS_PER_FILE_MAX: Final = 8  # before level 4: replaced ones, kept while their swarms have peers
 FACTS_PER_ANNOUNCE_MAX: Final = 20_000
+
+# Listed versions, with the current ones. A member's are those that the member published. See `rules/history.py`.
+HISTORY_PER_FILE_MAX: Final = 1_000
+HISTORY_PER_FILE_AND_MEMBER_MAX: Final = 200
+HISTORY_PER_GROUP_MAX: Final = 400_000
+HISTORY_PER_GROUP_AND_MEMBER_MAX: Final = 150_000
+HISTORY_KEPT_MS: Final = 30 * 24 * 3600 * 1000  # from its replacement until a version may go to make room
+WATCH_VERSIONS_KEPT: Final = 10  # the newest replaced versions of a watch, which are not thinned
+FREE_NAMES_PER_GROUP_MAX: Final = 10_000  # names of removed and renamed files whose last number is kept
+MESSAGE_CHARS_MAX: Final = 200
+MANIFEST_FORMAT_MAX: Final = 2
+
+KEEPERS_PER_GROUP_MAX: Final = 64  # that are accepted; as many again may wait for an admin
+WAITING_KEEPERS_PER_USER_MAX: Final = 4  # in one group
+CLAIMS_PER_REQUEST_MAX: Final = 200  # files that a keeper asks about, claims or releases at once
+REMOVED_KEPT_MS: Final = 30 * 24 * 3600 * 1000  # for which keepers hold a removed file
+REMOVED_VERSIONS_PER_GROUP_MAX: Final = 100_000  # of removed files; then the oldest files leave the list
+COPIES_KEPT_MS: Final = 90 * 24 * 3600 * 1000  # for which the copies of a computer that is off stay known
 
 FILE_SIZE_BYTES_MAX: Final = 1 << 50
 PIECES_PER_FILE_MAX: Final = 1 << 22
@@ -58,6 +78,9 @@ GROUP_LOG_ENTRIES_MAX: Final = 1_000  # per group; the oldest are dropped first
 # first, a group's files cannot be removed; at the second, no group can be created.
 REVOCATIONS_PER_GROUP_MAX: Final = 10_000
 REVOCATIONS_MAX: Final = 1_000_000
+OFFLINE_SECONDS_MIN: Final = 60
+OFFLINE_SECONDS_MAX: Final = 3 * 86_400  # the certificate of a running peer has at least four days left
+UNAWARE_PEERS_MAX: Final = 1_000  # in one answer
 QUARANTINE_WITNESSES: Final = 3  # members who reported wrong pieces of a peer, not counting its own user
 # After a quarantine was lifted, or a hidden peer has announced itself again, reports by the same members are ignored for
 # this time. So two or three members cannot keep a peer away.

@@ -13,7 +13,10 @@ from . import limits
 
 # Control characters (C0, DEL, C1), line and paragraph separators, and invisible characters (zero width,
 # direction), with which one name can be made to look like another.
-_FORBIDDEN_CHARS: Final = r"\x00-\x1f\x7f-\x9f/\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff"
+_UNPRINTABLE_CHARS: Final = r"\x00-\x1f\x7f-\x9f\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff"
+_UNPRINTABLE: Final = re.compile(f"[{_UNPRINTABLE_CHARS}]")
+MESSAGE_SCHEMA: Final = {"pattern": f"^[^{_UNPRINTABLE_CHARS}]*$"}
+_FORBIDDEN_CHARS: Final = f"{_UNPRINTABLE_CHARS}/"
 _FORBIDDEN: Final = re.compile(f"[{_FORBIDDEN_CHARS}]")
 _EDGE: Final = rf"[^{_FORBIDDEN_CHARS} \xa0\u1680\u2000-\u200a\u202f\u205f\u3000]"  # nor white space
 NAME_SCHEMA: Final = {
@@ -51,6 +54,15 @@ def name_fault(name: str, what: str) -> str | None:
         return f"the {what} {quoted(name)} begins or ends with white space"
     if not name.isascii() and not _UNICODE.is_normalized("NFC", name):
         return f"the {what} {quoted(name)} is not in Unicode normal form C"
+    return None
+
+
+def message_fault(message: str) -> str | None:
+    """Return why the message of a version is not allowed, or None."""
+    if len(message) > limits.MESSAGE_CHARS_MAX:
+        return f"the message has {len(message)} characters, more than {limits.MESSAGE_CHARS_MAX}"
+    if _UNPRINTABLE.search(message) is not None:
+        return "the message holds a line break, a control character or an invisible one"
     return None
 
 

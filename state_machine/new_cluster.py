@@ -17,6 +17,10 @@ REVISIONS_AHEAD: Final = 1_000_000_000
 """More than the old cluster can have counted after the recovered state. So no client knows a revision that the new
 cluster reaches later with other content."""
 
+NUMBERS_AHEAD_MIN: Final = 1_000_000
+"""More than the old cluster can have given to the versions of one name after the recovered state."""
+_NUMBERS_SINCE_MS: Final = 1_767_225_600_000  # the beginning of 2026
+
 
 def replace_operators_of_nodes(state: State, new_key: str, new: Operator) -> None:
     """List the first node's operator, and revoke those in the old nodes' folders: a lost disk may be in other hands."""
@@ -42,7 +46,26 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
         for user, member in list(state.members.rows(group).items()):
             state.members.put(group, user, replace(member, epoch=member.epoch + REVISIONS_AHEAD))
         state.revocations.put(group, revocation_key("", ""), Revocation("", "", first_epoch, tokens_end_ms))
+    _skip_version_numbers(state, tokens_end_ms)
+    for peer_id, peer in list(state.peers.items()):  # each must say again which copies it has
+        state.put_peer(peer_id, replace(peer, whole=False))
     # The first node's CA counts, even if it is an older or another one.
     state.new_cas.drop_where(lambda _key, _noted_ms: True)
     for key_id, key in list(state.signing_keys.items()):
         state.signing_keys.put(key_id, replace(key, node_id=node_id))
+
+
+def _skip_version_numbers(state: State, at_ms: int) -> None:
+    """Let new versions get numbers that the old cluster cannot have given to other content.
+
+    The step grows by one each second, so two clusters that are recovered from the same state differ, too.
+    """
+    step = NUMBERS_AHEAD_MIN + max(0, at_ms - _NUMBERS_SINCE_MS) // 1000
+    for name, group in list(state.groups.items()):
+        highest = max(
+            group.number_floor,
+            group.restored_floor,
+            *state.last_numbers.rows(name).values(),
+            *(file.number for file in state.files.rows(name).values()),
+        )
+        state.put_group(name, replace(group, restored_floor=highest + step))

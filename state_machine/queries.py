@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import hashlib
 import heapq
-import hmac
 from typing import Literal
 
 import msgspec
 
+from . import limits
 from .commands import Announcement
+from .copies import Census
+from .levels import OFFLINE_LEVEL
 from .outcomes import AnnounceValue
 from .rules.announcements import plan_announcement
 from .rules.files import FileInfo, file_info
 from .state.rows import (
+    NO_PASSWORD,
     GroupLink,
     Holding,
     JoinRequest,
@@ -28,7 +31,9 @@ from .state.rows import (
     Revocation,
     Role,
     SigningKey,
+    computer_session_id,
     group_link_id,
+    peer_of_session,
     swarm_key,
 )
 from .state.state import State
@@ -61,6 +66,8 @@ class PeerInfo(msgspec.Struct, frozen=True):
     whole: bool  # has a lease, and has announced everything since the lease began
     bound_ms: int
     session_id: str  # "" if it is not known
+    name: str
+    copy_of: str
 
 
 # --- users --------------------------------------------------------------------------------------
@@ -69,6 +76,18 @@ class PeerInfo(msgspec.Struct, frozen=True):
 def password_hash(state: State, user: str) -> str | None:
     row = state.users.get(user)
     return None if row is None else row.password_hash
+
+
+def peer_with_password(state: State, user: str, password_hash: str) -> str | None:
+    """Return the peer of the user whose own password has this SHA-256."""
+    peers = state.peers_of(user).items()
+    return next((peer_id for peer_id, peer in peers if peer.password_hash == password_hash), None)
+
+
+def has_chosen_password(state: State, user: str) -> bool:
+    """Whether the account has a password that none of the user's computers is known to keep."""
+    is_kept = any(peer.keeps_account_password for peer in state.peers_of(user).values())
+    return not is_kept and password_hash(state, user) != NO_PASSWORD
 
 
 def session_epoch(state: State, user: str) -> int | None:
@@ -115,14 +134,26 @@ def session_floor_ms(state: State, user: str) -> int:
 
 
 def is_session_valid(state: State, user: str, session_id: str, session_epoch: int, expires_ms: int) -> bool:
-    """Whether the session was not revoked, alone or with all sessions of the user. The caller checks its expiry."""
+    """Whether the session was not ended: alone, with its password, or with all of the user. The caller checks its expiry."""
     row = state.users.get(user)
     return (
         row is not None
         and row.session_epoch == session_epoch
         and state.revoked_sessions.get(user, session_id) is None
         and expires_ms > session_floor_ms(state, user)
+        and _has_password_of(state, user, session_id)
     )
+
+
+def _has_password_of(state: State, user: str, session_id: str) -> bool:
+    """Whether the password with which the session began still counts."""
+    peer_id = peer_of_session(session_id)
+    if peer_id is None:
+        return password_hash(state, user) != NO_PASSWORD
+    peer = state.peers.get(peer_id)
+    if peer is None or peer.user != user:  # a thief can bind the key of a removed peer to another account
+        return False
+    return session_id.startswith(computer_session_id(peer_id, peer.password_hash, ""))
 
 
 # --- groups -------------------------------------------------------------------------------------
@@ -170,6 +201,11 @@ def allows_guest_links(state: State, group: str) -> bool:
     return row is not None and row.guest_links
 
 
+def editors(state: State, group: str) -> Literal["all", "sharers"]:
+    row = state.groups.get(group)
+    return "all" if row is not None and row.all_edit else "sharers"
+
+
 def guest_grant(state: State, group: str, name: str, user: str, session_id: str) -> str | None:
     """Return the grant of a user to give a file to guests, in hex; None if the user may not.
 
@@ -179,13 +215,9 @@ def guest_grant(state: State, group: str, name: str, user: str, session_id: str)
     if row is None or member is None or file is None or not row.guest_links:
         return None
     beginnings = f"{session_id} {member.epoch} {row.guest_links_revision} {file.first_revision}"
+    if file.renamed_revision is not None:
+        beginnings += f" {file.renamed_revision}"
     return hashlib.sha256(beginnings.encode()).hexdigest()[:32]
-
-
-def fallback_secret(state: State, group: str) -> str:
-    """Return, in hex, the secret with which members meet when no tracker is left; "" if the owner does not allow it."""
-    row = state.groups.get(group)
-    return hmac.digest(row.fallback_seed, b"members", "sha256").hex() if row and row.fallback_seed else ""
 
 
 def group_id(state: State, group: str) -> int:
@@ -225,15 +257,47 @@ def list_files(state: State, group: str) -> list[FileInfo]:
     return [file_info(state, group, name, row) for name, row in sorted(state.files.rows(group).items())]
 
 
-def show_file(state: State, group: str, name: str) -> FileInfo | None:
-    row = state.files.get(group, name)
+def list_versions(state: State, group: str, name: str) -> list[FileInfo]:
+    """Return the listed versions of a file, the oldest first; none if there is no such file."""
+    return [file_info(state, group, name, row) for row in state.history(group, name)]
+
+
+def show_file(state: State, group: str, name: str, version: int | None = None) -> FileInfo | None:
+    row = state.files.get(group, name) if version is None else state.version(group, name, version)
     return None if row is None else file_info(state, group, name, row)
+
+
+class DutyInfo(msgspec.Struct, frozen=True):
+    """See `Duty` of the API."""
+
+    name: str
+    versions: list[FileInfo]
+    first: int | None
+    short: int | None
+    surplus: bool
+    covered: list[int]
+
+
+def duty(state: State, census: Census, group: str, peer_id: str, name: str) -> DutyInfo | None:
+    """Return what a keeper must know of a file; None if there is no such file."""
+    if not (history := state.history(group, name)):
+        return None
+    claim = census.claim(peer_id, name)
+    claimed = (each.number for each in history if claim and each.revision >= claim.first_revision)
+    return DutyInfo(
+        name,
+        [file_info(state, group, name, each) for each in history],
+        next(claimed, None),
+        next((each.number for each in history if census.needs(peer_id, name, each)), None),
+        census.is_surplus(peer_id, name),
+        [each.number for each in history if census.is_covered(peer_id, name, each)],
+    )
 
 
 def swarm_peers(state: State, group: str, name: str, manifest_id: str) -> list[SwarmPeerInfo] | None:
     """Return the peers of one version of a file by id; None when there is no such version.
 
-    Peers that were reported unreachable are left out.
+    Peers that are off, or were reported unreachable, are left out.
     """
     if state.piece_count(group, name, manifest_id) is None:
         return None
@@ -277,6 +341,8 @@ def peer(state: State, peer_id: str) -> PeerInfo | None:
         row.whole and counter is not None,
         row.bound_ms,
         row.session_id,
+        row.name,
+        row.copy_of,
     )
 
 
@@ -306,6 +372,22 @@ def revocations(state: State, group: str) -> list[Revocation]:
     """Return the revocations of a group, which may have been deleted."""
     rows = state.revocations.rows(group).values()
     return sorted(rows, key=lambda row: (row.epoch, row.user, row.manifest_id))
+
+
+def unaware_peers(state: State, group: str, revocation: Revocation) -> list[PeerInfo]:
+    """Return the members' peers that are older than a revocation, and have not confirmed it.
+
+    Below `OFFLINE_LEVEL` no peer can confirm, so those that run count as informed.
+    """
+    return [
+        peer
+        for user in sorted(state.members.rows(group))
+        for peer in peers_of(state, user)
+        if (row := state.peers.get(peer.peer_id))
+        and row.bound_revision < revocation.epoch
+        and (state.heard_epochs.get(peer.peer_id) or 0) < revocation.epoch
+        and (state.level >= OFFLINE_LEVEL or peer.counter is None)
+    ][: limits.UNAWARE_PEERS_MAX]
 
 
 # --- operators ----------------------------------------------------------------------------------
@@ -345,8 +427,12 @@ def counts(state: State) -> dict[str, int]:
         "join_requests": len(state.join_requests),
         "group_links": len(state.group_links),
         "files": len(state.files),
+        "versions": len(state.versions),
         "old_versions": len(state.old_versions),
         "holdings": len(state.holdings),
+        "keepers": len(state.keepers),
+        "claims": len(state.claims),
+        "removed_files": len(state.removed_files),
         "peers": len(state.peers),
         "living_peers": len(state.leases),
         "quarantines": len(state.quarantines),

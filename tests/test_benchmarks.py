@@ -30,7 +30,13 @@ def output_of(folder: Path, command: str) -> str:
     return benchmark.output()
 
 
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        pytest.param(each, id=each.name, marks=[pytest.mark.long] * (each.name != "one-to-one"))
+        for each in SCENARIOS
+    ],
+)
 def test_a_scenario_gives_a_row_for_each_contender(scenario: Scenario, tmp_path: Path) -> None:
     only = "libtorrent" if scenario.name in VARIANTS else ""
     output = output_of(
@@ -40,14 +46,17 @@ def test_a_scenario_gives_a_row_for_each_contender(scenario: Scenario, tmp_path:
     assert output.count("'last_seconds'") == (1 if only else len(scenario.contenders))
 
 
+@pytest.mark.long
 def test_commands_are_timed(tmp_path: Path) -> None:
     assert output_of(tmp_path, "benchmarks.commands --rounds 1").count("times") == 5
 
 
+@pytest.mark.long
 def test_the_same_peers_download_again(tmp_path: Path) -> None:
     assert "median" in output_of(tmp_path, "benchmarks.rounds --mib 1 --leechers 1 --rounds 2")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
 def test_trackers_are_measured_beside_etcd(tmp_path: Path) -> None:
     output = output_of(

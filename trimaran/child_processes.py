@@ -28,10 +28,13 @@ def module_command(module: str, *arguments: str) -> list[str]:
 def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
     """Return the options of `subprocess.Popen` for a `module_command`.
 
-    Of the variables `TRIMARAN_...`, which may hold secrets, the child gets only those in `environment`. It has a session of
-    its own, so that Ctrl-C reaches only this process, which ends the child in order.
+    Of the variables `TRIMARAN_...`, which may hold secrets, the child gets only those in `environment`, and the name of
+    this computer. It has a session of its own,
+    so that Ctrl-C reaches only this process, which ends the child in order.
     """
     variables = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
+    if computer := os.environ.get("TRIMARAN_MACHINE"):
+        variables["TRIMARAN_MACHINE"] = computer
     variables.update(environment or {})
     if named := variables.get("PYTHONPATH"):
         # What is installed comes first. The folder of a user's script, which is in `sys.path` too, is left out.

@@ -8,7 +8,7 @@ import stat
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Concatenate, Literal, ParamSpec, Self, TypeVar
+from typing import Concatenate, ParamSpec, Self, TypeVar
 
 import msgspec
 
@@ -20,7 +20,8 @@ from trimaran.errors import usage_error
 from trimaran.settings import default_options
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 from trimaran.verbs.account import Account, Peers
-from trimaran.verbs.files import Downloads, Files, GuestLinks
+from trimaran.verbs.copies import Copies
+from trimaran.verbs.files import Downloads, Files, GuestLinks, Trash
 from trimaran.verbs.groups import GroupLinks, Groups
 from trimaran.verbs.verb import AnyPath, Asks, Runs, Subject, verb
 
@@ -40,12 +41,14 @@ class Client(Subject):
         self._clusters = clusters
         self.home: Path = clusters.first.options.home_folder
         self.account = Account(clusters)
+        self.copies = Copies(clusters)
         self.downloads = Downloads(clusters)
         self.files = Files(clusters)
         self.groups = Groups(clusters)
         self.group_links = GroupLinks(clusters)
         self.guest_links = GuestLinks(clusters)
         self.peers = Peers(clusters)
+        self.trash = Trash(clusters)
 
     def __enter__(self) -> Self:
         return self
@@ -74,21 +77,34 @@ class Client(Subject):
         *,
         name: str | None = None,
         replace: bool = False,
+        force: bool = False,
+        message: str = "",
         exclude: Sequence[str] = (),
         takes_secrets: bool | None = None,
         watch: bool | None = None,
-        algorithm: Literal["sha256", "blake3"] | None = None,
+        dereference: bool | None = None,
         creates_group: bool = True,
+        wait: bool = False,
+        timeout_seconds: float | None = None,
         on_progress: r.OnProgress | None = None,
     ) -> r.ShareReport:
         """Share a file or a folder with a group, which may be left out if you are in only one.
 
         Files that match a pattern of `exclude` (as in `.gitignore`) are left out. A folder with files that look secret
         is refused, unless `takes_secrets`; with False, so is a single such file. With `watch`, the peer shares the folder again when it has changed. With `replace`, it is
-        the new version of its name, and keeps the choices of the earlier one: None leaves a choice as it is.
+        the new version of its name, and keeps the choices of the earlier one: None leaves a choice as it is. `message` is
+        one line about this version. A copy that lacks a newer version of another member is refused (`stale-copy`), because
+        it would undo that; `force` replaces it anyway.
+
+        A symbolic link that leads out of the folder is refused; with `dereference`, what it points to is shared.
 
         A group that does not exist is created. Without `creates_group` that is refused (`new-group`), unless it is your
         first one.
+
+        With `wait`, return when as many keepers hold the version as the group wants. Without a keeper on another computer
+        nothing is shared (`no-keeper`). After `timeout_seconds` of waiting it raises `UnfinishedError`, and stays shared.
+
+        While no tracker answers, the report says `is_waiting`, and the peer shares the path when one is back.
         """
 
     def get(
@@ -100,17 +116,16 @@ class Client(Subject):
         replace: bool = False,
         checksum: bool = False,
         down_bytes_per_second: int = 0,
-        without_trackers: bool = False,
         meeting: r.Meeting = r.NO_MEETING,
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
     ) -> r.GetReport:
         """Download into the folder `to`, and return when all is there and verified. A second call fetches what is missing.
 
-        `shared` is GROUP/NAME, or GROUP/NAME/PATH for a part of a folder, or a link that `send` made. `only` takes just
-        the files that match these patterns (as in `.gitignore`). `replace` replaces what is there; changes of yours are
-        kept beside it. `checksum` adds the SHA-256 of a single file. `without_trackers` asks members who call
-        `groups.serve`. `meeting` says where else peers without trackers look for each other.
+        `shared` is GROUP/NAME, GROUP/NAME@N for a version, GROUP/NAME/PATH for a part of a folder, or a link that `send` made. `only` takes just
+        the files that match these patterns (as in `.gitignore`). `replace` brings what is there to this version; what it
+        replaces goes to the trash, and files that you added stay. `checksum` adds the SHA-256 of a single file. `meeting` says
+        where else the peers of a link look for each other.
         """
         choices = r.GetChoices(
             only=only,
@@ -130,8 +145,6 @@ class Client(Subject):
             raise usage_error("`only` is for a whole folder.", f"Begin its patterns with /{path}/ instead.")
         if path:
             choices = msgspec.structs.replace(choices, only=(pattern_of(path),))
-        if without_trackers:
-            return self._get_without_trackers(group, name, to, choices, meeting, on_progress, on_note)
         return self._get(group, name, to, choices, on_progress)
 
     @verb(repeatable=True)
@@ -139,19 +152,6 @@ class Client(Subject):
         self, group: str, name: str, to: AnyPath, choices: r.GetChoices, on_progress: r.OnProgress | None
     ) -> r.GetReport:
         """`get` from a group."""
-
-    @verb(runs=Runs.APART)
-    def _get_without_trackers(
-        self,
-        group: str,
-        name: str,
-        to: AnyPath,
-        choices: r.GetChoices,
-        meeting: r.Meeting,
-        on_progress: r.OnProgress | None,
-        on_note: r.OnNote | None,
-    ) -> r.GetReport:
-        """`get` from a group whose trackers are lost."""
 
     @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def ps(self) -> list[r.PsRow]:
@@ -167,7 +167,6 @@ class Client(Subject):
         exclude: Sequence[str] = (),
         max_size_bytes: int = 0,
         room_bytes: int = 0,
-        keep_versions: int = 1,
         from_now: bool = False,
     ) -> r.FollowReport:
         """Let the files of a group arrive by themselves, also their new versions. 0 bytes is unlimited.
@@ -184,6 +183,24 @@ class Client(Subject):
     def followed(self) -> list[r.FollowReport]:
         """List the followed groups, and which files are held back."""
 
+    @verb(repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    def keep(
+        self, group: str, folder: AnyPath | None = None, *, room_bytes: int | None = None
+    ) -> r.KeepReport:
+        """Make this peer a keeper: it holds files of the group with their history, in a folder that is new or empty.
+
+        None leaves a choice as it was: at first `~/Trimaran/GROUP-kept`, and unlimited room, which is 0. The keeper of a
+        plain member waits until an admin accepts it.
+        """
+
+    @verb()
+    def unkeep(self, group: str) -> None:
+        """Stop keeping a group. Other keepers take this one's place. The files stay."""
+
+    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    def kept(self) -> list[r.KeepReport]:
+        """List the groups that this peer keeps."""
+
     # --- files for people without an account ----------------------------------------------------
 
     @verb(runs=Runs.APART)
@@ -195,6 +212,7 @@ class Client(Subject):
         valid_seconds: int | None = None,
         exclude: Sequence[str] = (),
         takes_secrets: bool = False,
+        dereference: bool = False,
         new_link: bool = False,
         port: int | None = None,
         addresses: Sequence[str] = (),
@@ -206,7 +224,7 @@ class Client(Subject):
         """Serve a file or a folder to everyone with its link, for `valid_seconds` or until Ctrl-C. `on_ready` gets the link.
 
         The same path has the same link next time, unless `new_link`. `addresses` (HOST:PORT) replace those of this
-        machine in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.
+        computer in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.
         """
 
     @verb(runs=Runs.APART)
@@ -233,7 +251,7 @@ class Client(Subject):
         down_bytes_per_second: int = 0,
         on_progress: r.OnProgress | None = None,
     ) -> r.TorrentReport:
-        """Download a magnet link or a torrent file. Everyone who takes part sees this machine's address. Needs the extra
+        """Download a magnet link or a torrent file. Everyone who takes part sees this computer's address. Needs the extra
         `torrent`."""
         if not (text := os.fspath(source)).startswith("magnet:"):
             text = str(Path(text).expanduser().absolute())
@@ -277,7 +295,7 @@ class Client(Subject):
         tracker_port: int | None = None,
         on_note: r.OnNote | None = None,
     ) -> r.JoinReport:
-        """Enter a group with a link, or get a tracker with one. Then the peer runs until `stop`.
+        """Use a link: enter a group, sign in on this computer, or get a tracker. Then the peer runs until `stop`.
 
         A cluster in which the home has no account needs your `name` (`name-needed`). A link takes its name from a group of
         another cluster only with `takes_group_name` (`group-name-taken`).
@@ -299,7 +317,7 @@ class Client(Subject):
 
     @verb(repeatable=True)
     def open_page(self) -> str:
-        """Return the address of this peer's page. It lets one browser of this machine in, once."""
+        """Return the address of this peer's page. It lets one browser of this computer in, once."""
 
     @verb(runs=Runs.APART)
     def _serve(self, is_lasting: bool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 
 
@@ -30,6 +31,12 @@ def format_duration(seconds: float | None) -> str:
     return f"{hours}:{minute:02}:{second:02}" if hours else f"{minute}:{second:02}"
 
 
+def format_period(seconds: int) -> str:
+    """`3 days`, `90 minutes`: in the largest unit that divides it."""
+    units = {"day": 86_400, "hour": 3600, "minute": 60, "second": 1}
+    return next(format_count(seconds // size, unit) for unit, size in units.items() if seconds % size == 0)
+
+
 def printable(text: str) -> str:
     """The text with control characters as escapes, so that a name cannot move the cursor or reverse the line."""
     if text.isprintable():
@@ -43,3 +50,9 @@ def format_time(time: str | datetime) -> str:
     """`25 Dec 2026, 14:03` in the local time zone. A text is in the form of RFC 3339."""
     local = (datetime.fromisoformat(time) if isinstance(time, str) else time).astimezone()
     return f"{local.day} {local:%b %Y, %H:%M}"
+
+
+def format_names(names: Sequence[str], shown: int = 3) -> str:
+    """Such as "a, b, c and 4 more"."""
+    more = f" and {len(names) - shown} more" if len(names) > shown else ""
+    return ", ".join(names[:shown]) + more

@@ -27,7 +27,7 @@ class State(StrEnum):
     PAUSED = "paused"
     VERIFYING = "verifying"
     COMPLETE = "complete"  # and shared, while the peer runs
-    CHANGED = "changed"  # the file changed on the disk, and is not shared any more
+    CHANGED = "changed"  # files changed on the disk; the rest is still shared
     MISSING = "missing"
     FAILED = "failed"
 
@@ -43,7 +43,11 @@ class ShareReport(Struct, frozen=True, kw_only=True):
     files: int = 1
     left_out: int = 0  # files and folders that were not shared, because a pattern excludes them
     kept: tuple[str, ...] = ()  # choices that were taken from the earlier version, as options of `share`
+    warnings: tuple[str, ...] = ()  # sentences for people
     is_group_new: bool = False  # the group did not exist, and was created
+    version: int = 0  # its number; 0 while the trackers keep no history
+    keepers: int | None = None  # that hold it; only after a wait
+    is_waiting: bool = False  # for a tracker; the peer shares it then. It has no manifest and no pieces yet
 
 
 class SourceReport(Struct, frozen=True, kw_only=True):
@@ -53,6 +57,13 @@ class SourceReport(Struct, frozen=True, kw_only=True):
     bytes: int
     pieces: int
     user: str = ""
+
+
+class Conflict(Struct, frozen=True, kw_only=True):
+    """A path that does not have the version's content, and why."""
+
+    path: str
+    why: str
 
 
 class GetReport(Struct, frozen=True, kw_only=True):
@@ -67,11 +78,15 @@ class GetReport(Struct, frozen=True, kw_only=True):
     reused_bytes: int  # received earlier, or copied from other files of this peer
     sources: list[SourceReport]
     sha256: str | None = None  # of a single file, with --checksum
-    kept_path: str | None = None  # what was at `path` before, if it was replaced and is kept
+    kept_path: str | None = None  # where the first of `trashed_changes` is now
     # It was at `path` already and did not come from the group, so it is not offered.
     is_own_copy: bool = False
     group: str = ""  # empty for the file of a link
     name: str = ""
+    version: int = 0
+    trashed: int = 0  # files and links that were replaced or dropped, and are in the trash
+    trashed_changes: list[str] = []  # the paths of those that you had changed or made
+    outdated_files: int = 0  # in the folder, outside the selection, and of another version
 
 
 class GetChoices(Struct, frozen=True, kw_only=True):
@@ -91,6 +106,32 @@ class FolderFile(Struct, frozen=True, kw_only=True):
     size_bytes: int
 
 
+class Difference(Struct, frozen=True, kw_only=True):
+    """A path in which two versions differ. A size is None where a version has no file there."""
+
+    path: str
+    change: Literal["added", "removed", "changed", "renamed"]
+    old_bytes: int | None = None
+    new_bytes: int | None = None
+    old_path: str | None = None  # of a renamed file
+
+
+class Trashed(Struct, frozen=True, kw_only=True):
+    """Something in a trash. `path` is where it was, and `stored_at` where it is."""
+
+    id: str
+    group: str
+    name: str
+    version: int  # that the copy had before
+    path: str
+    stored_at: str
+    # A newer version has replaced or dropped it; or you had changed it, or shared it from here.
+    reason: Literal["replaced", "dropped", "changed", "shared"]
+    size_bytes: int
+    trashed_at: str
+    stays: bool = False  # it was not restored, because its place is taken
+
+
 class PsRow(Struct, frozen=True, kw_only=True):
     """One row of `ps`: a share or an unfinished download."""
 
@@ -108,9 +149,11 @@ class PsRow(Struct, frozen=True, kw_only=True):
     upload_bytes_per_second: int = 0
     # Whether other peers can reach this peer, in words; the same in all rows. "" while that is not known.
     reachability: str = ""
-    # Of an unfinished download: a digit for each part of the file, from 0 (nothing of it is complete) to 9 (all of it).
+    # Of a running download: a digit for each part of the file, from 0 (nothing of it is complete) to 9 (all of it).
     piece_map: str = ""
+    version: int = 0
     has_new_version: bool = False  # in the group, and not on this peer
+    is_source: bool = False  # it was shared from this path
     is_removed: bool = False  # from its group; a file that has its name now is no version of it
 
 
@@ -168,6 +211,7 @@ class HeldBack(Struct, frozen=True, kw_only=True):
     name: str
     why: str
     is_chosen: bool = False  # by the user's own options or acts
+    since: str | None = None  # when the version was shared; None if it is chosen
 
 
 class FollowReport(Struct, frozen=True, kw_only=True):
@@ -179,13 +223,37 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     exclude: tuple[str, ...]
     max_size_bytes: int
     room_bytes: int
-    keep_versions: int
     here: int = 0
     coming: int = 0
     held_back: list[HeldBack] = []
-    old_versions: int = 0
+    behind_since: str | None = None  # when the oldest version was shared that should be here, and is not
+    conflicts: list[Conflict] = []
+    old_versions: int = 0  # in the trash
     old_versions_bytes: int = 0
     reason: str = ""  # why nothing arrives now
+
+
+class KeptFile(Struct, frozen=True, kw_only=True):
+    name: str
+    path: str
+    versions: list[int] = []  # that the trackers have forgotten
+
+
+class KeepReport(Struct, frozen=True, kw_only=True):
+    """A group that this peer keeps."""
+
+    group: str
+    folder: str
+    room_bytes: int  # 0 is unlimited
+    used_bytes: int = 0
+    files: int = 0
+    coming: int = 0
+    is_full: bool = False
+    held_back: list[HeldBack] = []
+    elsewhere: list[KeptFile] = []  # that have a hidden name, because theirs is taken or programs obey it
+    # What the trackers do not know, as after their restore from a snapshot. It stays until you restore or purge it.
+    forgotten: list[KeptFile] = []
+    reason: str = ""  # why the keeper does not work now
 
 
 class GuestLinkReport(Struct, frozen=True, kw_only=True):
@@ -279,7 +347,21 @@ class GroupInfo(Struct, frozen=True, kw_only=True):
 
 class GroupSettings(Struct, frozen=True, kw_only=True):
     guest_links: bool
-    fallback: bool
+    offline_seconds: int  # for which members go on while no tracker answers
+    editors: Literal["all", "sharers"] = "sharers"  # who may replace files
+
+
+class UnawarePeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    running: bool  # as far as the trackers know
+
+
+class UnawarePeers(Struct, frozen=True, kw_only=True):
+    """Peers that may send to a removed member until they reach a tracker, at the longest `until` that time."""
+
+    peers: list[UnawarePeer]
+    until: str | None
 
 
 class JoinRequest(Struct, frozen=True, kw_only=True):
@@ -307,10 +389,78 @@ class GroupLink(Struct, frozen=True, kw_only=True):
     made_by: str
     expires_at: str
     makes_accounts: bool | None = None  # False: only people with an account can use it. None in lists
+    warning: str | None = None  # if other computers cannot use it
+
+
+class CopyCount(Struct, frozen=True, kw_only=True):
+    """The computers that have all of a version."""
+
+    all: int  # also those that are off
+    online: int
+    kept: int  # by keepers
+    wanted: int  # keepers that should hold it
+    at_risk: bool  # fewer than two of them have been heard of within a day
+
+
+class Computer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    computer: str  # its name
+    machine: str  # an id that all peers on one computer share
+    off_since: str | None
+
+
+class Holder(Computer, frozen=True, kw_only=True):
+    """A peer that has all of a version."""
+
+    kept: bool  # by a keeper
+
+
+class Keeper(Computer, frozen=True, kw_only=True):
+    accepted: bool
+    counts: bool  # False while it waits for an admin, after a day of silence, and in quarantine
+    full: bool
+    files: int  # that it has claimed
+
+
+class Keepers(Struct, frozen=True, kw_only=True):
+    copies: int  # the group's setting
+    wanted: int  # less than that while fewer computers have keepers that count
+    keepers: list[Keeper]
+
+
+class LastCopies(Struct, frozen=True, kw_only=True):
+    """Files that no other computer has. `names` are the first of them."""
+
+    group: str
+    files: int
+    names: list[str]
+
+
+class Safety(Struct, frozen=True, kw_only=True):
+    """Whether a group can lose any one computer, with its tracker and its copies."""
+
+    group: str
+    can_lose_computer: bool
+    files: int
+    at_risk: int
+    sentence: str  # the same for people, with the cure
+
+
+class RemovedFile(Struct, frozen=True, kw_only=True):
+    """A removed file that keepers still hold."""
+
+    name: str
+    file_id: int
+    size_bytes: int
+    versions: int
+    removed_by: str
+    removed_at: str
+    kept_until: str
 
 
 class SharedFile(Struct, frozen=True, kw_only=True):
-    """A file or folder of a group, in its current version."""
+    """A file or folder of a group, in one version: the current one, unless you ask for others."""
 
     group: str
     name: str
@@ -325,6 +475,11 @@ class SharedFile(Struct, frozen=True, kw_only=True):
     shared_by: str
     shared_at: str
     file_id: int  # the same in all versions
+    version: int = 0  # its number; 0 while the trackers keep no history
+    as_of: str | None = None  # only while no tracker answers: when this peer last heard of the group
+    format: int = 1  # of the manifest
+    message: str = ""
+    copies: CopyCount | None = None  # counted for lists of files and of versions, and for `info`
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):
@@ -342,6 +497,7 @@ class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
 
 class FileInfo(SharedFile, frozen=True, kw_only=True):
     peers: list[SwarmPeer]
+    holders: list[Holder] = []  # also those that are off
 
 
 class Change(Struct, frozen=True, kw_only=True):
@@ -357,6 +513,16 @@ class OwnPeer(Struct, frozen=True, kw_only=True):
     running: bool
     current: bool  # it is the peer of this home
     addresses: list[str]
+    name: str | None = None  # of its computer; None if it has not run since the trackers were upgraded
+    copy_of: str | None = None  # the id of the peer from whose home this one's was copied
+
+
+class DeviceLink(Struct, frozen=True, kw_only=True):
+    """A link with which one more computer signs in as `user`."""
+
+    link: str
+    user: str
+    expires_at: str
 
 
 class Tracker(Struct, frozen=True, kw_only=True):
@@ -401,6 +567,8 @@ class Status(Struct, frozen=True, kw_only=True):
     user: str
     signed_in: bool  # False: the session has ended
     peer_id: str
+    computer: str | None = None  # the name in `peers.list`; None while no tracker answers
+    copied_home: str | None = None  # in words, if this home is a copy or has copies
     pid: int | None
     since: str | None
     listen: str | None
@@ -411,6 +579,9 @@ class Status(Struct, frozen=True, kw_only=True):
     trackers: TrackerCount | None
     trackers_health: str  # in words: what works, and what another failure would do
     requests: list[WaitingRequest]
+    safety: list[Safety] = []  # of your first 50 groups
+    tracker_reached_at: str | None = None  # when another member last reached the tracker of this home
+    own_tracker: str = ""  # the same in words, and what keeps members from it
 
 
 class StartReport(Status, frozen=True, kw_only=True):
@@ -429,9 +600,14 @@ class NewTracker(Struct, frozen=True, kw_only=True):
 
 
 class JoinReport(Struct, frozen=True, kw_only=True):
-    """After a link to a group: what it has. After a tracker link: only `user` and `tracker`."""
+    """After a link to a group: what it has. After a tracker link: only `user` and `tracker`.
+
+    After a device link: only `user`, `computer` and `groups`.
+    """
 
     user: str
+    computer: str | None = None
+    groups: list[str] = []
     group: str | None = None
     role: Role | None = None
     asked: bool = False  # an admin must accept you first

@@ -21,16 +21,33 @@ from trimaran.values import parse_urls
 # All keys that the file may hold: the options of all commands. A test compares them with the commands.
 FILE_KEYS = frozenset(
     """
-    address advertise algorithm all ask at_login base_port ca ca_key checksum count data_dir dht dht_nodes
+    address advertise all ask at_login base_port ca ca_key checksum count data_dir dereference dht dht_nodes
     down exclude file for from_now group guest_cert guest_key guest_url guests home http http_listen
     if_needed insecure interval_seconds invitation join json keep key_fingerprint kill lan lift limit list
     listen log_level map_port max_size metalink name node_id new_ca new_link nodes only operator output
     password_stdin peers picture port print quiet raft raft_listen replace revoke room seed torrent
-    tracker trackers up uses valid_seconds watch with_keys without_trackers
+    tracker trackers up uses valid_seconds watch with_keys
     """.split()  # noqa: SIM905 - easier to read than a word on each line
 )
 # Options that count only on the command line. A forgotten setting must not answer a question for the user.
-COMMAND_LINE_ONLY = frozenset({"on_demand", "shell", "yes"})
+COMMAND_LINE_ONLY = frozenset(
+    {
+        "accept",
+        "device",
+        "file_id",
+        "force",
+        "forgotten",
+        "message",
+        "on_demand",
+        "remove",
+        "shell",
+        "timeout",
+        "wait",
+        "yes",
+    }
+)
+# Options of earlier builds. A file that has them still loads.
+_FORMER_KEYS = frozenset({"algorithm", "without_trackers"})
 # Paths of keys, certificates and further settings. A relative one begins at the settings file, not at the current folder.
 PATH_KEYS = frozenset({"ca", "ca_key", "data_dir", "guest_cert", "guest_key", "home", "operator"})
 _TRUE = frozenset({"1", "true", "yes", "on", "y", "t"})
@@ -149,7 +166,7 @@ def read_file(config: str, home: str) -> dict[str, Any]:
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise usage_error(f"The settings file {path} is not valid TOML: {error}.") from error
     settings = {key.replace("-", "_"): value for key, value in table.items()}
-    unknown = sorted(settings.keys() - FILE_KEYS - COMMAND_LINE_ONLY)
+    unknown = sorted(settings.keys() - FILE_KEYS - COMMAND_LINE_ONLY - _FORMER_KEYS)
     if unknown:
         raise usage_error(
             f"The settings file {path} has an unknown setting “{unknown[0]}”.",

@@ -20,6 +20,9 @@ _TIME = re.compile(r"(\d{1,9})([smhdw])")
 _TIME_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 _SIZE = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_UNITS = _RATE_UNITS | {"t": 1 << 40}
+_NUMBER = r"[1-9][0-9]{0,17}"
+_VERSION = re.compile(rf"(.+?)@@?({_NUMBER})")
+_WHOLE_NAME = re.compile(rf"(.+@{_NUMBER}@*)@")
 
 
 def parse_rate(text: str) -> int:
@@ -43,12 +46,14 @@ def parse_size(text: str) -> int:
     return int(float(match[1]) * _SIZE_UNITS[match[2].lower()])
 
 
-def parse_time(text: str) -> int:
-    """`12h` in seconds, for the option `--for`."""
+def parse_time(text: str, what: str = "--for") -> int:
+    """`12h` in seconds."""
     match = _TIME.fullmatch(text.strip().lower())
     seconds = int(match[1]) * _TIME_UNITS[match[2]] if match else 0
     if not 0 < seconds <= 365 * 86_400:
-        raise usage_error(f"“{text}” is not a time for --for.", "Write it like 30m, 12h or 7d; at most 365d.")
+        raise usage_error(
+            f"“{text}” is not a time for {what}.", "Write it like 30m, 12h or 7d; at most 365d."
+        )
     return seconds
 
 
@@ -102,6 +107,17 @@ def parse_shared_name(text: str) -> tuple[str, str]:
             f"Name the folder itself: {group}/{top_name}",
         )
     return group, name
+
+
+def split_version(name: str) -> tuple[str, int | None]:
+    """Name and version of `model@3`. A file may be called `model@3`, too; `resolve` in `peer/verbs/files.py` decides.
+
+    Two spellings have one meaning, whatever a group shares: `model@@3` is version 3, and `model@3@` the file `model@3`.
+    """
+    if match := _WHOLE_NAME.fullmatch(name):
+        return match[1], None
+    match = _VERSION.fullmatch(name)
+    return (match[1], int(match[2])) if match else (name, None)
 
 
 def parse_path_in_group(text: str) -> tuple[str, str, str]:

@@ -32,7 +32,7 @@ from .common_options import CommonOptions
 from .output import Output
 
 _NEW_OPERATOR = (
-    f"Make a new one on the machine of any member: {command_line('tracker operator new', data_dir='DIR')}"
+    f"Make a new one on the computer of any member: {command_line('tracker operator new', data_dir='DIR')}"
 )
 RENEWAL = timedelta(days=365)  # before its end, a certificate is renewed when it is used
 WARNING = timedelta(days=90)
@@ -60,7 +60,7 @@ async def make_operator(
     config = load_config(node_folder, environment={})
     if config.insecure:
         raise usage_error(
-            "This cluster has no certificates: every program on a node's machine is an operator."
+            "This cluster has no certificates: every program on a node's computer is an operator."
         )
     node = config.folder
     folder = output or node.operator.parent
@@ -127,7 +127,7 @@ def operator_folder(common: CommonOptions, folder: str) -> Path:
     if data_dir is None:
         raise usage_error(
             "No operator's certificate is known.",
-            "Name its folder with --operator DIR (or TRIMARAN_OPERATOR). To make one on the machine of any member: "
+            "Name its folder with --operator DIR (or TRIMARAN_OPERATOR). To make one on the computer of any member: "
             f"{command_line('tracker operator new', data_dir='DIR')}",
         )
     return data_dir

@@ -7,7 +7,6 @@ import asyncio
 import time
 from itertools import starmap
 from pathlib import Path
-from typing import Literal
 
 from benchmarks.contenders.contender import Contender, Run
 from peer.verbs.host import call_peer
@@ -24,7 +23,6 @@ GROUP, NAME = "bench", "it"
 class Trimaran(Contender):
     name = "trimaran"
     insecure = False
-    algorithm: Literal["sha256", "blake3"] = "sha256"
     shared_as = NAME
 
     @staticmethod
@@ -83,7 +81,7 @@ class Trimaran(Contender):
 
     async def share(self, home: Path, path: Path, name: str) -> None:
         options = HomeOptions(home=str(home))
-        await call_peer(options, lambda peer: peer.share(path, GROUP, name=name, algorithm=self.algorithm))
+        await call_peer(options, lambda peer: peer.share(path, GROUP, name=name))
 
     async def get(self, home: Path, name: str, folder: Path) -> None:
         await call_peer(HomeOptions(home=str(home)), lambda peer: peer.get(f"{GROUP}/{name}", folder))
@@ -117,11 +115,6 @@ class Trimaran(Contender):
 
     def targets(self) -> list[Path]:
         return [self.work.folder / f"leecher-{i}" / self.shared_as for i in range(len(self.work.leechers))]
-
-
-class TrimaranBlake3(Trimaran):
-    name = "trimaran blake3"
-    algorithm = "blake3"
 
 
 class TrimaranInsecure(Trimaran):

@@ -1,124 +1,128 @@
-"""An unreliable disk: a folder that loses bytes which were written and not synced, and whose syncs and writes may fail.
+"""An unreliable disk: a folder that loses bytes which were written and not synced, and whose syncs may fail.
 
-`campaign.py` lets downloads write to it. The disk remembers what each file contained at the last successful sync. When
-it loses writes, each page that has changed since then either stays or returns to its old content, by chance.
+`campaign.py` lets downloads write to it. The disk remembers what each file contained at its last successful sync. When
+it loses writes, each page that has changed since then either stays or returns to its old content, by chance. Renames are
+never lost.
+
+A sync fails as on Linux: some pages are not stored, but they can still be read from the cache, and later syncs succeed.
 """
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from unittest import mock
 
-from peer.storage import part_store
-from peer.storage.part_files import PartFile, PartFolder
-from peer.storage.piece_map import PieceMap
+from peer.storage import staging
 
 PAGE_BYTES: Final = 4096
-MAP_UNIT_BYTES: Final = 8  # a piece map changes in place; no unit of its crosses a sector of the disk
+
+
+@dataclass
+class _File:
+    descriptor: int  # stays open, so that no other file gets the inode
+    stored: bytes | None = None  # None until its first sync
+    unstored: set[int] = field(
+        default_factory=set
+    )  # the offsets of the pages that a failed sync has given up
+
+    def read(self) -> bytes:
+        return os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0)
+
+    def with_stored_pages(self, offsets: set[int]) -> bytes:
+        content = bytearray(self.read())
+        stored = (self.stored or b"")[: len(content)].ljust(len(content), b"\0")
+        for at in offsets:
+            content[at : at + PAGE_BYTES] = stored[at : at + PAGE_BYTES]
+        return bytes(content)
+
+    def lose(self, offsets: set[int]) -> None:
+        if offsets:
+            status, content = os.fstat(self.descriptor), self.with_stored_pages(offsets)
+            with open(self.descriptor, "r+b", closefd=False) as file:
+                file.seek(0)
+                file.write(content)
+            os.utime(self.descriptor, ns=(status.st_atime_ns, status.st_mtime_ns))
+        self.unstored = set()
 
 
 class UnreliableDisk:
-    """The disk at `folder`. Use it in a `with` statement: meanwhile all parts write and sync through it."""
+    """The disk at `folder`. While it is `in_use`, this process writes and syncs through it."""
 
-    def __init__(self, folder: Path, maps: Path, chance: random.Random) -> None:
+    def __init__(self, folder: Path, chance: random.Random) -> None:
         self.folder = folder
-        self.fails_next_write = False
         self.fails_next_sync = False
-        self._maps = maps
         self._chance = chance
-        self._synced: dict[int, bytes] = {}  # content by inode
-        self._synced_maps: dict[int, bytes] = {}
-        self._away = folder.with_name(folder.name + "-away")
+        self._files: dict[int, _File] = {}  # by inode
 
-    @contextlib.contextmanager
+    @contextmanager
     def in_use(self) -> Iterator[None]:
-        real_save = PieceMap._save_bitmaps
+        real_write = os.pwrite
 
-        def save(piece_map: PieceMap) -> None:
-            real_save(piece_map)
-            self._synced_maps.update(_contents(self._maps))
+        def write(descriptor: int, data: bytes, offset: int) -> int:
+            if file := self._files.get(os.fstat(descriptor).st_ino):
+                file.unstored -= set(range(offset - offset % PAGE_BYTES, offset + len(data), PAGE_BYTES))
+            return real_write(descriptor, data, offset)
 
-        with contextlib.ExitStack() as patches:
-            for kind in (PartFile, PartFolder):
-                patches.enter_context(mock.patch.object(kind, "write", self._failing_write(kind.write)))
-                patches.enter_context(mock.patch.object(kind, "sync", lambda _: self.sync()))
-            patches.enter_context(mock.patch.object(PieceMap, "_save_bitmaps", save))
-            patches.enter_context(mock.patch.object(part_store, "file_system_of", self._file_system_of))
-            yield
+        try:
+            with (
+                mock.patch.multiple(os, pwrite=write, fsync=self._sync),
+                mock.patch.multiple(staging, sync_data=self._sync, drop_cache=self._drop_cache),
+            ):
+                yield
+        finally:
+            for file in self._files.values():
+                os.close(file.descriptor)
 
-    def _failing_write(self, write: Callable[..., None]) -> Callable[..., None]:
-        def write_or_fail(part: Any, index: int, piece: memoryview) -> None:
-            if self.fails_next_write:
-                self.fails_next_write = False
-                raise self._error()
-            write(part, index, piece)
+    def _present(self) -> Iterator[tuple[Path, _File]]:
+        for path in sorted(self.folder.rglob("*")):
+            if path.is_file() and not path.is_symlink():
+                if (inode := path.stat().st_ino) not in self._files:
+                    self._files[inode] = _File(os.open(path, os.O_RDWR))
+                yield path, self._files[inode]
 
-        return write_or_fail
+    def _file_of(self, descriptor: int) -> _File | None:
+        if (inode := os.fstat(descriptor).st_ino) not in self._files:
+            list(self._present())
+        return self._files.get(inode)
 
-    def _error(self) -> OSError:
-        code = self._chance.choice((errno.ENOSPC, errno.EIO))
-        return OSError(code, os.strerror(code))
+    def _sync(self, descriptor: int) -> None:
+        if (file := self._file_of(descriptor)) is None:
+            return  # a folder
+        fails, self.fails_next_sync = self.fails_next_sync, False
+        if fails:
+            file.unstored |= self._some_unsynced_pages(file)
+        file.stored = file.with_stored_pages(file.unstored)
+        if fails:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
 
-    def sync(self) -> None:
-        """Sync everything. Or fail once and lose writes, of which later syncs say nothing, as Linux does."""
-        if self.fails_next_sync:
-            self.fails_next_sync = False
-            self.lose_writes()
-            raise self._error()
-        self._synced = _contents(self.folder)
+    def _drop_cache(self, descriptor: int) -> None:
+        if file := self._file_of(descriptor):
+            file.lose(file.unstored)
+
+    def _some_unsynced_pages(self, file: _File) -> set[int]:
+        present = file.read()
+        stored = (file.stored or b"").ljust(len(present), b"\0")
+        offsets = range(0, len(present), PAGE_BYTES)
+        changed = (at for at in offsets if present[at : at + PAGE_BYTES] != stored[at : at + PAGE_BYTES])
+        return {at for at in changed if self._chance.random() < 0.5}
+
+    def store(self, path: Path) -> None:
+        """Sync a file for another program, without a fault."""
+        file = dict(self._present())[path]
+        file.stored, file.unstored = file.read(), set()
 
     def lose_writes(self) -> None:
-        for path in _files(self.folder):
-            present, synced = path.read_bytes(), self._synced.get(path.stat().st_ino)
-            if synced is None and self._chance.random() < 0.2:
+        """Fail as in a power failure, or when the disk is pulled out."""
+        for path, file in self._present():
+            if file.stored is None and self._chance.random() < 0.2:
                 path.unlink()
-            elif synced != present:
-                _write_over(path, self._mixed(present, synced or b"", PAGE_BYTES))
-        self._synced = _contents(self.folder)  # what is on the disk now stays there
-
-    def lose_map_writes(self) -> None:
-        """Let the piece maps lose what was not synced, as in a power failure."""
-        for path in _files(self._maps):
-            synced = self._synced_maps.get(path.stat().st_ino)
-            if synced is not None:
-                _write_over(path, self._mixed(path.read_bytes(), synced, MAP_UNIT_BYTES))
-
-    def _mixed(self, present: bytes, synced: bytes, unit_bytes: int) -> bytes:
-        synced = synced.ljust(len(present), b"\0")
-        return b"".join(
-            (present if self._chance.random() < 0.5 else synced)[at : at + unit_bytes]
-            for at in range(0, len(present), unit_bytes)
-        )
-
-    def disconnect(self, *, leaves_mount_point: bool) -> None:
-        self.folder.rename(self._away)
-        if leaves_mount_point:
-            self.folder.mkdir()
-
-    def connect(self) -> None:
-        """Raises OSError if anything was written to the mount point meanwhile."""
-        if self.folder.exists():
-            self.folder.rmdir()
-        self._away.rename(self.folder)
-
-    def _file_system_of(self, folder: Path) -> str:
-        return "of the machine" if self._away.exists() else "of the disk"
-
-
-def _files(folder: Path) -> list[Path]:
-    return [path for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
-
-
-def _contents(folder: Path) -> dict[int, bytes]:
-    return {path.stat().st_ino: path.read_bytes() for path in _files(folder)}
-
-
-def _write_over(path: Path, content: bytes) -> None:
-    with path.open("r+b") as file:  # the same inode
-        file.write(content)
+            else:
+                file.lose(file.unstored | self._some_unsynced_pages(file))
+                file.stored = file.read()  # what is on the disk now stays there

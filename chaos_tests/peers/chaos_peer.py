@@ -52,7 +52,7 @@ class ChaosPeer(Peer):
         would be the heaviest load of a run.
         """
         if self.process is None:
-            await self.run("get", f"{group}/{name}", "-o", str(self.target), seconds=seconds)
+            await self.run("get", f"{group}/{name}", "-o", str(self.target), "--replace", seconds=seconds)
             return
         loop = asyncio.get_running_loop()
         has_progress = False
@@ -71,7 +71,7 @@ class ChaosPeer(Peer):
             async with asyncio.timeout(seconds):
                 await call_peer(
                     HomeOptions(home=str(self.home)),
-                    lambda peer: peer.get(f"{group}/{name}", self.target, on_progress=follow),
+                    lambda peer: peer.get(f"{group}/{name}", self.target, replace=True, on_progress=follow),
                 )
         except TrimaranError as error:
             raise CommandFailed(str(error), int(error.exit_code)) from None

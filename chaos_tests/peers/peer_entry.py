@@ -14,24 +14,27 @@ import os
 import random
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
-from peer.manifest import Span
-from peer.storage.content import Content
+from peer.chunks import Chunk
+from peer.storage.index import Place
+from peer.storage.store import Store
 
 
 def lie(chance: float) -> None:
-    plain = Content.read
+    plain = Store.read
 
-    def read(self: Content, spans: Sequence[Span]) -> bytearray:
-        data = plain(self, spans)
+    def read(
+        self: Store, places: Iterable[Place], chunks: Sequence[Chunk], buffer: memoryview
+    ) -> Sequence[Chunk]:
+        absent = plain(self, places, chunks, buffer)
         if random.random() < chance:
-            data[random.randrange(len(data))] ^= 1
+            buffer[random.randrange(chunks[0].length)] ^= 1
             sys.stderr.write('RIG {"lies": 1}\n')
             sys.stderr.flush()
-        return data
+        return absent
 
-    Content.read = read  # type: ignore[method-assign]
+    Store.read = read  # type: ignore[method-assign]
 
 
 def tell_tasks(*_: object) -> None:

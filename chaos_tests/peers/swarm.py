@@ -19,6 +19,7 @@ from chaos_tests.history import FOREVER_NS, Fault, Life, Presence, Recorder, Tra
 from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers.api_client import Api
+from peer.storage.trash import TRASH
 from testkit.peers.processes import CommandFailed
 from testkit.ports import free_ports
 from trimaran.reports import Progress
@@ -100,15 +101,31 @@ class Swarm:
         from_ns = self.recorder.now_ns() + int(SETTLE_SECONDS * 1e9)
         self.files[name] = SharedFile(path, digest, size_bytes, seeders, from_ns)
 
-    async def share(self, peer: ChaosPeer, path: Path) -> None:
+    async def share_next_version(self, name: str) -> None:
+        """Change a file in place, and let its seeders share it again. Raises `CommandFailed`."""
+        shared = self.files[name] = self.files[name]._replace(from_ns=FOREVER_NS)
+        digest = await asyncio.to_thread(_edit, shared.path, self.random)
+        first, *others = (self.peers[seeder] for seeder in shared.seeders)
+        await self.share(first, shared.path, "--replace")
+        for peer in others:
+            await self.share(peer, shared.path)
+        self.files[name] = shared._replace(
+            sha256=digest,
+            size_bytes=shared.path.stat().st_size,
+            from_ns=self.recorder.now_ns() + int(SETTLE_SECONDS * 1e9),
+        )
+
+    async def share(self, peer: ChaosPeer, path: Path, *options: str) -> None:
         """Share a file, and repeat it after a refusal, as a person would while trackers are down. Raises
         `CommandFailed`.
         """
         until = asyncio.get_running_loop().time() + SHARE_SECONDS_MAX
         while True:
             try:
-                await peer.run("share", str(path), "--group", self.group)
-                return
+                report = await peer.run("share", str(path), "--group", self.group, *options)
+                if not report["is_waiting"]:
+                    return
+                raise CommandFailed(f"the share of {path} waits for a tracker", -1)
             except CommandFailed:
                 if asyncio.get_running_loop().time() > until:
                     raise
@@ -122,6 +139,8 @@ class Swarm:
         shared.path.unlink(missing_ok=True)
         for peer in self.peers.values():
             (peer.target / name).unlink(missing_ok=True)
+            for old in (peer.target / TRASH).glob(f"*-{name}"):
+                old.unlink()
 
     async def start(self, peer: ChaosPeer) -> None:
         if not peer.is_alive:
@@ -196,22 +215,17 @@ class Swarm:
         )
 
     async def rounds(self, size_bytes: int, until_ns: int) -> None:
-        """Download all files, then share and download new ones until the time is up, so that there always are running
-        downloads. Returns when the last one has ended.
+        """Download all files and their next versions. Then share and download new ones until the time is up, so that there
+        always are running downloads. Returns when the last one has ended.
         """
         own = list(self.files)  # a fault of a peer shares and forgets files of its own meanwhile
         number = len(own)
         names = list(self.peers)
         while True:
-            await asyncio.gather(
-                *(
-                    self.download(peer, name, 600)
-                    for name in own
-                    for peer in self.peers.values()
-                    # A lying peer comes into quarantine, where nobody serves it.
-                    if peer.name not in self.files[name].seeders and not peer.lies
-                )
-            )
+            await self._download_everywhere(own)
+            for name in own:
+                await self.share_next_version(name)
+            await self._download_everywhere(own)
             if self.recorder.now_ns() > until_ns:
                 return
             for name in own:
@@ -226,6 +240,17 @@ class Swarm:
                     own = [name]
             number += 1
 
+    async def _download_everywhere(self, names: list[str]) -> None:
+        await asyncio.gather(
+            *(
+                self.download(peer, name, 600)
+                for name in names
+                for peer in self.peers.values()
+                # A lying peer comes into quarantine, where nobody serves it.
+                if peer.name not in self.files[name].seeders and not peer.lies
+            )
+        )
+
     async def observe(self, api: Api, nodes: list[str], stop: asyncio.Event) -> None:
         """Record who is in the swarms, by linearizable reads, until `stop`."""
         known = {peer.peer_id for peer in self.peers.values()}
@@ -236,7 +261,7 @@ class Swarm:
                     self.random.choice(nodes), "GET", f"/v1/groups/{self.group}/files/{name}/swarm", seconds=4,
                     query="consistency=linearizable",
                 )  # fmt: skip
-                if reply.end == "ok" and call > shared.from_ns and name in self.files:
+                if reply.end == "ok" and call > shared.from_ns and self.files.get(name) is shared:
                     now = self.recorder.now_ns()
                     seen = {row["peer_id"] for row in reply.body["peers"]}
                     wanted = {self.peers[p].peer_id for p in shared.seeders}
@@ -273,6 +298,15 @@ def _random_file(path: Path, size_bytes: int) -> str:
             digest.update(block)
             file.write(block)
     return digest.hexdigest()
+
+
+def _edit(path: Path, chance: random.Random) -> str:
+    """Put other bytes, and a few more, in the place of a quarter of a file; returns its SHA-256."""
+    old = path.read_bytes()
+    count = len(old) // 4
+    place = chance.randrange(len(old) - count)
+    path.write_bytes(old[:place] + os.urandom(count + 33) + old[place + count :])
+    return _sha256(path)
 
 
 def _sha256(path: Path) -> str:

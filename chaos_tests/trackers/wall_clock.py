@@ -36,7 +36,8 @@ class WallClock:
         file.write_bytes(bytes(mmap.PAGESIZE))
         self._handle = file.open("r+b")
         self._page = mmap.mmap(self._handle.fileno(), mmap.PAGESIZE)
-        self.environment = {"LD_PRELOAD": str(shim), "TRIMARAN_RIG_WALL_CLOCK": str(file)}
+        # Without the prefix TRIMARAN_, so that background peers inherit it.
+        self.environment = {"LD_PRELOAD": str(shim), "RIG_WALL_CLOCK": str(file)}
 
     def step(self, seconds: float) -> None:
         """Set the difference to the true time."""

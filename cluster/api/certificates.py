@@ -27,6 +27,7 @@ from cryptography.x509.oid import NameOID
 
 from cluster.api.durable_files import write_durably
 
+CA_NAME = "Trimaran cluster "  # followed by the cluster's id
 NODE_URI = "trimaran:node:"
 OPERATOR_URI = "trimaran:operator:"
 PEER_URI = "trimaran:peer:"
@@ -208,7 +209,8 @@ def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | Non
     """Return the context for connections to trackers.
 
     A tracker's certificate must name the host in its URL, and be issued by `ca`, or without `ca` by an authority that
-    the system trusts. `client_certificate` is (certificate, key) of an operator.
+    the system trusts. `client_certificate` is (certificate, key) of an operator. Our own client also accepts a
+    node at another address (`cluster/client/trusted_ca.py`).
     """
     try:
         context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=str(ca) if ca else None)

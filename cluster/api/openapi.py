@@ -19,6 +19,7 @@ _PATH_TYPES: dict[str, Any] = {
     "name": t.FileName,
     "peer_id": t.PeerId,
     "id": t.NodeId,
+    "version": t.Version,
 }
 _MEDIA_TYPES = {
     "openapi": "application/json",
@@ -112,6 +113,8 @@ def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, 
 
 def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
     """Return the parameters of the route's query, each with its name, schema and description."""
+    if route.name == "put_peer":
+        return [("name", {"type": "string"}, "The name of the computer, for a peer that has none yet")]
     if route.name == "watch":
         return [
             (
@@ -149,6 +152,11 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
         parameters.append(
             ("manifest_id", {"type": "string"}, "The version of the file; default: the current one")
         )
+        parameters.append(
+            ("format", _WHOLE_NUMBER, "The newest format of manifests that the caller reads; default: 1")
+        )
+    if route.name == "show_file":
+        parameters.append(("version", _WHOLE_NUMBER, "The number of a version; default: the current one"))
     return parameters
 
 

@@ -56,7 +56,7 @@ OPERATORS_ONLY = Kind(
     "For operators only",
     "The request needs an operator's client certificate, which each tracker has in its data folder. No account can "
     "become an operator.",
-    "Run the command on the tracker's machine, or with the operator's certificate.",
+    "Run the command on the tracker's computer, or with the operator's certificate.",
 )
 NOT_FOUND = Kind(
     "not-found",

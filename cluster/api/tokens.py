@@ -64,7 +64,7 @@ class VerifyingKey(Struct, frozen=True):
         try:
             return cls(key_id, Ed25519PublicKey.from_public_bytes(raw).public_bytes_raw(), valid_until_ms)
         except UnsupportedAlgorithm as error:  # pragma: no cover - a build of OpenSSL without Ed25519
-            raise ValueError("this machine's OpenSSL has no Ed25519") from error
+            raise ValueError("this computer's OpenSSL has no Ed25519") from error
 
 
 class Claims(Struct, frozen=True, kw_only=True):

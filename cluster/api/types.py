@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from state_machine import limits
-from state_machine.names import NAME_SCHEMA
+from state_machine.names import MESSAGE_SCHEMA, NAME_SCHEMA
 
 UserName = Annotated[
     str, Meta(min_length=1, max_length=limits.USER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
@@ -32,7 +32,11 @@ ManifestId = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
 NodeId = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,62}$")]
 Address = Annotated[str, Meta(min_length=1, max_length=limits.ADDRESS_CHARS_MAX)]
 ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
+VERSION_MAX = 10**18 - 1
+Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
+Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
 
+EDITORS = Literal["all", "sharers"]
 ROLE = Literal["owner", "admin", "member"]
 KIND = Literal["file", "folder"]
 ALGORITHM = Literal["sha256", "blake3"]
@@ -66,6 +70,7 @@ class NodeView(Struct, frozen=True, kw_only=True):
     reachable: bool
     applied: int
     committed: int
+    key_fingerprint: str = ""  # by which peers know the node after a move
 
 
 class StatusAnswer(Answer, frozen=True, kw_only=True):
@@ -73,6 +78,7 @@ class StatusAnswer(Answer, frozen=True, kw_only=True):
     quorum: bool
     ready: bool
     reason: str = ""  # why not ready
+    runs_twice: bool = False  # another process runs with this node's data, or with a copy of it
     nodes: list[NodeView]
     version: str
     log_level: int = 1  # of the cluster; it rises when every node runs a build that understands a higher one
@@ -80,7 +86,8 @@ class StatusAnswer(Answer, frozen=True, kw_only=True):
     state_digest_at_ms: int = 0
     clock_ahead_ms: int = 0  # of this node, by the clocks of the others; negative if it is behind
     ca_pem: str = ""  # the cluster's CA; after a rotation, clients replace their copy with it
-    names: list[str] = []  # further hosts at which this node is dialled, such as its router's address
+    names: list[str] = []  # further hosts at which this node is dialled, such as a load balancer's
+    addresses: list[str] = []  # the present URLs of this node, if it follows its computer's addresses
 
 
 class CaKeyAnswer(Answer, frozen=True, kw_only=True):
@@ -338,10 +345,16 @@ class GuestLinksBody(Body, frozen=True, kw_only=True):
     allowed: bool
 
 
-class FallbackBody(Body, frozen=True, kw_only=True):
-    """`allowed`: members may exchange the group's files without trackers, when the cluster is lost."""
+class EditorsBody(Body, frozen=True, kw_only=True):
+    """Who may replace and revert a file: `all` members, or with `sharers` only who shared it first, and admins."""
 
-    allowed: bool
+    editors: EDITORS
+
+
+class OfflineBody(Body, frozen=True, kw_only=True):
+    """`seconds`: how long the group's tokens last from now on."""
+
+    seconds: Annotated[int, Meta(ge=limits.OFFLINE_SECONDS_MIN, le=limits.OFFLINE_SECONDS_MAX)]
 
 
 class OwnerBody(Body, frozen=True, kw_only=True):
@@ -432,7 +445,10 @@ class LogAnswer(Answer, frozen=True, kw_only=True):
 # --- files and swarms ---------------------------------------------------------------------------
 
 
-class FileBody(Body, frozen=True, kw_only=True):
+class FileBody(Body, frozen=True, kw_only=True, omit_defaults=True):
+    """`format` is that of the manifest. With `replaces`, the request is refused unless that is the current version.
+    The versions of a watch (`is_watch`) are thinned by age. Format 2, `replaces` and `message` need level 4 of the log."""
+
     kind: KIND
     size_bytes: Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
     pieces: Annotated[int, Meta(ge=0, le=limits.PIECES_PER_FILE_MAX)]
@@ -440,11 +456,36 @@ class FileBody(Body, frozen=True, kw_only=True):
     algorithm: ALGORITHM
     manifest_id: ManifestId
     replace: bool = False
+    format: Annotated[int, Meta(ge=1, le=limits.MANIFEST_FORMAT_MAX)] = 1
+    replaces: Annotated[int, Meta(ge=0, le=VERSION_MAX)] | None = None  # 0 is like None
+    message: Message = ""
+    is_watch: bool = False
+
+
+class RevertBody(Body, frozen=True, kw_only=True):
+    version: Version
+    message: Message = ""
+
+
+class RenameBody(Body, frozen=True, kw_only=True):
+    new_name: FileName
+
+
+class CopyCount(Struct, frozen=True, kw_only=True):
+    """The computers that have all of a version: `all` of them, those that are `online`, and keepers that hold it (`kept`)
+    of those that should (`wanted`). It is `at_risk` unless two of them have been heard of within a day."""
+
+    all: int
+    online: int
+    kept: int
+    wanted: int
+    at_risk: bool
 
 
 class FileView(Struct, frozen=True, kw_only=True):
-    """All versions of a file have one `file_id`. A file that gets the name of a removed one has a higher id. It is 0 for
-    files from before level 3 of the log."""
+    """All versions of a file have one `file_id`, also after a rename. A file that is shared later has a higher id. It is
+    0 for files from before level 3 of the log. `version` is 0 while the cluster is below level 4. `copies`
+    are counted only with the query `copies=true`."""
 
     group: str
     name: str
@@ -459,6 +500,16 @@ class FileView(Struct, frozen=True, kw_only=True):
     shared_by: str
     shared_at: str
     file_id: int = 0
+    version: int = 0
+    format: int = 1  # of the manifest
+    message: str = ""
+    copies: CopyCount | None = None
+
+
+class VersionsAnswer(Answer, frozen=True, kw_only=True):
+    """The listed versions of a file, the oldest first. The last is the current one."""
+
+    versions: list[FileView]
 
 
 class FilesAnswer(Answer, frozen=True, kw_only=True):
@@ -470,6 +521,139 @@ class FileAnswer(Answer, frozen=True, kw_only=True):
 
     file: FileView
     guest_grant: str | None = None
+
+
+class HolderView(Struct, frozen=True, kw_only=True):
+    """A peer that has all of a version. `machine` is the same for all peers on one computer."""
+
+    peer_id: str
+    user: str
+    computer: str  # its name
+    machine: str
+    off_since: str | None
+    kept: bool  # by a keeper that counts
+
+
+class CopiesAnswer(Answer, frozen=True, kw_only=True):
+    copies: CopyCount
+    holders: list[HolderView]
+
+
+class KeeperView(Struct, frozen=True, kw_only=True):
+    """`counts` is false while it waits for an admin, after a day of silence, and in quarantine."""
+
+    peer_id: str
+    user: str
+    computer: str  # its name
+    machine: str
+    accepted: bool
+    counts: bool
+    full: bool
+    off_since: str | None
+    files: int  # that it has claimed
+
+
+class KeepersAnswer(Answer, frozen=True, kw_only=True):
+    """`copies` is the group's setting. `wanted` is less while fewer computers have keepers that count."""
+
+    copies: int
+    wanted: int
+    keepers: list[KeeperView]
+
+
+class RiskAnswer(KeepersAnswer, frozen=True, kw_only=True):
+    """Of a group's `files`, so many have a current version that is `at_risk`, and of those so many have no copy online.
+    `names` are the first of them. With a peer's id in the query `only_on`, it counts the files that only that peer has
+    instead; with `all`, those that only the caller's peers have."""
+
+    files: int
+    at_risk: int
+    offline: int
+    names: list[str]
+
+
+class CopiesBody(Body, frozen=True, kw_only=True):
+    copies: Annotated[int, Meta(ge=1, le=limits.KEEPERS_PER_GROUP_MAX)]
+
+
+_AT_ONCE = Meta(max_length=limits.CLAIMS_PER_REQUEST_MAX)
+
+
+class DutiesBody(Body, frozen=True, kw_only=True):
+    names: Annotated[list[FileName], _AT_ONCE]
+
+
+class Duty(Struct, frozen=True, kw_only=True):
+    """What a keeper must know of one file. `versions` are the listed ones, the oldest first. Its claim begins with the
+    version `first`. `short` is the oldest version that needs this keeper. Enough others hold the
+    versions that are `covered`; with `surplus`, these include all that this keeper has announced."""
+
+    name: str
+    versions: list[FileView]
+    first: int | None
+    short: int | None
+    surplus: bool
+    covered: list[int]
+
+
+class DutiesAnswer(Answer, frozen=True, kw_only=True):
+    """Has the duties for the first `answered` names; names without a file have none. `era` changes when the cluster is
+    restored from a snapshot. A claim counts for `patience_seconds` without progress, and a keeper for `silence_seconds`
+    while it is off."""
+
+    duties: list[Duty]
+    answered: int
+    era: int
+    patience_seconds: float
+    silence_seconds: float
+
+
+class ClaimBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    name: FileName
+    version: Version
+
+
+class ClaimsBody(Body, frozen=True, kw_only=True):
+    """A keeper claims files, each from a version on, and releases others. The same claim again reports progress."""
+
+    claims: Annotated[list[ClaimBody], _AT_ONCE] = []
+    releases: Annotated[list[FileName], _AT_ONCE] = []
+    full: bool = False
+
+
+class ClaimsAnswer(Answer, frozen=True, kw_only=True):
+    """The names for which the claim or the release was granted."""
+
+    claimed: list[str]
+    released: list[str]
+
+
+class RemovedView(Struct, frozen=True, kw_only=True):
+    """A removed file that keepers hold until `kept_until`, unless it is `purged`."""
+
+    name: str
+    file_id: int
+    size_bytes: int
+    versions: int
+    version: int  # the number of the last
+    removed_by: str
+    removed_at: str
+    kept_until: str
+    expired: bool
+    purged: bool
+
+
+class RemovedAnswer(Answer, frozen=True, kw_only=True):
+    """`era` is as in `DutiesAnswer`."""
+
+    files: list[RemovedView]
+    era: int
+
+
+class RestoreBody(Body, frozen=True, kw_only=True):
+    """Without `file_id`, the latest removed file with the name."""
+
+    file_id: Annotated[int, Meta(ge=0, le=VERSION_MAX)] | None = None
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):
@@ -501,6 +685,56 @@ class OwnPeerView(Struct, frozen=True, kw_only=True):
     running: bool
     current: bool  # the request comes from the session of this peer
     addresses: list[str]
+    name: str | None = None  # of its computer; null until the peer signs in or starts at log level 5
+    copy_of: str | None = None  # the peer from whose home this one's was copied
+
+
+Sha256 = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
+ComputerName = Annotated[
+    str, Meta(min_length=1, max_length=limits.COMPUTER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+DEVICE_LINK_SECONDS_MAX = 86_400
+DeviceLinkSeconds = Annotated[int, Meta(ge=1, le=DEVICE_LINK_SECONDS_MAX)]
+
+
+class DeviceLinkBody(Body, frozen=True, kw_only=True):
+    """If `kept_password` is the password of the account, that password ends when this peer is removed."""
+
+    secret_hash: Sha256
+    valid_seconds: DeviceLinkSeconds
+    kept_password: Password | None = None  # that the peer's home stores
+    is_for_copy: bool = False  # a copy of the peer's home uses the link, to get a key of its own
+
+
+class RecoveryBody(Body, frozen=True, kw_only=True):
+    secret_hash: Sha256
+    valid_seconds: DeviceLinkSeconds
+
+
+class DeviceLinkAnswer(Answer, frozen=True, kw_only=True):
+    expires_at: str
+
+
+class NewComputerBody(Body, frozen=True, kw_only=True):
+    """The computer then signs in with its password, which must be random, with at least 128 bits."""
+
+    user: UserName
+    secret: LinkSecret
+    peer_id: PeerId
+    csr_pem: Annotated[str, Meta(max_length=8192)]  # shows that the caller has the peer's key
+    name: ComputerName
+    password_hash: Sha256
+
+
+class RunBody(Body, frozen=True, kw_only=True):
+    """Without `run`, a run begins. With it, that run goes on, and `later_run` is that of a copied home."""
+
+    run: Annotated[int, Meta(ge=0, le=VERSION_MAX)] = 0
+    later_run: Annotated[int, Meta(ge=0, le=VERSION_MAX)] = 0
+
+
+class RunAnswer(Answer, frozen=True, kw_only=True):
+    run: int  # that has the peer's key now
 
 
 class OwnPeersAnswer(Answer, frozen=True, kw_only=True):
@@ -525,8 +759,9 @@ class PeerAnswer(Answer, frozen=True, kw_only=True):
     session_expires_at: str = ""
 
 
-class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The number of pieces that a peer has of one version of a file. With `gone`, the peer no longer offers any."""
+class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The number of pieces that a peer has of one version of a file. With `gone`, the peer no longer offers any. With
+    `kept`, a keeper has all of it in its own folder."""
 
     group: GroupName
     name: FileName
@@ -534,12 +769,14 @@ class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     pieces: Annotated[int, Meta(ge=0, le=limits.PIECES_PER_FILE_MAX)]
     complete: bool
     gone: bool = False
+    kept: bool = False
 
 
 class AnnounceBody(Body, frozen=True, kw_only=True):
     """With `whole`, `facts` lists all files that the peer has, and the peer leaves all other swarms.
 
-    With `leaving`, the peer stops, and leaves all swarms.
+    With `leaving`, the peer stops, and leaves all swarms. Its complete files stay known as copies. The query `machine`
+    is the id of its computer, in 32 hex digits.
     """
 
     addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
@@ -562,6 +799,8 @@ class AnnounceAnswer(Answer, frozen=True, kw_only=True):
     announce_seconds: float  # announce again within this time, even when nothing has changed
     whole_wanted: bool  # the next announcement must list all files (`whole`)
     dropped: list[DroppedFact]
+    run: int | None = None  # that has the peer's key (`claim_run`); null below log level 5
+    copy_run: int = 0  # the runs after `run` up to this one are those of copied homes
 
 
 class PeerCheckBody(Body, frozen=True, kw_only=True):
@@ -661,7 +900,25 @@ class RevocationsAnswer(Answer, frozen=True, kw_only=True):
 
     revocations: list[RevocationView]
     guest_links: bool = False
-    fallback_secret: str = ""  # hex; with it, members meet without trackers. "" unless the owner allows that
+    editors: EDITORS = "sharers"
+    offline_seconds: int = 1800  # how long the group's new tokens last
+
+
+class HeardBody(Body, frozen=True, kw_only=True):
+    epoch: Annotated[int, Meta(ge=1, le=VERSION_MAX)]  # of the latest revocation that the peer has saved
+
+
+class UnawarePeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    running: bool
+
+
+class UnawareAnswer(Answer, frozen=True, kw_only=True):
+    """Until they reach a tracker, these peers may accept the user's tokens. Those have all expired at `until`."""
+
+    peers: list[UnawarePeer]
+    until: str | None = None
 
 
 # --- watch --------------------------------------------------------------------------------------

@@ -4,7 +4,8 @@ follow both.
 The trackers that the user gave come first, in the user's order, then those learnt from the cluster. A tracker that
 failed is asked last for a while: for `OPEN_SECONDS` after the first failure, and for twice as long after each further
 failure, up to `OPEN_SECONDS_MAX` (a circuit breaker). Random jitter keeps clients from returning all at once. No
-tracker is ever left out.
+tracker is ever left out. But an address that keeps failing, and that the cluster does not name, stays behind the others: its
+tracker has probably moved.
 
 This module does no I/O: the caller gives the time, in seconds of a monotonic clock, and the random generator.
 """
@@ -23,6 +24,7 @@ OPEN_SECONDS_MAX = 30.0
 ROUND_SECONDS = 0.1  # the pause after the first round in which no tracker could answer
 ROUND_SECONDS_MAX = 2.0
 LEARNT_MAX = 16
+LEFT_AFTER_FAILURES = 3
 PATIENCE_SECONDS_MIN = 0.5
 PATIENCE_SECONDS_MAX = 4.0
 PATIENCE_FACTOR = 4.0  # times the duration of recent attempts
@@ -34,6 +36,11 @@ class Candidate:
     is_given: bool  # by the user, not learnt from the cluster
     failures: int = 0  # in a row
     open_until: float = float("-inf")
+    is_named: bool = True  # by the cluster, as far as that is known
+
+    def rank(self, now: float) -> tuple[float, bool]:
+        is_left = not self.is_named and self.failures >= LEFT_AFTER_FAILURES
+        return self.open_until if self.is_open(now) else 0.0, is_left
 
     def is_open(self, now: float) -> bool:
         """Whether the circuit is open: the tracker failed a short time ago."""
@@ -70,13 +77,12 @@ class Candidates:
             del self._by_url[url]
         for url in learnt:
             self._by_url.setdefault(url, Candidate(url, is_given=False))
+        for candidate in self._by_url.values():
+            candidate.is_named = not learnt or candidate.url in learnt
 
     def ranked(self, now: float) -> list[str]:
         """Return all trackers in the order in which to ask them."""
-        return [
-            c.url
-            for c in sorted(self._by_url.values(), key=lambda c: c.open_until if c.is_open(now) else 0.0)
-        ]
+        return [c.url for c in sorted(self._by_url.values(), key=lambda c: c.rank(now))]
 
     def answered(self, url: str) -> None:
         if (candidate := self._by_url.get(url)) is not None:

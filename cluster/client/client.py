@@ -34,6 +34,7 @@ from cluster.client.http_exchange import Request, fill_path
 from cluster.client.idempotency import new_key
 from cluster.client.tracker_pool import TrackerPool
 from cluster.client.watch_stream import SILENCE_SECONDS, Heartbeat
+from state_machine.limits import MANIFEST_FORMAT_MAX
 
 READ_DEADLINE_SECONDS = 10.0
 WRITE_DEADLINE_SECONDS = 15.0
@@ -60,7 +61,7 @@ class TrackerClient:
         session: str | None = None,
         client_certificate: tuple[Path, Path] | None = None,
         learnt: Sequence[str] = (),
-        on_learnt: Callable[[list[str]], Awaitable[None]] | None = None,
+        on_learnt: Callable[[list[str], t.StatusAnswer], Awaitable[None]] | None = None,
         read_deadline_seconds: float = READ_DEADLINE_SECONDS,
         write_deadline_seconds: float = WRITE_DEADLINE_SECONDS,
         clock: Callable[[], float] = time.monotonic,
@@ -69,7 +70,7 @@ class TrackerClient:
         """`trackers` are URLs given by the user, and `learnt` are URLs that an earlier client learnt from the cluster.
 
         The client asks the learnt trackers last, and forgets those that have left the cluster. `on_learnt` gets the
-        URLs of all known trackers each time they change. `client_certificate` is (certificate, key) of an operator.
+        URLs of all known trackers after each status, and that status. `client_certificate` is (certificate, key) of an operator.
         """
         self._pool = TrackerPool(
             trackers,
@@ -123,6 +124,10 @@ class TrackerClient:
         if at is None:
             return await self._pool.status(self._read_deadline_seconds)
         return await self._ask_one(at, "status", t.StatusAnswer)
+
+    async def learn(self, status: t.StatusAnswer) -> None:
+        """Use the trackers that this status names. The caller has made sure that it comes from a node."""
+        await self._pool.learn(status)
 
     async def next_ca(self, at: str) -> t.CaKeyAnswer:
         return await self._ask_one(at, "next_ca", t.CaKeyAnswer)
@@ -286,9 +291,13 @@ class TrackerClient:
         body = t.GuestLinksBody(allowed=allowed)
         return await self._ask("allow_guest_links", t.Done, {"g": group}, body=body, key=key)
 
-    async def allow_fallback(self, group: str, allowed: bool, *, key: str | None = None) -> t.Done:
-        body = t.FallbackBody(allowed=allowed)
-        return await self._ask("allow_fallback", t.Done, {"g": group}, body=body, key=key)
+    async def set_editors(self, group: str, editors: t.EDITORS, *, key: str | None = None) -> t.Done:
+        body = t.EditorsBody(editors=editors)
+        return await self._ask("set_editors", t.Done, {"g": group}, body=body, key=key)
+
+    async def set_offline_time(self, group: str, seconds: int, *, key: str | None = None) -> t.Done:
+        body = t.OfflineBody(seconds=seconds)
+        return await self._ask("set_offline_time", t.Done, {"g": group}, body=body, key=key)
 
     async def assign_group(self, group: str, user: str, *, key: str | None = None) -> t.Done:
         return await self._ask("assign_group", t.Done, {"g": group}, body=t.OwnerBody(to=user), key=key)
@@ -332,11 +341,12 @@ class TrackerClient:
 
     # --- files and swarms -----------------------------------------------------------------------
 
-    async def list_files(self, group: str) -> t.FilesAnswer:
-        return await self._ask("list_files", t.FilesAnswer, {"g": group})
+    async def list_files(self, group: str, *, copies: bool = False) -> t.FilesAnswer:
+        return await self._ask("list_files", t.FilesAnswer, {"g": group}, query=[("copies", "true")] * copies)
 
-    async def show_file(self, group: str, name: str) -> t.FileAnswer:
-        return await self._ask("show_file", t.FileAnswer, {"g": group, "name": name})
+    async def show_file(self, group: str, name: str, *, version: int | None = None) -> t.FileAnswer:
+        query = [] if version is None else [("version", str(version))]
+        return await self._ask("show_file", t.FileAnswer, {"g": group, "name": name}, query=query)
 
     async def publish_file(
         self, group: str, name: str, body: t.FileBody, *, key: str | None = None
@@ -346,8 +356,78 @@ class TrackerClient:
     async def remove_file(self, group: str, name: str, *, key: str | None = None) -> t.Done:
         return await self._ask("remove_file", t.Done, {"g": group, "name": name}, key=key)
 
-    async def show_swarm(self, group: str, name: str, *, manifest_id: str | None = None) -> t.SwarmAnswer:
+    async def rename_file(
+        self, group: str, name: str, new_name: str, *, key: str | None = None
+    ) -> t.FileAnswer:
+        body = t.RenameBody(new_name=new_name)
+        return await self._ask("rename_file", t.FileAnswer, {"g": group, "name": name}, body=body, key=key)
+
+    async def list_versions(self, group: str, name: str, *, copies: bool = False) -> t.VersionsAnswer:
+        path = {"g": group, "name": name}
+        return await self._ask("list_versions", t.VersionsAnswer, path, query=[("copies", "true")] * copies)
+
+    async def revert_file(
+        self, group: str, name: str, version: int, *, message: str = "", key: str | None = None
+    ) -> t.FileAnswer:
+        body = t.RevertBody(version=version, message=message)
+        return await self._ask("revert_file", t.FileAnswer, {"g": group, "name": name}, body=body, key=key)
+
+    async def remove_version(self, group: str, name: str, version: int, *, key: str | None = None) -> t.Done:
+        path = {"g": group, "name": name, "version": str(version)}
+        return await self._ask("remove_version", t.Done, path, key=key)
+
+    async def list_copies(self, group: str, name: str, *, version: int | None = None) -> t.CopiesAnswer:
+        query = [] if version is None else [("version", str(version))]
+        return await self._ask("list_copies", t.CopiesAnswer, {"g": group, "name": name}, query=query)
+
+    async def show_risk(self, group: str, *, only_on: str = "") -> t.RiskAnswer:
+        """`only_on` is as in `RiskAnswer`."""
+        query = [("only_on", only_on)] if only_on else []
+        return await self._ask("show_risk", t.RiskAnswer, {"g": group}, query=query)
+
+    async def set_copies(self, group: str, copies: int, *, key: str | None = None) -> t.Done:
+        return await self._ask("set_copies", t.Done, {"g": group}, body=t.CopiesBody(copies=copies), key=key)
+
+    async def list_keepers(self, group: str) -> t.KeepersAnswer:
+        return await self._ask("list_keepers", t.KeepersAnswer, {"g": group})
+
+    async def put_keeper(self, group: str, peer_id: str, *, key: str | None = None) -> t.Done:
+        return await self._ask("put_keeper", t.Done, {"g": group, "peer_id": peer_id}, key=key)
+
+    async def accept_keeper(self, group: str, peer_id: str, *, key: str | None = None) -> t.Done:
+        return await self._ask("accept_keeper", t.Done, {"g": group, "peer_id": peer_id}, key=key)
+
+    async def remove_keeper(self, group: str, peer_id: str, *, key: str | None = None) -> t.Done:
+        return await self._ask("remove_keeper", t.Done, {"g": group, "peer_id": peer_id}, key=key)
+
+    async def list_duties(self, group: str, peer_id: str, names: Sequence[str]) -> t.DutiesAnswer:
+        body = t.DutiesBody(names=list(names))
+        return await self._ask("list_duties", t.DutiesAnswer, {"g": group, "peer_id": peer_id}, body=body)
+
+    async def change_claims(self, group: str, peer_id: str, body: t.ClaimsBody) -> t.ClaimsAnswer:
+        return await self._ask("change_claims", t.ClaimsAnswer, {"g": group, "peer_id": peer_id}, body=body)
+
+    async def list_removed(self, group: str) -> t.RemovedAnswer:
+        return await self._ask("list_removed", t.RemovedAnswer, {"g": group})
+
+    async def restore_file(
+        self, group: str, name: str, *, file_id: int | None = None, key: str | None = None
+    ) -> t.FileAnswer:
+        body = t.RestoreBody(file_id=file_id)
+        return await self._ask("restore_file", t.FileAnswer, {"g": group, "name": name}, body=body, key=key)
+
+    async def purge_file(
+        self, group: str, name: str, *, file_id: int | None = None, key: str | None = None
+    ) -> t.Done:
+        query = [] if file_id is None else [("file_id", str(file_id))]
+        return await self._ask("purge_file", t.Done, {"g": group, "name": name}, query=query, key=key)
+
+    async def show_swarm(
+        self, group: str, name: str, *, manifest_id: str | None = None, format: int = MANIFEST_FORMAT_MAX
+    ) -> t.SwarmAnswer:
+        """`format` is the newest format of manifests that the caller reads. A version with a newer one is refused."""
         query = [("manifest_id", manifest_id)] if manifest_id else []
+        query.append(("format", str(format)))
         return await self._ask("show_swarm", t.SwarmAnswer, {"g": group, "name": name}, query=query)
 
     async def put_seeder(self, group: str, name: str, peer_id: str, body: t.SeederBody) -> t.Done:
@@ -358,10 +438,25 @@ class TrackerClient:
     async def delete_seeder(self, group: str, name: str, peer_id: str) -> t.Done:
         return await self._ask("delete_seeder", t.Done, {"g": group, "name": name, "peer_id": peer_id})
 
-    async def put_peer(self, peer_id: str, csr_pem: str) -> t.PeerAnswer:
-        return await self._ask(
-            "put_peer", t.PeerAnswer, {"peer_id": peer_id}, body=t.PeerBody(csr_pem=csr_pem)
-        )
+    async def put_peer(self, peer_id: str, csr_pem: str, name: str = "") -> t.PeerAnswer:
+        query = [("name", name)] if name else []  # trackers of earlier builds would refuse it in the body
+        body = t.PeerBody(csr_pem=csr_pem)
+        return await self._ask("put_peer", t.PeerAnswer, {"peer_id": peer_id}, query=query, body=body)
+
+    async def create_device_link(self, peer_id: str, body: t.DeviceLinkBody) -> t.DeviceLinkAnswer:
+        return await self._ask("create_device_link", t.DeviceLinkAnswer, {"peer_id": peer_id}, body=body)
+
+    async def revoke_device_links(self) -> t.LinksEndedAnswer:
+        return await self._ask("revoke_device_links", t.LinksEndedAnswer)
+
+    async def recover_user(self, user: str, body: t.RecoveryBody) -> t.DeviceLinkAnswer:
+        return await self._ask("recover_user", t.DeviceLinkAnswer, {"user": user}, body=body)
+
+    async def use_device_link(self, body: t.NewComputerBody) -> t.Done:
+        return await self._ask("use_device_link", t.Done, body=body)
+
+    async def claim_run(self, peer_id: str, body: t.RunBody) -> t.RunAnswer:
+        return await self._ask("claim_run", t.RunAnswer, {"peer_id": peer_id}, body=body)
 
     async def list_peers(self) -> t.OwnPeersAnswer:
         return await self._ask("list_peers", t.OwnPeersAnswer)
@@ -369,8 +464,9 @@ class TrackerClient:
     async def remove_peer(self, peer_id: str, *, key: str | None = None) -> t.Done:
         return await self._ask("remove_peer", t.Done, {"peer_id": peer_id}, key=key)
 
-    async def announce(self, peer_id: str, body: t.AnnounceBody) -> t.AnnounceAnswer:
-        return await self._ask("announce", t.AnnounceAnswer, {"peer_id": peer_id}, body=body)
+    async def announce(self, peer_id: str, body: t.AnnounceBody, machine: str = "") -> t.AnnounceAnswer:
+        query = [("machine", machine)] if machine else []
+        return await self._ask("announce", t.AnnounceAnswer, {"peer_id": peer_id}, body=body, query=query)
 
     async def check_peer(self, peer_id: str, addresses: Sequence[str]) -> t.PeerCheckAnswer:
         """Have a tracker connect to this peer. Takes a few seconds if it cannot."""
@@ -400,6 +496,12 @@ class TrackerClient:
 
     async def list_revocations(self, group: str) -> t.RevocationsAnswer:
         return await self._ask("list_revocations", t.RevocationsAnswer, {"g": group})
+
+    async def list_unaware_peers(self, group: str, user: str) -> t.UnawareAnswer:
+        return await self._ask("list_unaware_peers", t.UnawareAnswer, {"g": group, "user": user})
+
+    async def note_heard(self, peer_id: str, epoch: int) -> t.Done:
+        return await self._ask("note_heard", t.Done, {"peer_id": peer_id}, body=t.HeardBody(epoch=epoch))
 
     async def list_keys(self) -> t.KeysAnswer:
         return await self._ask("list_keys", t.KeysAnswer)

@@ -27,10 +27,8 @@ from cluster.client.idempotency import compare_clock
 ANSWER_BYTES_MAX = 64 << 20
 CONNECT_SECONDS = 5.0  # for a download
 SILENCE_SECONDS = 30.0  # within a download
-WRONG_DATES_HINT = "look at this machine's date and time: one of the two clocks is wrong"
-UNTRUSTED_HINT = (
-    "give the cluster's CA with --ca or TRIMARAN_CA, and dial the tracker by a name it was set up with"
-)
+WRONG_DATES_HINT = "look at this computer's date and time: one of the two clocks is wrong"
+UNTRUSTED_HINT = "check the tracker's address, and give the cluster's CA with --ca or TRIMARAN_CA"
 _POSTS_THAT_CHANGE_NOTHING = frozenset({"login", "issue_token", "check_peer"})
 
 

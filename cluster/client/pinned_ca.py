@@ -6,11 +6,15 @@ could answer with the right certificate, but cannot answer the encrypted request
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
+
 import aiohttp
 
 from cluster.api.certificate_authority import pem_of
 from cluster.api.certificates import CertificateError, parse_certificate
 from cluster.api.group_links import Link, pin_of
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
 
@@ -20,6 +24,25 @@ SECONDS_MAX = 10.0
 
 class WrongClusterError(Exception):
     """Another cluster, or something that is no tracker, answers at the address of the link."""
+
+
+async def answering_address(link: Link) -> str:
+    """Return the URL of the link at which its cluster answers first; the first URL if it answers at none."""
+    if not link.others:
+        return link.tracker
+
+    async def answering(url: str) -> str:
+        await fetch_ca(link._replace(tracker=url))
+        return url
+
+    attempts = [asyncio.create_task(answering(url)) for url in (link.tracker, *link.others)]
+    try:
+        for attempt in asyncio.as_completed(attempts):
+            with suppress(Unavailable, WrongClusterError):
+                return await attempt
+    finally:
+        await cancel_and_wait(*attempts)
+    return link.tracker
 
 
 async def fetch_ca(link: Link) -> bytes:

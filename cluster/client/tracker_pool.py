@@ -37,7 +37,7 @@ from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Follower, Heartbeat
 
 LEARN_SECONDS = 300.0
-"""The pool asks for the cluster's nodes this often, and when the event stream hints at a new one."""
+"""The pool asks for the cluster's nodes this often, and when the event stream hints at a change."""
 LEARN_DEADLINE_SECONDS = 10.0
 
 
@@ -71,7 +71,7 @@ class TrackerPool:
         insecure: bool,
         client_certificate: tuple[Path, Path] | None,
         learnt: Sequence[str],
-        on_learnt: Callable[[list[str]], Awaitable[None]] | None,
+        on_learnt: Callable[[list[str], StatusAnswer], Awaitable[None]] | None,
         clock: Callable[[], float],
         jitter: random.Random,
     ) -> None:
@@ -189,15 +189,18 @@ class TrackerPool:
         route = BY_NAME["status"]
         answer = await self._failover.call(Request(route, route.path), deadline_seconds)
         assert isinstance(answer, StatusAnswer)
+        await self.learn(answer)
+        return answer
+
+    async def learn(self, answer: StatusAnswer) -> None:
+        """Take the cluster's nodes and its CA from the status that a node has given."""
         self._learn_at = self._clock() + LEARN_SECONDS
-        before = self.urls
         self._candidates.node_count = len(answer.nodes)
-        self._learn(node.address for node in answer.nodes)
-        if self._on_learnt is not None and self.urls != before:
-            await self._on_learnt(self.urls)
+        self._learn([*answer.addresses, *(node.address for node in answer.nodes)])
+        if self._on_learnt is not None:
+            await self._on_learnt(self.urls, answer)
         if self._trusted_ca is not None and not self._insecure:
             await asyncio.to_thread(self._trusted_ca.follow, answer.ca_pem)
-        return answer
 
     async def follow(
         self, request: Callable[[int], Request], since: int, silence_seconds: float
@@ -213,7 +216,10 @@ class TrackerPool:
         async with aclosing(follower.follow(request, since)) as stream:
             async for item in stream:
                 # A new node adds its signing key first of all. Soon it may be the only node that is left.
-                if isinstance(item, WatchMessage) and any(event.type == "key.added" for event in item.events):
+                # The keys of a removed node are retired, and it must not announce a move any more.
+                if isinstance(item, WatchMessage) and any(
+                    event.type in ("key.added", "key.retired") for event in item.events
+                ):
                     self._start_learning()
                 yield item
 

@@ -26,7 +26,20 @@ from cluster.api import problems as kinds
 from cluster.api.routes import BY_NAME, ROUTES, Access, Route
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Answer
-from cluster.http import files, group_links, groups, health, nodes, swarms, tokens, users, watch
+from cluster.http import (
+    computers,
+    files,
+    group_links,
+    groups,
+    health,
+    keepers,
+    nodes,
+    swarms,
+    tokens,
+    users,
+    watch,
+)
+from cluster.http.link_page import LINK_PATHS, link_page
 from cluster.http.operating import ca_rotation, invites, operators, people
 from cluster.service.budget import SLICE_BYTES, Budget, RateLimit
 from cluster.service.problems import ProblemError
@@ -42,7 +55,9 @@ HANDLERS: dict[str, Handler] = {
     name: function
     for module in (
         ca_rotation,
+        computers,
         files,
+        keepers,
         group_links,
         groups,
         health,
@@ -67,8 +82,8 @@ _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _ANSWER_HEADERS = _HEADERS | {"Content-Type": JSON}
 _SIGNING = frozenset({"register", "login"})  # these routes need no session, and sign one
 _CHANGES_SAVED_SECONDS = 40  # a user who changed nothing for so long may make all these changes at once
-_ANNOUNCING = frozenset({"announce", "put_seeder", "delete_seeder"})
-_REGISTERING = frozenset({"register", "register_by_link"})
+_ANNOUNCING = frozenset({"announce", "put_seeder", "delete_seeder", "change_claims", "note_heard"})
+_REGISTERING = frozenset({"register", "register_by_link", "use_device_link"})
 _EMPTY_BODY_BYTES_MAX = 64
 _STRANGERS_BODY_BYTES_MAX = 32 * 1024  # of a caller who has proved nothing yet; certificate requests fit
 _CALLER_LEFT = 499  # the status in the metrics when the caller closed the connection, as in nginx
@@ -131,6 +146,8 @@ class Dispatcher:
         self._answer_bytes = Budget(settings.answers_bytes_max, settings.answers_bytes_max // 4)
 
     async def handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
+        if http_request.method == "GET" and http_request.rel_url.raw_path in LINK_PATHS:
+            return link_page()
         service = self._service
         started = service.monotonic()
         route_name = "none"
@@ -238,6 +255,8 @@ class Dispatcher:
                 await service.barrier()
                 request.session = check(authorization)
             self._identified(http_request.protocol, request.user)
+            if service.claim is not None and request.user != service.claim.user:
+                service.reached_ms = service.wall_ms()
             if route.writes or route.name in _ANNOUNCING:
                 self._changes.take(request.user)
         elif route.access is Access.OPERATOR:

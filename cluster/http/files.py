@@ -1,18 +1,32 @@
-"""Handlers for the files of a group: listing, publishing and removing them. `dispatcher.py` calls them."""
+"""Handlers for the files of a group, and for their versions. `dispatcher.py` calls them."""
 
 from __future__ import annotations
+
+from msgspec.structs import asdict, replace
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.http.groups import as_view, carry_out, require_member
 from cluster.service.problems import ProblemError
-from cluster.service.request import Request
+from cluster.service.request import Request, whole_number
 from cluster.service.service import Service
 from state_machine import queries
-from state_machine.commands import PublishFile, RemoveFile
+from state_machine.commands import (
+    PublishFile,
+    PublishVersion,
+    RemoveFile,
+    RemoveVersion,
+    RenameFile,
+    RevertFile,
+)
+from state_machine.copies import Census
+from state_machine.levels import COPIES_LEVEL, HISTORY_LEVEL
 from state_machine.rules.files import FileInfo
+from state_machine.state.rows import File, swarm_key
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
+
+COPIES_PER_ROW = 4  # that are counted in the time in which one file is listed
 
 
 def file_not_found(request: Request) -> ProblemError:
@@ -27,8 +41,27 @@ def file_not_found(request: Request) -> ProblemError:
 async def list_files(service: Service, request: Request) -> t.FilesAnswer:
     await require_member(service, request)
     service.row_rate.take(request.user, len(service.machine.state.files.rows(request.group)))
-    files = queries.list_files(service.machine.state, request.group)
-    return t.FilesAnswer(files=as_view(files, list[t.FileView]))
+    return t.FilesAnswer(
+        files=_views(service, request, queries.list_files(service.machine.state, request.group))
+    )
+
+
+def _views(service: Service, request: Request, infos: list[FileInfo]) -> list[t.FileView]:
+    """Count the copies only if the caller asks for them: that reads a row for each copy."""
+    views, state = as_view(infos, list[t.FileView]), service.machine.state
+    if request.query("copies", "") != "true" or state.level < COPIES_LEVEL:
+        return views
+    swarms = (swarm_key(each.group, each.name, each.manifest_id) for each in infos)
+    service.row_rate.take(
+        request.user, sum(len(state.holdings.rows(key)) for key in swarms) // COPIES_PER_ROW
+    )
+    census = service.census(request.group)
+    rows = ((view, state.version(view.group, view.name, view.version)) for view in views)
+    return [replace(view, copies=count_view(census, view.name, row)) for view, row in rows if row is not None]
+
+
+def count_view(census: Census, name: str, version: File) -> t.CopyCount:
+    return t.CopyCount(**asdict(census.count(name, version)), wanted=census.wanted)
 
 
 async def show_file(service: Service, request: Request) -> t.FileAnswer:
@@ -36,6 +69,16 @@ async def show_file(service: Service, request: Request) -> t.FileAnswer:
     info = queries.show_file(service.machine.state, request.group, request.params["name"])
     if info is None:
         raise file_not_found(request)
+    if (version := request.query_int("version")) is not None:
+        shared = f"{info.group}/{info.name}"
+        info = queries.show_file(service.machine.state, info.group, info.name, version)
+        if info is None:
+            raise ProblemError(
+                kinds.NOT_FOUND,
+                f"{shared!r} has no version {version}.",
+                field="version",
+                hint=f"See its versions: {command_line('versions', shared)}",
+            )
     grant = queries.guest_grant(
         service.machine.state, info.group, info.name, request.user, request.session.session_id
     )
@@ -45,7 +88,7 @@ async def show_file(service: Service, request: Request) -> t.FileAnswer:
 async def publish_file(service: Service, request: Request) -> t.FileAnswer:
     body: t.FileBody = request.body
     group, name, now_ms = request.group, request.params["name"], service.wall_ms()
-    command = PublishFile(
+    plain = PublishFile(
         group,
         name,
         body.kind,
@@ -59,7 +102,17 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
         now_ms,
         service.token_expiry_ms(),
     )
-    outcome = await service.write(request, command)
+    numbered = PublishVersion(
+        **asdict(plain),
+        format=body.format,
+        replaces=body.replaces or None,
+        message=body.message,
+        is_watch=body.is_watch,
+    )
+    # While the cluster is being upgraded, it takes what loses nothing as the earlier command.
+    is_plain = body.format == 1 and not body.replaces and not body.message
+    has_history = service.machine.log_level >= HISTORY_LEVEL
+    outcome = await service.write(request, plain if is_plain and not has_history else numbered)
     info = queries.show_file(service.machine.state, group, name)
     if info is None or info.manifest_id != body.manifest_id:
         # The file was replaced or removed since. The answer still describes what this request published.
@@ -77,6 +130,9 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
             request.user,
             rfc3339(now_ms),
             outcome.revision,  # not below the file's id, and below that of any later file
+            outcome.value.get("version", 0),
+            body.format,
+            body.message,
         )
     return t.FileAnswer(file=as_view(info, t.FileView), revision=outcome.revision)
 
@@ -85,4 +141,37 @@ async def remove_file(service: Service, request: Request) -> t.Done:
     command = RemoveFile(
         request.group, request.params["name"], request.user, service.wall_ms(), service.token_expiry_ms()
     )
+    return await carry_out(service, request, command)
+
+
+async def rename_file(service: Service, request: Request) -> t.FileAnswer:
+    body: t.RenameBody = request.body
+    command = RenameFile(
+        request.group, request.params["name"], body.new_name, request.user, service.wall_ms()
+    )
+    outcome = await service.write(request, command)
+    return t.FileAnswer(file=as_view(outcome.value, t.FileView), revision=outcome.revision)
+
+
+async def list_versions(service: Service, request: Request) -> t.VersionsAnswer:
+    await require_member(service, request)
+    versions = queries.list_versions(service.machine.state, request.group, request.params["name"])
+    if not versions:
+        raise file_not_found(request)
+    service.row_rate.take(request.user, len(versions))
+    return t.VersionsAnswer(versions=_views(service, request, versions))
+
+
+async def revert_file(service: Service, request: Request) -> t.FileAnswer:
+    body: t.RevertBody = request.body
+    group, name = request.group, request.params["name"]
+    command = RevertFile(group, name, body.version, body.message, request.user, service.wall_ms())
+    outcome = await service.write(request, command)
+    return t.FileAnswer(file=as_view(outcome.value, t.FileView), revision=outcome.revision)
+
+
+async def remove_version(service: Service, request: Request) -> t.Done:
+    group, name = request.group, request.params["name"]
+    version = whole_number(request.params["version"], "version")
+    command = RemoveVersion(group, name, version, request.user, service.wall_ms(), service.token_expiry_ms())
     return await carry_out(service, request, command)

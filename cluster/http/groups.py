@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from typing import TypeVar
 
 import msgspec
@@ -164,11 +163,15 @@ async def allow_guest_links(service: Service, request: Request) -> t.Done:
     return await carry_out(service, request, command)
 
 
-async def allow_fallback(service: Service, request: Request) -> t.Done:
-    seed = secrets.token_bytes(32) if request.body.allowed else b""
-    return await carry_out(
-        service, request, c.SetFallback(request.group, seed, request.user, service.wall_ms())
-    )
+async def set_editors(service: Service, request: Request) -> t.Done:
+    command = c.SetEditors(request.group, request.body.editors == "all", request.user, service.wall_ms())
+    return await carry_out(service, request, command)
+
+
+async def set_offline_time(service: Service, request: Request) -> t.Done:
+    now_ms, expiry_ms = service.wall_ms(), service.token_expiry_ms()
+    command = c.SetOfflineTime(request.group, request.body.seconds, request.user, now_ms, expiry_ms)
+    return await carry_out(service, request, command)
 
 
 async def list_join_requests(service: Service, request: Request) -> t.JoinRequestsAnswer:

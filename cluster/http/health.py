@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from cluster.api.openapi import document
 from cluster.consensus import ConsensusStatus, Role
+from cluster.http.keepers import copy_metrics
 from cluster.service.metrics import gauge, gauge_by
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -30,8 +31,9 @@ async def ready(service: Service, request: Request) -> web.Response:
 
 
 async def metrics(service: Service, request: Request) -> web.Response:
+    collector = _ServiceMetrics(service, await copy_metrics(service))
     return web.Response(
-        body=await asyncio.to_thread(service.metrics.text) + generate_latest(_ServiceMetrics(service)),
+        body=await asyncio.to_thread(service.metrics.text) + generate_latest(collector),
         headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"},
     )
 
@@ -48,8 +50,9 @@ def _document(version: str) -> bytes:
 class _ServiceMetrics(Collector):
     """The metrics whose values are read from the service at each request to `/metrics`."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Service, counted: list[Metric]) -> None:
         self._service = service
+        self._counted = counted
 
     def collect(self) -> Iterable[Metric]:
         service = self._service
@@ -108,6 +111,7 @@ class _ServiceMetrics(Collector):
         rows = queries.counts(service.machine.state)
         yield gauge_by("kind", "trimaran_state", "Number of rows in the replicated state", rows)
         yield from _operating_metrics(service)
+        yield from self._counted
 
 
 def _operating_metrics(service: Service) -> Iterable[Metric]:

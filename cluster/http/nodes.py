@@ -41,16 +41,19 @@ async def status(service: Service, request: Request) -> t.StatusAnswer:
                 reachable=node.reachable,
                 applied=node.applied,
                 committed=node.committed,
+                key_fingerprint=node.info.key_fingerprint,
             )
             for node in consensus.nodes
         ],
         version=service.settings.version,
         log_level=service.machine.log_level,
+        runs_twice=consensus.runs_twice,
         state_digest=digest.value if digest else 0,
         state_digest_at_ms=digest.at_ms if digest else 0,
         clock_ahead_ms=service.consensus.clock_ahead_ms(),
         ca_pem=service.authority.ca_pem() if service.authority is not None else "",
         names=service.authority.names() if service.authority is not None else [],
+        addresses=service.addresses,
     )
 
 

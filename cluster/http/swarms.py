@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from functools import partial
 
@@ -25,20 +26,36 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import names, queries
 from state_machine.commands import Announcement, Fact, LiftQuarantine, PutPeer, RemovePeer, ReportPeer
+from state_machine.levels import COMPUTERS_LEVEL
 from state_machine.outcomes import AnnounceValue
 from state_machine.rules.tracker_owners import is_stranger
+from state_machine.state.rows import peer_of_session
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
 # A peer of an insecure cluster has no certificate to renew. It binds itself again after this time.
 _INSECURE_SECONDS = 7 * 86_400
 _RELAY_HEARTBEAT_SECONDS = 2.0
+_MACHINE = re.compile("[0-9a-f]{32}")
 
 
 def peer_id_of(request: Request) -> str:
     peer_id = request.params["peer_id"]
     if not names.is_peer_id(peer_id):
         raise ProblemError(kinds.INVALID, "A peer's id has 52 characters, a-z and 2-7.", field="peer_id")
+    return peer_id
+
+
+def own_peer_id_of(request: Request) -> str:
+    """As `peer_id_of`. A session that a computer began with its own password may act only as that computer."""
+    peer_id = peer_id_of(request)
+    if peer_of_session(request.session.session_id) not in (None, peer_id):
+        raise ProblemError(
+            kinds.DENIED,
+            "This session belongs to another peer.",
+            field="peer_id",
+            hint=f"Make a link for this one on your other computer: {command_line('invite', device=True)}",
+        )
     return peer_id
 
 
@@ -66,6 +83,14 @@ async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
         raise ProblemError(
             kinds.NOT_FOUND, f"Group {group!r} shares no such version of {name!r}.", field="manifest_id"
         )
+    version = state.version_with(group, name, manifest_id)
+    if version is not None and version.format > (request.query_int("format") or 1):
+        raise ProblemError(
+            kinds.CONFLICT,
+            f"{name!r} was shared by a newer version of Trimaran. Upgrade Trimaran on this computer to get it.",
+            field="format",
+            hint=f"After the upgrade, run: {command_line('start')}",
+        )
     return t.SwarmAnswer(
         group=group, name=name, manifest_id=manifest_id, peers=as_view(peers, list[t.SwarmPeer])
     )
@@ -73,7 +98,7 @@ async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
 
 async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
     body: t.PeerBody = request.body
-    peer_id = peer_id_of(request)
+    peer_id = own_peer_id_of(request)
     await service.barrier()
     service.check_session(request)  # again, after the barrier: a certificate cannot be revoked
     certificate_pem, expires_at_ms = "", service.wall_ms() + _INSECURE_SECONDS * 1000
@@ -85,9 +110,11 @@ async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
     known = queries.peer(service.machine.state, peer_id)
     revision = 0
     session_id = request.session.session_id
-    if known is None or known.user != request.user or known.session_id != session_id:
+    name = request.query("name") if service.machine.log_level >= COMPUTERS_LEVEL else ""
+    is_bound = known is not None and (known.user, known.session_id) == (request.user, session_id)
+    if not is_bound or (name and known and not known.name):
         outcome = await service.write_idempotent(
-            PutPeer(peer_id, request.user, service.wall_ms(), session_id)
+            PutPeer(peer_id, request.user, service.wall_ms(), session_id, name)
         )
         revision = outcome.revision
     # The new session keeps the session id, so that signing out revokes every renewed session.
@@ -115,6 +142,8 @@ def peer_views(service: Service, user: str, current_session_id: str | None) -> l
             running=peer.counter is not None,
             current=peer.session_id == current_session_id,
             addresses=list(peer.addresses),
+            name=peer.name or None,
+            copy_of=peer.copy_of or None,
         )
         for peer in queries.peers_of(service.machine.state, user)
     ]
@@ -132,7 +161,14 @@ async def remove_peer(service: Service, request: Request) -> t.Done:
             hint=f"To sign out on it: {command_line('logout')}",
         )
     expiry_ms = last_session_expiry_ms(service, request.user)
-    command = RemovePeer(peer_id, request.user, service.wall_ms(), expiry_ms, service.token_expiry_ms())
+    command = RemovePeer(
+        peer_id,
+        request.user,
+        service.wall_ms(),
+        expiry_ms,
+        service.token_expiry_ms(),
+        request.session.session_id,
+    )
     return await carry_out(service, request, command)
 
 
@@ -161,14 +197,21 @@ async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
     addresses = checked_addresses(service, body.addresses)
     service.row_rate.take(request.user, len(body.facts))
     facts = tuple(
-        Fact(fact.group, fact.name, fact.manifest_id, fact.pieces, fact.complete, fact.gone)
+        Fact(fact.group, fact.name, fact.manifest_id, fact.pieces, fact.complete, fact.gone, fact.kept)
         for fact in body.facts
     )
-    announcement = Announcement(peer_id, request.user, addresses, facts, body.whole, body.leaving)
+    # In the query, because trackers of earlier builds refuse unknown fields of the body.
+    machine = request.query("machine", "")
+    if machine and not _MACHINE.fullmatch(machine):
+        raise ProblemError(kinds.INVALID, "The id of a computer has 32 hex digits.", field="machine")
+    announcement = Announcement(peer_id, request.user, addresses, facts, body.whole, body.leaving, machine)
     value = await service.announcer.announce(announcement)
-    if not value.known:
+    peer = service.machine.state.peers.get(peer_id)
+    if not value.known or peer is None:
         raise not_your_peer(peer_id)
     return t.AnnounceAnswer(
+        run=peer.run if service.machine.log_level >= COMPUTERS_LEVEL else None,
+        copy_run=peer.copy_run,
         lease_seconds=service.settings.lease_seconds,
         announce_seconds=service.settings.announce_seconds,
         whole_wanted=value.whole_wanted,
@@ -176,7 +219,7 @@ async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
     )
 
 
-async def _require_own_peer(service: Service, request: Request) -> str:
+async def require_own_peer(service: Service, request: Request) -> str:
     """Return the id of the peer in the path. Raises `ProblemError` when it is not bound to the caller."""
     peer_id = peer_id_of(request)
     await service.barrier()
@@ -188,7 +231,7 @@ async def _require_own_peer(service: Service, request: Request) -> str:
 
 async def check_peer(service: Service, request: Request) -> t.PeerCheckAnswer:
     body: t.PeerCheckBody = request.body
-    peer_id = await _require_own_peer(service, request)
+    peer_id = await require_own_peer(service, request)
     checks = await service.dial_back.check(peer_id, body.addresses, request.http_request.remote or "")
     return t.PeerCheckAnswer(addresses=checks, now_ms=service.wall_ms())
 
@@ -201,14 +244,14 @@ def _may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> bo
         and peer_id in state.peers_by_user.get(user, ())
         and any(state.members.get(group, user) for group in state.groups_by_user.get(user, ()))
         and not is_stranger(state, user)
-        # Without a quorum this node hears of no removal. It goes on only for as long as the peers' tokens do.
+        # Without a quorum this node hears of no removal. It goes on only for a while, whatever a group's offline time.
         and service.consensus.quorum_age_seconds() < service.settings.token_seconds
     )
 
 
 async def relay_peer(service: Service, request: Request) -> web.StreamResponse:
     """Tell a peer of each connection for it, for as long as it may use the relay."""
-    peer_id = await _require_own_peer(service, request)
+    peer_id = await require_own_peer(service, request)
     is_allowed = partial(_may_use_relay, service, request.session, peer_id)
     if is_stranger(service.machine.state, request.user):
         raise ProblemError(

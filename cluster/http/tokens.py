@@ -6,12 +6,20 @@ from base64 import urlsafe_b64encode
 
 from cluster.api import types as t
 from cluster.api.tokens import Claims
-from cluster.http.groups import require_member
-from cluster.http.swarms import not_your_peer
+from cluster.http.groups import require_admin, require_member
+from cluster.http.swarms import not_your_peer, require_own_peer
 from cluster.http.users import require_signing
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
+from state_machine.commands import NoteHeard
+from state_machine.rules.offline_time import offline_seconds
+from state_machine.state.rows import revocation_key
+from state_machine.timestamps import rfc3339
+
+
+def _token_seconds(service: Service, group: str) -> int:
+    return offline_seconds(service.machine.state, group) or int(service.settings.token_seconds)
 
 
 async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
@@ -22,7 +30,7 @@ async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
         raise not_your_peer(body.peer_id)
     require_signing(service)
     issued_at_ms = service.wall_ms() // 1000 * 1000
-    expires_at_ms = issued_at_ms + int(service.settings.token_seconds) * 1000
+    expires_at_ms = issued_at_ms + _token_seconds(service, request.group) * 1000
     epoch = queries.token_epoch(service.machine.state, request.group, request.user)
     group_id = queries.group_id(service.machine.state, request.group)
     claims = Claims(
@@ -51,9 +59,31 @@ async def list_revocations(service: Service, request: Request) -> t.RevocationsA
     ]
     return t.RevocationsAnswer(
         revocations=revocations,
-        fallback_secret=queries.fallback_secret(service.machine.state, request.group),
+        editors=queries.editors(service.machine.state, request.group),
         guest_links=queries.allows_guest_links(service.machine.state, request.group),
+        offline_seconds=_token_seconds(service, request.group),
     )
+
+
+async def list_unaware_peers(service: Service, request: Request) -> t.UnawareAnswer:
+    await require_admin(service, request, "see who has not heard of a removal")
+    state = service.machine.state
+    revocation = state.revocations.get(request.group, revocation_key(request.params["user"], ""))
+    if revocation is None:
+        return t.UnawareAnswer(peers=[])
+    service.row_rate.take(request.user, len(state.members.rows(request.group)))
+    peers = [
+        t.UnawarePeer(peer_id=peer.peer_id, user=peer.user, running=peer.counter is not None)
+        for peer in queries.unaware_peers(state, request.group, revocation)
+    ]
+    return t.UnawareAnswer(peers=peers, until=rfc3339(revocation.expires_ms))
+
+
+async def note_heard(service: Service, request: Request) -> t.Done:
+    peer_id, epoch = await require_own_peer(service, request), request.body.epoch
+    if epoch > (service.machine.state.heard_epochs.get(peer_id) or 0):
+        await service.write_idempotent(NoteHeard(peer_id, request.user, epoch))
+    return t.Done()
 
 
 async def list_keys(service: Service, request: Request) -> t.KeysAnswer:

@@ -21,6 +21,7 @@ from state_machine.commands import (
     SetPolicy,
 )
 from state_machine.state.answered_requests import request_key
+from state_machine.state.rows import computer_session_id
 from state_machine.timestamps import rfc3339
 
 
@@ -60,13 +61,17 @@ async def login(service: Service, request: Request) -> t.SessionAnswer:
     await service.barrier()
     state = service.machine.state
     password_hash, epoch = queries.password_hash(state, body.user), queries.session_epoch(state, body.user)
-    if not await check_password(service, request, body.user, body.password, password_hash) or epoch is None:
+    session_id, fast_hash = secrets.token_urlsafe(18), hash_of(body.password)
+    if peer_id := queries.peer_with_password(state, body.user, fast_hash):
+        session_id = computer_session_id(peer_id, fast_hash, session_id)
+    is_right = peer_id or await check_password(service, request, body.user, body.password, password_hash)
+    if not is_right or epoch is None:
         raise ProblemError(kinds.BAD_CREDENTIALS, "The user or the password is wrong.")
     if queries.is_disabled(state, body.user):
         raise ProblemError(
             kinds.DENIED, "An operator has disabled this account.", hint="Ask an operator of the cluster."
         )
-    return signed_session(service, body.user, secrets.token_urlsafe(18), epoch)
+    return signed_session(service, body.user, session_id, epoch)
 
 
 def signed_session(service: Service, user: str, session_id: str, epoch: int) -> t.SessionAnswer:
@@ -163,8 +168,7 @@ async def change_password(service: Service, request: Request) -> t.Done:
     if not is_repeated:
         if not service.sessions.is_valid(request.session):
             raise session_ended()
-        password_hash = queries.password_hash(state, request.user)
-        if not await check_password(service, request, request.user, body.password, password_hash):
+        if not await _may_change_password(service, request, body.password):
             raise ProblemError(
                 kinds.BAD_CREDENTIALS,
                 "The present password is wrong.",
@@ -180,6 +184,14 @@ async def change_password(service: Service, request: Request) -> t.Done:
     request_hash = request.request_hash({"password": "", "new_password": new_hash})
     outcome = await service.write_without_session_check(request, command, request_hash)
     return t.Done(revision=outcome.revision)
+
+
+async def _may_change_password(service: Service, request: Request, password: str) -> bool:
+    """A computer's own password does not replace one that the user has chosen: that one is the remedy against a thief."""
+    state, user = service.machine.state, request.user
+    if queries.peer_with_password(state, user, hash_of(password)):
+        return not queries.has_chosen_password(state, user)
+    return await check_password(service, request, user, password, queries.password_hash(state, user))
 
 
 async def set_policy(service: Service, request: Request) -> t.Done:

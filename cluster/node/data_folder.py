@@ -9,6 +9,10 @@ begun           this node has run       operator/        an operator's certifica
 trackers.txt    the URLs of all members, for operators while this node does not run
 lock            locked while it runs    owner.json       the user, if this is a home's tracker
 raft/           log and snapshots       signing/         keys that sign sessions and tokens
+outside.txt     the URL at which the router forwards to a home's tracker; empty if it was asked and does not
+reached         empty; its time is when a member last reached a home's tracker
+computer.txt    the id of the computer on which a home's tracker last started
+new-computer    it came from another computer, and no member has reached it here yet
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from trimaran.hints import command_line
 
 
 class DataFolder:
-    """The paths in a data folder. Does no I/O."""
+    """The paths in a data folder. Only `outside_url` reads."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -35,6 +39,10 @@ class DataFolder:
         self.lock = path / "lock"
         self.raft = path / "raft"
         self.owner = path / "owner.json"
+        self.outside = path / "outside.txt"
+        self.reached = path / "reached"
+        self.computer = path / "computer.txt"
+        self.new_computer_marker = path / "new-computer"
         self.ca = path / "ca.pem"
         self.ca_key = path / "ca" / "ca.key"
         self.certificate = path / "tls" / "node.pem"
@@ -43,6 +51,13 @@ class DataFolder:
         self.peer_authority_key = path / "tls" / "peer-authority.key"
         self.operator = path / "operator" / "operator.pem"
         self.operator_key = path / "operator" / "operator.key"
+
+    def outside_url(self) -> str | None:
+        """Return the content of `outside.txt`; None if the router was not asked. Raises OSError."""
+        try:
+            return self.outside.read_text(encoding="utf-8")
+        except FileNotFoundError:
+            return None
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):

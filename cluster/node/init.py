@@ -18,7 +18,7 @@ from cluster.api import types as t
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from cluster.client.pinned_ca import WrongClusterError, fetch_ca
+from cluster.client.pinned_ca import WrongClusterError, answering_address, fetch_ca
 from cluster.consensus import NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.node.config import NodeConfig, parse_config, render
@@ -97,6 +97,7 @@ async def init_join(
                 f"--{name.replace('_', '-')} is {flags[name]!r}, but the invite says {invited!r}", field=name
             )
     config = parse_config(data_dir, flags={**flags, **named, "insecure": False}, environment=environment)
+    link = link._replace(tracker=await answering_address(link))
     try:
         ca_pem = ca_pem or (await fetch_ca(link)).decode()
     except WrongClusterError:

@@ -57,7 +57,7 @@ class NodeAuthority:
     ) -> None:
         self._folder = folder
         self._names = names
-        self._http = http
+        self.http = http
         self._cluster_id = cluster_id
         self.consensus = consensus
         self._peer_authority: PeerAuthority | None = None
@@ -133,7 +133,7 @@ class NodeAuthority:
             raft = str(host_port(body.raft, field="raft", source="raft"))
         except ConfigError as error:
             raise AuthorityError(str(error), field="raft") from error
-        return TrackerLink(self._http, secret, pin_of(self._ca_pem), body.id, raft)
+        return TrackerLink(self.http, secret, pin_of(self._ca_pem), body.id, raft)
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
         members = [node.info for node in self.consensus.status().nodes]

@@ -220,11 +220,13 @@ class LocalCluster:
             self._on_death(node_id, code)
 
     async def _wait_until_ready(self, node: RunningNode) -> None:
-        insecure = self._configs[0].insecure
-        async with TrackerClient([node.http], ca=self.ca, insecure=insecure) as client:
+        config = next(config for config in self._configs if config.node_id == node.id)
+        # A home's tracker also starts without a network.
+        url = f"https://{HOST}:{config.http_listen.port}" if config.folder.owner.exists() else node.http
+        async with TrackerClient([url], ca=self.ca, insecure=config.insecure) as client:
             while True:
                 with suppress(TrackerError):
-                    if (await client.within(2.0).status(at=node.http)).ready:
+                    if (await client.within(2.0).status(at=url)).ready:
                         return
                 process = self._processes[node.id]
                 if process.returncode is not None:

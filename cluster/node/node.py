@@ -18,7 +18,7 @@ import ssl
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import orjson
@@ -37,6 +37,7 @@ from cluster.node.data_folder import ClusterIdentity, DataFolder, load_claim
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.node.metrics import FolderMetrics
+from cluster.node.moves import Moves, follows_its_computer
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
     EXIT_CONFLICT,
@@ -147,21 +148,27 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         raise NodeError(str(error)) from error
     admitting = asyncio.create_task(NodeAdmission(folder, service).keep_admitting())
     noting = asyncio.create_task(_note_trackers(folder, consensus))
-    moving = asyncio.create_task(_propose_addresses(credentials.node, consensus))
+    checks: list[asyncio.Task[None]] = []
+    moves: Moves | None = None
     try:
         write_durably(folder.has_run_marker, b"")
         gc.freeze()  # what was loaded stays, so collections need not look at it
         await service.start()
         await runner.setup()
-        site = LimitedSite(runner, listener, credentials.https, service)
-        await site.start()
-        checks = []
         if authority is not None:
             service.ca_rotation = renewal = CertificateRenewal(
                 config, credentials.contexts, authority.reload, clock_error=service.clock_error
             )
             operators = OperatorsCheck(folder, config.node_id, service)
-            checks = [asyncio.create_task(each.keep_checking()) for each in (renewal, operators)]
+            if follows_its_computer(config):
+                moves = Moves(config, service, authority, renewal)
+                await moves.look()
+                config = moves.config
+                checks.append(asyncio.create_task(moves.keep_following()))
+            checks += [asyncio.create_task(each.keep_checking()) for each in (renewal, operators)]
+        checks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
+        site = LimitedSite(runner, listener, credentials.https, service)
+        await site.start()
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), config.data_dir)
         await cancel_and_wait(*checks)
         admitting.cancel()
@@ -171,7 +178,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     finally:
         admitting.cancel()
         noting.cancel()
-        moving.cancel()
+        await cancel_and_wait(*checks)
         listener.close()
         await service.stop()
         if runner.server is not None:
@@ -191,9 +198,11 @@ async def _note_trackers(folder: DataFolder, consensus: Consensus) -> None:
         await asyncio.sleep(NOTE_SECONDS)
 
 
-async def _propose_addresses(node: NodeInfo, consensus: Consensus) -> None:
+async def _propose_addresses(node: NodeInfo, moves: Moves | None, consensus: Consensus) -> None:
     """Keep this node's addresses in the membership. It has others after a move, or after a copy of the node has run."""
     while True:
+        if moves is not None:
+            node = replace(node, http=moves.config.http, raft=str(moves.config.raft))
         status = consensus.status()
         listed = [each.info for each in status.nodes if each.info.node_id == node.node_id]
         if listed and listed != [node] and not status.runs_twice:

@@ -251,7 +251,8 @@ class RaftCore:
         self.membership.on_introduction(node_id, m)
         self._log_levels[node_id] = m.log_level
         self.wall_clocks.heard(node_id, m.wall_ms)
-        if self.processes.heard(node_id, m.mark, runs_twice=m.runs_twice):
+        is_new = self.processes.heard(node_id, m.mark, runs_twice=m.runs_twice)
+        if is_new or self.processes.runs_twice(node_id):  # its twin may have confirmed more, and then stopped
             self.raft.replication.on_log_end(node_id, m.last_index)
         if m.log_level < self.replica.log_level:
             log.error(

@@ -50,7 +50,9 @@ class RunningProcesses:
             returned_at = self._returned_at.setdefault(node_id, [])
             returned_at[:] = [*(at for at in returned_at if now - at < TWICE_SECONDS), now]
             if not was_known and self.runs_twice(node_id):
-                log.error("the node %s runs twice, perhaps on a copied machine: stop one of the two", node_id)
+                log.error(
+                    "the node %s runs twice, perhaps on a copied computer: stop one of the two", node_id
+                )
         marks.append(mark)
         del marks[:-_MARKS_MAX]
         return is_new

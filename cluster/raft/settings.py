@@ -31,7 +31,7 @@ class RaftSettings:
     heartbeat_seconds: float = 0.1  # how often the leader reports to its followers
     leader_fallback_seconds: float = 1.2  # a leader without a majority steps down after this time
     tick_seconds: float = 0.025  # how often timers are checked
-    transfer_seconds_max: float = 1.5  # how long handing over the leadership may take
+    transfer_seconds_max: float = 1.5  # how long writes may wait while the leadership is handed over
     lost_leader_seconds_max: float = 0.15  # an election begins this soon after the leader's connection broke
 
     batch_bytes: int = 1 << 20  # size of one log entry

@@ -79,11 +79,14 @@ class Request:
 
     def query_int(self, name: str) -> int | None:
         text = self.http_request.query.get(name)
-        if text is None:
-            return None
-        if not (text.isascii() and text.isdigit() and len(text) <= 18):
-            raise ProblemError(kinds.INVALID, f"{name} must be a whole number, 0 or more.", field=name)
-        return int(text)
+        return None if text is None else whole_number(text, name)
+
+
+def whole_number(text: str, name: str) -> int:
+    """Return the value of the parameter `name`. Raises `ProblemError`."""
+    if not (text.isascii() and text.isdigit() and len(text) <= 18):
+        raise ProblemError(kinds.INVALID, f"{name} must be a whole number, 0 or more.", field=name)
+    return int(text)
 
 
 def check_request_id(key: str | None, now_ms: int, ahead_ms_max: int) -> str:
@@ -107,6 +110,6 @@ def check_request_id(key: str | None, now_ms: int, ahead_ms_max: int) -> str:
             kinds.INVALID,
             "The time in the Idempotency-Key is in the future.",
             field="Idempotency-Key",
-            hint="Set this machine's clock, then send it again with a new key.",
+            hint="Set this computer's clock, then send it again with a new key.",
         )
     return key

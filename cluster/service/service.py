@@ -20,6 +20,8 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from cluster.api import problems as kinds
 from cluster.api.tracker_health import FORMER_CA
 from cluster.consensus import Applied, BarrierError, Consensus, Rejected, Role
@@ -50,10 +52,12 @@ from state_machine.commands import (
     RaiseLevel,
     RetireSigningKey,
 )
+from state_machine.copies import Census
 from state_machine.levels import WRONG_CLOCK_LEVEL, level_of
 from state_machine.machine import StateMachine
 from state_machine.outcomes import AnnounceValue
 from state_machine.rules.node_invites import nodes_with_rights
+from state_machine.rules.offline_time import longest_offline_seconds
 from trimaran.formatting import format_count
 
 log = logging.getLogger("cluster.service")
@@ -93,6 +97,8 @@ class Service:
         self.authority = authority
         self.claim = claim
         self.ca_rotation: CaRotation | None = None  # set by a node that has certificates
+        self.addresses: list[str] = []  # URLs; set by a node that follows its computer's addresses
+        self.reached_ms = 0  # when a user other than the owner of this home's tracker last sent a request
         self.wall_ms = wall_ms
         self.monotonic = monotonic
         self.metrics = Metrics()
@@ -109,7 +115,10 @@ class Service:
         self.announcer = Announcer(
             machine, self._propose_announcements, self.renewals.add, self.barrier, wall_ms
         )
-        self._expiry = Expiry(LeaseTimer(settings.lease_seconds), self.try_write)
+        self._expiry = Expiry(
+            LeaseTimer(settings.lease_seconds),
+            lambda command: self.try_write(replace(command, at_ms=self.wall_ms())),
+        )
         self._tasks = PeriodicTasks()
         self._is_stopping = False
         self._has_clock_error = False  # as last logged
@@ -180,9 +189,8 @@ class Service:
         if was_set:
             self._clock_set_at = self.monotonic()
         # Tokens from before the clock was set may be valid for so long, whatever it shows. Their revocations must stay.
-        is_new = (
-            self.monotonic() - self._clock_set_at < self.settings.token_seconds + self.settings.skew_seconds
-        )
+        token_seconds = max(self.settings.token_seconds, longest_offline_seconds(self.machine.state))
+        is_new = self.monotonic() - self._clock_set_at < token_seconds + self.settings.skew_seconds
         skips = was_set and self.machine.log_level < WRONG_CLOCK_LEVEL  # those levels ignore `is_new`
         if self.consensus.is_leader() and not skips and not self.clock_error():
             await self.try_write(Prune(self.wall_ms() - round(self.settings.skew_seconds * 1000), is_new))
@@ -311,7 +319,8 @@ class Service:
     def retirements(self, node_id: str) -> list[RetireSigningKey]:
         """Return the commands that retire the signing keys of a removed node, if there are any left.
 
-        The keys stay valid until the last token that the node signed has expired, so that running downloads go on.
+        The keys stay valid for `token_seconds`, in which running peers renew their tokens. Not for a group's offline time:
+        the node's disk may be in other hands.
         """
         until_ms = self.token_expiry_ms()
         return [
@@ -353,8 +362,17 @@ class Service:
         self.check_session(request)
 
     def token_expiry_ms(self) -> int:
-        """Return the time at which the last token expires that any node has issued until now."""
+        """Return the time at which the last token expires that any node has issued until now. The rules add a
+        group's offline time."""
         return self.wall_ms() + round((self.settings.token_seconds + self.settings.skew_seconds) * 1000)
+
+    @property
+    def silence_ms(self) -> int:
+        return round(self.settings.silence_seconds * 1000)
+
+    def census(self, group: str) -> Census:
+        """Count the copies of a group that exists. The result is valid until the next `await`."""
+        return Census(self.machine.state, group, self.wall_ms(), self.silence_ms)
 
     def check_session(self, request: Request) -> None:
         """Raise `ProblemError` when the session of the request has ended."""

@@ -26,6 +26,7 @@ from cluster.service.settings import ServiceSettings
 from cluster.service.signing_keys import KeyRing
 from state_machine import queries
 from state_machine.machine import StateMachine
+from state_machine.state.rows import peer_of_session
 
 _R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
@@ -187,7 +188,7 @@ class Sessions:
         claims = self.read(authorization)
         if not self.is_valid(claims):
             user = self._machine.state.users.get(claims.user)
-            if user is None or user.session_epoch < claims.epoch:
+            if user is None or user.session_epoch < claims.epoch or peer_of_session(claims.session_id):
                 raise MaybeStaleError(kinds.UNAUTHENTICATED, _ENDED)
             raise session_ended()
         return claims

@@ -17,7 +17,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     cluster_id: str
     data_dir: Path  # the node's signing keys are in `data_dir / "signing"`
     version: str = "0.2.0"
-    insecure: bool = False  # plain HTTP without certificates; every caller from this machine is an operator
+    insecure: bool = False  # plain HTTP without certificates; every caller from this computer is an operator
 
     # Deadlines. Shorter than a client's patience, longer than an election.
     propose_seconds: float = 5.0  # how long a change may take; then its outcome is unknown
@@ -47,8 +47,8 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
 
     # Rights.
     session_seconds: float = 30 * 86_400  # how long a sign-in lasts; a running peer renews it
-    token_seconds: float = 30 * 60  # how long a peer's token is valid
-    skew_seconds: float = 60.0  # how much the clocks of two machines may differ
+    token_seconds: float = 30 * 60  # how long a token is valid in a group without an offline time
+    skew_seconds: float = 60.0  # how much the clocks of two computers may differ
     signing_key_seconds: float = 7 * 86_400  # how long a node signs with the same key
     attempts_per_account: int = 10  # failed sign-ins to one account within `attempts_seconds`
     attempts_per_address: int = 100  # failed sign-ins from one address, within `attempts_seconds`
@@ -63,6 +63,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     lease_seconds: float = 30.0  # how long a silent peer counts as alive
     announce_seconds: float = 10.0  # how often a peer announces itself
     renew_seconds: float = 3.0  # how often a node reports to the others which peers are alive
+    silence_seconds: float = 86_400.0  # how long a keeper may be off before another takes its place
     prune_seconds: float = 600.0  # how often expired revocations, sessions and keys are deleted
 
     # Watch.
@@ -89,5 +90,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
             raise ValueError("announce_seconds must be shorter than lease_seconds")
         if self.renew_seconds >= self.lease_seconds:
             raise ValueError("renew_seconds must be shorter than lease_seconds")
+        if self.silence_seconds <= 0:
+            raise ValueError("silence_seconds must be positive")
         if self.token_seconds <= 0 or self.session_seconds <= 0:
             raise ValueError("token_seconds and session_seconds must be positive")

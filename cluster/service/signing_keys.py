@@ -8,8 +8,8 @@ nodes, so that every node can verify every session.
 
 Nodes replace their keys regularly. A new key is first published in the replicated state. It signs after
 `OVERLAP_SECONDS`, when every node and every connected peer has received it; only the node's first key signs at once.
-Then the old key is retired: it signs no longer, but its signatures stay valid until the last session that it signed has
-expired.
+Then the old key is retired: it signs no longer, but its signatures stay valid until the last session or token that it
+signed has expired.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from cluster.api.tokens import Claims, SessionClaims, VerifyingKey, sign_session
 from cluster.service.settings import ServiceSettings
 from state_machine.commands import AnyCommand, PutSigningKey, RetireSigningKey
 from state_machine.machine import StateMachine
+from state_machine.rules.offline_time import longest_offline_seconds
 
 log = logging.getLogger("cluster.keys")
 
@@ -137,7 +138,8 @@ class NodeKeys:
                 self._create()
 
     async def _retire_others(self, now_ms: int) -> None:
-        until_ms = now_ms + round((self._settings.session_seconds + self._settings.skew_seconds) * 1000)
+        signed_seconds = max(self._settings.session_seconds, longest_offline_seconds(self._machine.state))
+        until_ms = now_ms + round((signed_seconds + self._settings.skew_seconds) * 1000)
         for key_id, row in list(self._machine.state.signing_keys.items()):
             if row.node_id != self._node_id or key_id == self._current:
                 continue

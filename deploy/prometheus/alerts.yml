@@ -114,3 +114,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The trackers fail to answer {{ $value | humanizePercentage }} of the requests.
+      - alert: TrimaranFilesAtRisk
+        expr: min by (job) (trimaran_files_at_risk) > 0
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: In groups with keepers, {{ $value }} files are on fewer than two computers.
+      - alert: TrimaranKeeperNeedsHelp
+        expr: min by (job, state) (trimaran_keepers{state=~"silent|full"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A keeper is {{ $labels.state }}.

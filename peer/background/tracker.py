@@ -4,8 +4,8 @@
 `trimaran invite --tracker`, `trimaran join` creates it as a further node. `trimaran peer run` runs it in a child process
 for as long as the peer runs.
 
-The node has the machine's own address, not only the loopback address, so that other machines can use it. With
-`--map-port` it also has an outside address: a port that the router forwards to it.
+The node follows the computer's addresses by itself (`cluster/node/moves.py`). With `--map-port` it also has an outside
+address: a port that the router forwards to it.
 """
 
 from __future__ import annotations
@@ -17,27 +17,30 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import msgspec
 
 from cluster.api.durable_files import write_durably
 from cluster.api.group_links import TrackerLink, hash_of
+from cluster.api.network.own_addresses import LOOPBACK, own_hosts
 from cluster.api.network.ports import free_port
 from cluster.api.types import NewAccount
-from cluster.node.certificates.renewal import change_host
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
-from cluster.node.data_folder import ClusterIdentity
+from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeError
 from cluster.node.init import create_cluster, join_cluster
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster
+from peer.background.copied_tracker import set_aside_if_it_runs_elsewhere
 from peer.errors import not_signed_in
 from peer.home.home import user_of_home
 from peer.home.kept_account import kept_account
-from peer.home.settings_file import replace_trackers
+from peer.home.machine import machine_id
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError
+from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, kept_ca, lock_holder, tracker_folder
 from trimaran.settings import HomeOptions
@@ -48,10 +51,8 @@ FIRST_PORT = 7000
 FOLDER_NOTE = "tracker-folder"
 RESTART_SECONDS = 1.0
 ORPHAN_SECONDS_MAX = 10.0
+SILENCE = timedelta(minutes=2)  # a running peer reaches its tracker several times a minute
 _NODE_ID = "n1"
-_IPV4 = re.compile(r"[\d.]+")
-# An address for documentation (RFC 5737), to which the route to unknown networks leads.
-_FAR_AWAY = "192.0.2.1"
 
 
 def note_folder(home: Path, data_dir: Path) -> None:
@@ -67,11 +68,11 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
     Raises `ConfigError`.
     """
-    config = _new_node(options, _NODE_ID, own_address(), port)
+    config = _new_node(options, _NODE_ID, own_hosts(), port)
     create_cluster([config])
     write_durably(kept_ca(options.home_folder), config.folder.ca.read_bytes())
     note_folder(options.home_folder, config.data_dir)
-    return replace(options, trackers=",".join(_urls(config.http)))
+    return replace(options, trackers=_own_url(config))
 
 
 async def join_as_tracker(
@@ -83,21 +84,21 @@ async def join_as_tracker(
     """
     machine = re.sub(r"[^a-z0-9]+", "-", socket.gethostname().partition(".")[0].lower()).strip("-")[:40]
     node_id = f"{machine or 'node'}-{hash_of(link.secret)[:4]}"  # two machines may have the same name
-    config = _new_node(options, node_id, own_address(http_address(link.tracker).host), port)
+    config = _new_node(options, node_id, own_hosts([http_address(link.tracker).host]), port)
     assert options.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
         config, inviter=link.tracker, ca_pem=options.ca_file.read_text(), secret=link.secret, account=account
     )
     note_folder(options.home_folder, config.data_dir)
-    return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, *_urls(config.http)])))
+    return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, _own_url(config)])))
 
 
-def _new_node(options: HomeOptions, node_id: str, host: str, port: int | None) -> NodeConfig:
+def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
     free = free_port(port or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
     if port and port != free:  # before the home keeps it
         message = f"The port {port} or {port + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
         raise ConflictError(message, code="cannot-listen", hint=f"Choose another one: --base-port {free}")
-    port = free
+    host, port = hosts[0] if hosts else LOOPBACK, free
     options.home_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     flags = {
         "node_id": node_id,
@@ -109,49 +110,49 @@ def _new_node(options: HomeOptions, node_id: str, host: str, port: int | None) -
     return parse_config(tracker_folder(options.home_folder), flags=flags)
 
 
-def _urls(http: str) -> list[str]:
-    """The URLs of the home's own tracker. The loopback address also works while this machine has no network."""
-    return list(dict.fromkeys([http, f"https://127.0.0.1:{http.rpartition(':')[2]}"]))
+def _own_url(config: NodeConfig) -> str:
+    """The URL at which the home reaches its tracker, in any network and without one."""
+    return f"https://{LOOPBACK}:{config.http_listen.port}"
 
 
-def outside_url(options: HomeOptions) -> str | None:
+def outside_url(home: Path) -> str | None:
     """Return the URL at which the router forwards to the home's tracker; None if there is none."""
-    names = load_config(tracker_folder(options.home_folder), environment={}).names
-    hosts = [name for name in names if _IPV4.fullmatch(name)]
-    return next((url for url in options.tracker_urls if http_address(url).host in hosts), None)
+    return DataFolder(tracker_folder(home)).outside_url() or None
 
 
-def _with_present_addresses(options: HomeOptions, outside: str) -> HomeOptions:
-    """Give the home's tracker the addresses that it has now: a laptop gets other ones in each network. `outside` is the
-    router's `HOST:PORT`, or "".
-
-    Returns the options with these addresses, which are also saved. Call it while the tracker does not run.
-    """
-    config = load_config(tracker_folder(options.home_folder), environment={})
-    host, before, now = own_address(), outside_url(options), f"https://{outside}" if outside else None
-    if (http_address(config.http).host, before) == (host, now):
-        return options
-    names = config.names  # the last outside address stays in the certificate: the router may answer later
-    if now:
-        names = (*(name for name in names if not _IPV4.fullmatch(name)), http_address(now).host)
-    own = _urls(change_host(config, host, names).http)
-    if now:
-        # Commands ask the first URL. Links name the first one that is not the loopback address.
-        own = [own[-1], now, *own]
-    others = [url for url in options.tracker_urls if url not in (config.http, before)]
-    options = replace(options, trackers=",".join(dict.fromkeys([*own, *others])))
-    replace_trackers(options)
-    return options
+def reached_at(home: Path) -> datetime | None:
+    """Return when another member last reached the home's tracker; None if none has."""
+    try:
+        return datetime.fromtimestamp(
+            int(DataFolder(tracker_folder(home)).reached.stat().st_mtime)
+        ).astimezone()
+    except FileNotFoundError:
+        return None
 
 
-def own_address(towards: str = _FAR_AWAY) -> str:
-    """The address under which other machines of the network reach this one; the loopback address without a network."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect((towards, 9))  # the kernel chooses the local address, and sends nothing
-            return str(probe.getsockname()[0])
-        except OSError:
-            return "127.0.0.1"
+def tracker_report(home: Path, *, is_alone: bool) -> str:
+    """Say when members last reached the home's tracker, and what may keep them from it. `is_alone`: it runs, and they
+    have no other."""
+    folder = DataFolder(tracker_folder(home))
+    if (last := reached_at(home)) is None:
+        sentences = ["No other member has reached the tracker on this computer yet."]
+    else:
+        sentences = [f"Members last reached the tracker on this computer on {format_time(last)}."]
+    if not own_hosts():
+        sentences.append("This computer has no network now.")
+    elif is_alone and folder.new_computer_marker.exists():
+        sentences.append(
+            "It came here from another computer, so it calls no members. "
+            f"If it never runs there again, send one of them a new link: {command_line('invite', 'GROUP')}"
+        )
+    elif folder.outside_url() == "":
+        sentences.append("The router forwards no port to the tracker, so links work only in this network.")
+    elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
+        sentences.append(
+            "It calls them at their last addresses. "
+            f"If one is on and does not find it, send a new link: {command_line('invite', 'GROUP')}"
+        )
+    return " ".join(sentences)
 
 
 def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
@@ -167,6 +168,16 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
     write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
 
 
+def _note_computer(folder: DataFolder) -> None:
+    """Mark a tracker that was copied or moved here from another computer."""
+    before = folder.computer.read_text(encoding="utf-8") if folder.computer.exists() else None
+    if before != machine_id():
+        if before is not None:
+            write_durably(folder.new_computer_marker, b"")
+            folder.reached.unlink(missing_ok=True)
+        write_durably(folder.computer, machine_id().encode())
+
+
 async def _start(home: Path) -> LocalCluster:
     """Start the home's tracker. The only one of its cluster is then ready; others may need machines that are off."""
     config = load_config(tracker_folder(home), environment={})
@@ -176,6 +187,7 @@ async def _start(home: Path) -> LocalCluster:
         not noted.exists() or len(noted.read_text().split()) < 2
     )
     _write_claim(home, config, is_founder=first_members == {config.node_id})
+    _note_computer(config.folder)
     with suppress(TimeoutError):  # the tracker of a killed peer is still stopping
         async with asyncio.timeout(ORPHAN_SECONDS_MAX):
             while lock_holder(config.data_dir) is not None:  # noqa: ASYNC110
@@ -190,19 +202,15 @@ async def _start(home: Path) -> LocalCluster:
 
 
 @asynccontextmanager
-async def running_tracker(
-    options: HomeOptions, *, map_port: bool
-) -> AsyncIterator[tuple[HomeOptions, OutsideAddress]]:
-    """Run the home's tracker, if it has one, inside the `async with` block. Yields the options with its addresses, and
-    its address outside."""
-    home, outside = options.home_folder, OutsideAddress()
+async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
+    """Run the home's tracker, if it has one, inside the `async with` block."""
+    await set_aside_if_it_runs_elsewhere(home)
     if not has_tracker(home):
-        yield options, outside
+        yield
         return
-    async with _forwarded_port(home, outside) if map_port else nullcontext():
-        options = _with_present_addresses(options, outside.in_links)
-        async with _kept_running(home):
-            yield options, outside
+    DataFolder(tracker_folder(home)).outside.unlink(missing_ok=True)  # a killed peer leaves it behind
+    async with _forwarded_port(home) if map_port else nullcontext(), _kept_running(home):
+        yield
 
 
 @asynccontextmanager
@@ -211,6 +219,7 @@ async def tracker_for_sign_in(home: Path) -> AsyncIterator[None]:
 
     Usually the peer runs it. But the peer needs a session, which only a tracker can give.
     """
+    await set_aside_if_it_runs_elsewhere(home)
     async with AsyncExitStack() as stack:
         if has_tracker(home) and lock_holder(home) is None:
             try:
@@ -220,43 +229,25 @@ async def tracker_for_sign_in(home: Path) -> AsyncIterator[None]:
         yield
 
 
-class OutsideAddress:
-    """The `HOST:PORT` at which the router forwards to the home's tracker; "" if there is none."""
-
-    def __init__(self) -> None:
-        self.in_links = ""  # the address at the tracker's start, which its certificate names
-        self._present: str | None = None  # None until the router was asked
-
-    def update(self, address: str) -> None:
-        before, self._present = self._present, address
-        if before is None:
-            self.in_links = address
-        if address != before and (report := self.report()):
-            log.warning("%s", report)
-
-    def report(self) -> str:
-        """Return why members in other networks cannot reach the tracker; "" if they can, or without `--map-port`."""
-        if self._present == "":
-            return "The router forwards no port to the tracker, so links work only in this network."
-        if self._present in (None, self.in_links):
-            return ""
-        return (
-            f"The tracker has the new outside address {self._present}. "
-            f"Run `{command_line('stop')}` and `{command_line('start')}`, and send a new link to the members in other networks."
-        )
-
-
 @asynccontextmanager
-async def _forwarded_port(home: Path, outside: OutsideAddress) -> AsyncIterator[None]:
-    """Have the router forward a port to the home's tracker, and keep `outside` up to date."""
-    port = load_config(tracker_folder(home), environment={}).http_listen.port
-    mapping = PortMapping(port, outside.update, "the tracker")
+async def _forwarded_port(home: Path) -> AsyncIterator[None]:
+    """Have the router forward a port to the home's tracker, and tell the tracker its outside address."""
+    config = load_config(tracker_folder(home), environment={})
+
+    def note(address: str) -> None:
+        url = address and f"https://{address}"
+        with suppress(OSError):  # a full disk: the next renewal tries again
+            if url != config.folder.outside_url():
+                write_durably(config.folder.outside, url.encode())
+
+    mapping = PortMapping(config.http_listen.port, note, "the tracker")
     await mapping.renew()
     renewing = asyncio.create_task(mapping.keep_renewing())
     try:
         yield
     finally:
         renewing.cancel()
+        config.folder.outside.unlink(missing_ok=True)
         await mapping.close()
 
 
@@ -269,9 +260,11 @@ async def _kept_running(home: Path) -> AsyncIterator[None]:
         nonlocal cluster
         while True:
             await cluster.wait()
-            log.warning("the tracker of this home has ended, and is started again")
+            log.warning("the tracker of this home has ended")
             await cluster.stop()
             await asyncio.sleep(RESTART_SECONDS)
+            if not has_tracker(home):  # it was set aside (`copied_tracker.py`)
+                return
             try:
                 cluster = await _start(home)
             except NodeError as error:

@@ -1,8 +1,6 @@
-"""Downloads: from a name in a group to a complete file on this machine.
+"""Downloads: bringing a copy on this machine to a version of the group.
 
-A `get` command goes through these modules: `manager` takes the command, `preparation` gets the manifest and reserves
-room on the disk, `runner` performs the steps of the download, and `driver` sends the requests to other peers.
-`download.py` has the state of one download.
-
-The *part* of a download is its unfinished file or folder on the disk (`storage/part_store.py`).
+`get`, selections, `--replace` and `follow` all take this way: `manager` takes the command and gets the manifest, `runner`
+plans the update, collects the new files and puts them in place, and `driver` sends the requests to other peers.
+`download.py` has the state of one download, and `room.py` decides whether it fits.
 """

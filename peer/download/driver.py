@@ -3,7 +3,7 @@
 The runner (`runner.py`) creates and runs the driver. The scheduler (`strategy/scheduler.py`) takes events and returns
 actions, for example "request piece 7 from this peer". The driver performs these actions and reports the results to the
 scheduler as events. Connections and the trackers' events reach the scheduler through `feed`. The driver also counts what each
-peer has sent. `storage/part_store.py` checks and writes the pieces, in threads.
+peer has sent. `storage/staging.py` checks and writes the chunks, in threads.
 """
 
 from __future__ import annotations
@@ -11,47 +11,38 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
-from typing import Final, Protocol, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
-from peer.bitfield import PieceSet, to_wire
-from peer.errors import is_disk_full
-from peer.storage.part_files import piece_buffer
-from peer.storage.part_store import DiskError
+from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
+from peer.bitfield import PieceSet, to_wire, without
+from peer.settings import Compress
+from peer.sharing.fetcher import FAILURES_SHOWN_MAX, NOBODY_RUNS
+from peer.storage.staging import Staging, WrongChunkError
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure, Fault, WaitReason
 from peer.strategy.scheduler import PieceScheduler
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
 from peer.swarm.connections import SwarmConnections
-from peer.swarm.messages import NextBody, swarm_path
+from peer.swarm.messages import RANGES_MAX, NextBody, PieceBody, Range, swarm_path
+from peer.swarm.pieces import PieceError, answer_bytes_max, merged, unpack
 from peer.swarm.swarm import Swarm
+from trimaran.formatting import format_names
 
 log = logging.getLogger("trimaran.peer.download")
 
 SYNC_SECONDS: Final = 2.0
-SPARE_BYTES_MAX: Final = (
-    8 << 20
-)  # in buffers that are used again, because new memory costs a page fault for each page
-FAILURES_SHOWN_MAX: Final = 3  # of connections, in one message
-NOBODY_RUNS: Final = "no peer that has this file is running"
+UNSYNCED_BYTES_MAX: Final = 64 << 20  # limits the last sync, for which the user waits
+# A slower link gains by compression. zstd makes about 50 MB of output a second on one slow core.
+SLOW_BYTES_PER_SECOND: Final = 30e6
+
 ONLY_WRONG_PIECES: Final = "the peers that have this file sent wrong pieces, and are not asked again"
-
-
-class PieceWriter(Protocol):
-    """Checks and writes the pieces of a download: `PartStore` or `SelectedFiles`. The methods block."""
-
-    unsynced_bytes_max: int
-
-    def check_and_write(self, index: int, piece: memoryview) -> bool: ...
-    def sync(self) -> None: ...
 
 
 class Contribution(msgspec.Struct):
@@ -68,6 +59,31 @@ class RetryAfter(Struct):
     retry_after_seconds: float = 1.0
 
 
+class _LinkMeter:
+    """Measures how fast answers arrive while any is under way. The time in which peers read and compress is left out, or
+    compression would make a fast link look slow."""
+
+    def __init__(self) -> None:
+        self._answers = 0
+        self._since = 0.0
+        self._bytes = 0.0
+        self._seconds = 0.0
+
+    def count(self, answers: int, size_bytes: int, now: float) -> None:
+        """Note that an answer has begun (1), or has ended (-1) after so many bytes."""
+        if self._answers:
+            self._seconds += now - self._since
+        self._answers, self._since = self._answers + answers, now
+        self._bytes += size_bytes
+        if self._seconds > 2.0:  # let the past fade
+            self._bytes, self._seconds = self._bytes / 2, self._seconds / 2
+
+    @property
+    def is_slow(self) -> bool:
+        """Also before the first answer: a small download is over before its link is known."""
+        return self._bytes <= SLOW_BYTES_PER_SECOND * self._seconds
+
+
 class DownloadDriver:
     """Call `start`, wait for `done`, then call `stop`. `done` raises the error if writing to the disk failed. For use
     in the event loop only."""
@@ -77,8 +93,10 @@ class DownloadDriver:
         *,
         peer_id: str,
         swarm: Swarm,
-        part: PieceWriter,
-        group: str,
+        staging: Staging,
+        missing: tuple[PieceSet, PieceSet],
+        sources: dict[str, Contribution],
+        compress: Compress,
         peer_client: PeerClient,
         memory_bytes: int,
         executor: Executor,
@@ -88,25 +106,28 @@ class DownloadDriver:
         find_peers: Callable[[DownloadDriver], None],
         report: Callable[[DownloadDriver, str, Fault], None],
         announce: Callable[[Swarm], None],
-        unwanted: PieceSet = 0,
     ) -> None:
-        layout = swarm.manifest.layout
+        """`missing` is the result of `Staging.missing_pieces`. What each peer sends is added to `sources`."""
+        manifest = staging.manifest
         self.swarm = swarm
-        self.group = group
+        self.group = swarm.group.name
+        self.piece_bytes = manifest.piece_bytes
         self.scheduler = PieceScheduler(
             peer_id=peer_id,
-            pieces=layout.pieces,
-            piece_bytes=layout.piece_bytes,
-            size_bytes=layout.size_bytes,
-            have=swarm.have | unwanted,
-            budget_pieces=max(2, memory_bytes // layout.piece_bytes),
+            pieces=manifest.pieces,
+            piece_bytes=manifest.piece_bytes,
+            size_bytes=manifest.size_bytes,
+            have=without(swarm.all_pieces, missing[0]),
+            budget_pieces=max(2, memory_bytes // manifest.piece_bytes),
         )
-        self.sources: dict[str, Contribution] = {}
+        self.sources = sources
         self.received_bytes = 0
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._part = part
+        self._staging = staging
+        self._in_part = missing[1]  # pieces of which only some chunks are needed
+        self._compress = compress
+        self._link = _LinkMeter()
         self._synced_bytes = 0
-        self._spare_buffers: deque[memoryview] = deque(maxlen=SPARE_BYTES_MAX // layout.piece_bytes)
         self._must_sync = asyncio.Event()
         self._peer_client = peer_client
         self._executor = executor
@@ -119,11 +140,12 @@ class DownloadDriver:
         self._announce = announce
         self._requests: dict[int, asyncio.Task[None]] = {}
         self._writes: set[asyncio.Task[None]] = set()  # pieces being checked and written
-        self._complaints: dict[str, asyncio.Lock] = {}  # by peer: it is told of one wrong piece at a time
         self._loop = asyncio.get_running_loop()
         self._next_step: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._syncer: asyncio.Task[None] | None = None
+        self.unfinished: list[str] = []  # by the runner: the files that no peer has, when it last looked
+        self.has_met_changed_file = False  # a peer had only a part of a piece
         self.is_stopped = False
         self.is_held = False  # by the runner: it keeps its connections, but has no budget for requests
 
@@ -136,7 +158,7 @@ class DownloadDriver:
         self._schedule_step()
 
     async def stop(self) -> None:
-        """End all requests, and wait for the threads that still use the part. Written pieces stay on the disk."""
+        """End all requests, and wait for the threads that still use the staging folder. Written pieces stay on the disk."""
         self.is_stopped = True
         for handle in (self._next_step, self._timer):
             if handle is not None:
@@ -145,7 +167,6 @@ class DownloadDriver:
             request.cancel()
         await cancel_and_wait(self._syncer)
         await asyncio.gather(*self._requests.values(), *self._writes, return_exceptions=True)
-        self._spare_buffers.clear()
 
     # --- events and actions ---------------------------------------------------------------------
 
@@ -188,7 +209,10 @@ class DownloadDriver:
         failures = list(self.swarm.connect_failures.values())[-FAILURES_SHOWN_MAX:]
         if reason in (WaitReason.NO_PEERS, WaitReason.NO_PEERS_NO_TRACKER) and failures:
             return f"{reason.value} ({'; '.join(failures)})"
-        return reason.value
+        named = (
+            format_names(list(filter(None, self.unfinished))) if reason is WaitReason.PIECES_MISSING else ""
+        )
+        return f"{reason.value}, of {named}" if named else reason.value
 
     def bytes_per_second(self) -> float:
         return self.scheduler.bytes_per_second(self._loop.time())
@@ -249,93 +273,113 @@ class DownloadDriver:
 
     async def _fetch(self, action: ev.RequestPiece | ev.RequestNext) -> None:
         try:
-            index, piece = await self._request(action)
+            answer = await self._request(action)
         except FetchError as fault:
             self.feed(ev.PieceFailed(action.request, fault.failure, fault.retry_after_seconds))
             return
+        except OSError as error:
+            self._fail(error)
+            return
         self.feed(ev.PieceArrived(action.request))
         # In a separate task, so that the piece is not lost if the request is cancelled now.
-        write = asyncio.create_task(self._check_and_write(action, index, piece))
+        write = asyncio.create_task(self._check_and_write(action, answer))
         self._writes.add(write)
         write.add_done_callback(self._writes.discard)
 
-    async def _request(self, action: ev.RequestPiece | ev.RequestNext) -> tuple[int, memoryview]:
-        """Request a piece from a peer. Return its index and its bytes. Raises FetchError."""
+    async def _request(self, action: ev.RequestPiece | ev.RequestNext) -> Response:
+        """Request the missing chunks of a piece from a peer. Raises FetchError."""
+        compress = {"always": True, "never": False}.get(self._compress, self._link.is_slow or None)
+        if isinstance(action, ev.RequestPiece):
+            index = action.index
+        else:
+            want, in_part = (to_wire(each, self.swarm.pieces) for each in (action.want, self._in_part))
+            answer = await self._ask(action, "next", NextBody(want, in_part, compress), action.want)
+            if answer.length:
+                return answer
+            assert answer.piece is not None
+            index = answer.piece
+        ranges = None
+        if self._in_part >> index & 1:
+            ranges = await self._loop.run_in_executor(self._executor, self._missing_ranges, index)
+        return await self._ask(action, f"pieces/{index}", PieceBody(ranges, compress), 1 << index)
+
+    def _missing_ranges(self, index: int) -> list[Range] | None:
+        ranges = merged(
+            (each.start, each.start + each.chunk.length) for each in self._staging.missing_in(index)
+        )
+        return ranges if len(ranges) <= RANGES_MAX else None
+
+    async def _ask(
+        self, action: ev.RequestPiece | ev.RequestNext, resource: str, body: Struct, want: PieceSet
+    ) -> Response:
         token = self._token(self.group)
         if token is None:
             raise FetchError(Failure.REFUSED)
-        layout, manifest_id, body = self.swarm.manifest.layout, self.swarm.manifest_id, None
-        if isinstance(action, ev.RequestPiece):
-            path, want = swarm_path(manifest_id, f"pieces/{action.index}"), 1 << action.index
-        else:
-            path, want = swarm_path(manifest_id, "next"), action.want
-            body = msgspec.msgpack.encode(NextBody(to_wire(want, layout.pieces)))
+        length = None
 
         def buffer(answer: Response) -> memoryview:
+            nonlocal length
             if answer.piece is None or answer.piece < 0 or not want >> answer.piece & 1:
                 raise FetchError(Failure.MALFORMED, "a piece that was not asked for")
+            if answer.length > answer_bytes_max(self._staging.manifest):
+                raise FetchError(Failure.MALFORMED, "more bytes than a piece can have")
             self.feed(ev.PieceStarted(action.request, answer.piece))
-            length, spare = layout.piece_length(answer.piece), self._spare_buffers
-            return spare.pop() if spare and len(spare[-1]) == length else piece_buffer(length)
+            length = answer.length
+            self._link.count(1, 0, self._loop.time())
+            return memoryview(bytearray(length))
 
         def received(count: int) -> None:
             self.feed(ev.BytesArrived(action.request, count))
 
         endpoint = Endpoint(action.peer_id, self.scheduler.addresses_of(action.peer_id))
-        request = Request(path, token, buffer, body, received, self._limiters)
-        answer = await self._peer_client.request(endpoint, request)
+        path = swarm_path(self.swarm.manifest_id, resource)
+        request = Request(path, token, buffer, msgspec.msgpack.encode(body), received, self._limiters)
+        arrived_bytes = 0
+        try:
+            answer = await self._peer_client.request(endpoint, request)
+            arrived_bytes = answer.length
+        finally:
+            if length is not None:
+                self._link.count(-1, arrived_bytes, self._loop.time())
         if answer.status != 200:
             raise _refusal(answer)
-        assert answer.piece is not None, "`buffer` has checked it"
-        return answer.piece, answer.body
+        return answer
 
-    async def _check_and_write(
-        self, action: ev.RequestPiece | ev.RequestNext, index: int, piece: memoryview
-    ) -> None:
+    async def _check_and_write(self, action: ev.RequestPiece | ev.RequestNext, answer: Response) -> None:
+        index, staging = answer.piece, self._staging
+        assert index is not None, "`_ask` has checked it"
         try:
-            is_right = await self._loop.run_in_executor(
-                self._executor, self._part.check_and_write, index, piece
+            new_bytes, is_complete = await self._loop.run_in_executor(
+                self._executor,
+                lambda: staging.receive(
+                    index, unpack(answer.body, staging.manifest, is_compressed=answer.is_compressed)
+                ),
             )
+        except (WrongChunkError, PieceError):
+            # No honest peer does that, because each hashes what it sends.
+            log.warning("peer %s sent a wrong piece %d of %s", action.peer_id, index, self.swarm.manifest_id)
+            self.feed(ev.PieceWrong(action.request))
+            return
         except Exception as error:  # a disk error or a defect; both end the download
             self.feed(ev.PieceFailed(action.request, Failure.LOCAL))
             self._fail(error)
             return
-        self._spare_buffers.append(piece)
-        if not is_right:
-            log.warning("peer %s sent a wrong piece %d of %s", action.peer_id, index, self.swarm.manifest_id)
-            if await self._is_damaged_at_sender(action.peer_id, index):
-                self.feed(ev.PieceFailed(action.request, Failure.DAMAGED))
-            else:
-                self.feed(ev.PieceWrong(action.request))
-            return
-        self.received_bytes += len(piece)
-        if self.received_bytes - self._synced_bytes >= self._part.unsynced_bytes_max:
+        self.received_bytes += new_bytes
+        if self.received_bytes - self._synced_bytes >= UNSYNCED_BYTES_MAX:
             self._must_sync.set()
         source = self._source(action.peer_id)
-        source.bytes += len(piece)
-        source.pieces += 1
-        self.swarm.add_pieces(1 << index)
-        self.feed(ev.PieceVerified(action.request, index))
-
-    async def _is_damaged_at_sender(self, peer_id: str, index: int) -> bool:
-        """Tell a peer that it sent a wrong piece. Return whether it found the fault on its own disk. If it insists or does
-        not answer, it counts as malicious."""
-        token = self._token(self.group)
-        if token is None:
-            return False
-        path = swarm_path(self.swarm.manifest_id, f"wrong/{index}")
-        request = Request(path, token, _no_body, b"")
-        async with self._complaints.setdefault(peer_id, asyncio.Lock()):
-            try:
-                answer = await self._peer_client.request(
-                    Endpoint(peer_id, self.scheduler.addresses_of(peer_id)), request
-                )
-            except FetchError:
-                return False
-        return answer.status == 204
+        source.bytes += new_bytes
+        source.pieces += new_bytes > 0
+        if is_complete:
+            self.swarm.add_pieces(1 << index)
+            self.feed(ev.PieceVerified(action.request, index))
+        else:
+            self._in_part |= 1 << index
+            self.has_met_changed_file = True
+            self.feed(ev.PieceFailed(action.request, Failure.PART_HELD))
 
     async def _sync_regularly(self) -> None:
-        """Sync the part every few seconds, and after many bytes. So a power failure loses few pieces, and little is
+        """Sync the files every few seconds, and after many bytes. So a power failure loses few pieces, and little is
         left to sync at the end of the download."""
         while True:
             with contextlib.suppress(TimeoutError):
@@ -346,20 +390,16 @@ class DownloadDriver:
                 continue
             self._synced_bytes = self.received_bytes
             try:
-                await finish_even_if_cancelled(asyncio.to_thread(self._part.sync))
+                await finish_even_if_cancelled(asyncio.to_thread(self._staging.sync))
             except OSError as error:
-                # If the last piece has arrived, `done` is set already. Then the completion fails, because the part
+                # If the last piece has arrived, `done` is set already. Then the completion fails, because the staging folder
                 # reports this error again.
-                self._fail(DiskError(f"syncing failed: {error.strerror}", full=is_disk_full(error)))
+                self._fail(error)
                 return
 
     def _fail(self, error: Exception) -> None:
         if not self.done.done():
             self.done.set_exception(error)
-
-
-def _no_body(answer: Response) -> memoryview:
-    raise FetchError(Failure.MALFORMED, "an answer that was not asked for")
 
 
 def _refusal(answer: Response) -> FetchError:
@@ -371,8 +411,6 @@ def _refusal(answer: Response) -> FetchError:
             return FetchError(Failure.REFUSED)
         case 404:
             return FetchError(Failure.NOT_HELD)
-        case 410:
-            return FetchError(Failure.WITHDRAWN)
         case 429 | 503:
             try:
                 seconds = msgspec.json.decode(answer.body, type=RetryAfter)
@@ -381,18 +419,3 @@ def _refusal(answer: Response) -> FetchError:
             return FetchError(Failure.BUSY, "", min(max(seconds.retry_after_seconds, 0.01), 60.0))
         case _:
             return FetchError(Failure.MALFORMED)
-
-
-T = TypeVar("T")
-
-
-async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], object] = lambda: None) -> T:
-    """Return the result of `work`. If the caller is cancelled, call `hurry`, wait for the end of `work`, and then raise
-    CancelledError. For work in a thread, which cannot be cancelled."""
-    task = asyncio.ensure_future(work)
-    try:
-        return await asyncio.shield(task)
-    except asyncio.CancelledError:
-        hurry()
-        await asyncio.gather(task, return_exceptions=True)
-        raise

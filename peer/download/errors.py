@@ -5,21 +5,27 @@ The modules of this folder raise them.
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 
 from cluster.api import types as t
-from peer.home.state_db import ShareRecord
-from peer.manifest import ManifestError
+from cluster.client.errors import TrackerError
+from peer.errors import is_disk_full
+from peer.home.records import Copy, Update
+from peer.manifest import FORMAT
 from peer.paths import PathError
 from trimaran.errors import (
     ConflictError,
     DeniedError,
     Exit,
     IntegrityError,
+    NoSpaceError,
+    NotFoundError,
     TrimaranError,
     UnavailableError,
     UnfinishedError,
 )
+from trimaran.formatting import format_count, format_names, format_size
 from trimaran.hints import command_line
 from trimaran.reports import State
 
@@ -32,6 +38,16 @@ def file_unknown() -> TrimaranError:
     )
 
 
+def no_token(group: str, had_token: bool, error: TrackerError) -> TrimaranError:
+    why = f"the offline time of {group} is over" if had_token else f"this peer has no token for {group}"
+    return UnavailableError(
+        f"No tracker answers, and {why}, so members send nothing. Nothing was fetched.",
+        code=error.code if error.outcome == "definite" else "cluster-unavailable",
+        hint=f"Get it again when a tracker is back. Or ask a member who has it to type: {command_line('send', 'PATH')}",
+        details=(error.message,) if error.outcome == "definite" else (),
+    )
+
+
 def bad_name(name: str, error: PathError) -> TrimaranError:
     return IntegrityError(
         f"{name[:300]!r} cannot be the name of a file here: {error.reason}.",
@@ -40,40 +56,132 @@ def bad_name(name: str, error: PathError) -> TrimaranError:
     )
 
 
-def obeyed(file: t.FileView, path: str, folder: Path) -> TrimaranError:
+def obeyed(copy: Copy, shared_by: str, path: str) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
-    getting = command_line("get", name_of(file), output=folder, replace=True)
+    getting = command_line("get", name_of(copy), output=copy.folder, replace=True)
     return DeniedError(
-        f"other programs obey {path!r}. If you trust {file.shared_by} with this machine: {getting}",
+        f"other programs obey {path!r}. If you trust {shared_by} with this computer: {getting}",
         code="obeyed-name",
     )
 
 
-def of_earlier_group(record: ShareRecord) -> TrimaranError:
-    return DeniedError(
-        f"{name_of(record)} was begun in a group that is deleted. Another group has its name.",
-        code="withdrawn",
-        hint=f"Give that download up: {command_line('cancel', name_of(record))}",
+def other_format(file: t.FileView) -> TrimaranError:
+    if file.format > FORMAT:
+        message, hint = "a newer", "Install the newest version of Trimaran."
+    else:
+        message, hint = (
+            "an earlier",
+            f"It is converted when {file.shared_by}, or an admin who has it, runs this version.",
+        )
+    return ConflictError(
+        f"{name_of(file)} was shared by {message} version of Trimaran, in another format. Nothing was written.",
+        code="other-format",
+        hint=hint,
     )
 
 
-def bad_manifest(file: t.FileView, error: ManifestError) -> TrimaranError:
+def being_converted(copy: Copy) -> TrimaranError:
+    return UnfinishedError(
+        f"{copy.path} is of an earlier version of Trimaran, and is not converted yet. Nothing was written.",
+        code="converting",
+        hint=f"Try again when its row no longer says so: {command_line('ps')}",
+    )
+
+
+def nothing_selected(file: Copy | t.FileView) -> TrimaranError:
+    return NotFoundError(
+        f"{name_of(file)} has no such file.",
+        code="not-selected",
+        hint=f"To list its files: {command_line('files', name_of(file))}",
+    )
+
+
+def target_exists(copy: Copy, paths: list[str]) -> TrimaranError:
+    inner = sorted(filter(None, (path.partition("/")[2] for path in paths)))
+    return ConflictError(
+        f"{copy.path} exists and has other content{f' ({format_names(inner)})' if inner else ''}. It was left as it is.",
+        code="target-exists",
+        hint="Put this version in its place with --replace: what it replaces stays in the trash for 30 days. "
+        "Or choose another folder with -o.",
+    )
+
+
+def is_kept(copy: Copy) -> TrimaranError:
+    return ConflictError(
+        f"{copy.path} belongs to the keeper of {copy.group.name}. Nothing was written.",
+        code="kept",
+        hint="Choose another folder with -o.",
+    )
+
+
+def not_all_written(copy: Copy) -> TrimaranError:
+    return ConflictError(
+        f"{format_count(len(copy.conflicts), 'path')} of {name_of(copy)} could not be written. All others are in {copy.path}.",
+        code="not-all-written",
+        hint="Clear these paths and get it again, or choose a folder on another disk with -o.",
+        details=tuple(f"{copy.folder / path}: {why}" for path, why in sorted(copy.conflicts.items())[:50]),
+    )
+
+
+def no_space(copy: Copy, needed_bytes: int, free_bytes: int | None = None) -> TrimaranError:
+    free = f" {format_size(free_bytes)} are free." if free_bytes is not None else ""
+    return NoSpaceError(
+        f"There is no room for {format_size(needed_bytes)} beside {copy.path}.{free}",
+        code="no-space",
+        hint="Make room, or choose another folder with -o. To continue a download, get it again.",
+    )
+
+
+def disk_almost_full() -> TrimaranError:
+    """The message is the reason for which the follower holds the file back."""
+    return NoSpaceError("the disk is almost full", code="no-space")
+
+
+def no_room(copy: Copy, trash_bytes: int) -> TrimaranError:
+    """The message is the reason for which the follower holds the file back."""
+    trash = (
+        f"; {format_size(trash_bytes)} of it are in the trash, see: {command_line('trash')}"
+        if trash_bytes
+        else ""
+    )
+    return NoSpaceError(f"it does not fit into the room for this group{trash}", code="no-room")
+
+
+def of_disk(copy: Copy, update: Update, error: OSError, needed_bytes: int) -> TrimaranError:
+    if is_disk_full(error):
+        return no_space(copy, needed_bytes)
+    if error.errno == errno.EFBIG:
+        return DeniedError(
+            f"A file of {name_of(copy)} is too large for the file system of {copy.folder}.",
+            code="file-too-large",
+            hint="Choose a folder on another disk with -o. FAT takes files of less than 4 GiB.",
+        )
+    if not update.is_begun:
+        return DeniedError(
+            f"Nothing can be written beside {copy.path}: {error.strerror}.",
+            code="target-unwritable",
+            hint="Choose a folder you may write to with -o.",
+        )
+    return UnfinishedError(
+        f"The disk does not take {name_of(copy)}: {error.strerror}.",
+        code="disk-trouble",
+        hint="What was fetched is kept. Get it again when the disk works.",
+    )
+
+
+def of_earlier_group(copy: Copy) -> TrimaranError:
+    return DeniedError(
+        f"{name_of(copy)} was begun in a group that is deleted. Another group has its name.",
+        code="withdrawn",
+        hint=f"Give that download up: {command_line('cancel', name_of(copy))}",
+    )
+
+
+def bad_manifest(file: Copy | t.FileView, error: ValueError) -> TrimaranError:
     return IntegrityError(
         f"The manifest of {name_of(file)} cannot be used: {error}.",
         code="bad-manifest",
         hint="Nothing was written. Ask the member who shared the file to share it again.",
-    )
-
-
-def no_peers(file: t.FileView, reason: str, clock_error: str) -> TrimaranError:
-    if clock_error:
-        reason += f". Also, {clock_error}"
-    return UnfinishedError(
-        f"{name_of(file)} cannot be fetched now: {reason}.",
-        code="no-peers",
-        hint="Set this machine's clock right, then get it again. Nothing was written."
-        if clock_error
-        else "Get it again when a peer that has it can be reached. Nothing was written.",
     )
 
 
@@ -88,110 +196,41 @@ def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
     )
 
 
-def downloading_elsewhere(record: ShareRecord) -> TrimaranError:
-    path = Path(record.path)
-    return ConflictError(
-        f"{name_of(record)} was begun at {path} and is not complete. Nothing was changed.",
-        code="downloading-elsewhere",
-        hint=f"Give that download up with `{command_line('cancel', name_of(record))}`, or continue it: "
-        f"{command_line('get', name_of(record), output=path.parent)}",
-    )
-
-
-def downloading_whole(file: t.FileView) -> TrimaranError:
-    return ConflictError(
-        f"{name_of(file)} is being downloaded as a whole. Nothing was changed.",
-        code="downloading-elsewhere",
-        hint=f"Look at it with: {command_line('ps')}",
-    )
-
-
-def selection_not_written(file: t.FileView, reason: str) -> TrimaranError:
-    return UnfinishedError(
-        f"The disk does not take files of {name_of(file)}: {reason}.",
-        code="disk-trouble",
-        hint="What was fetched is kept. Get it again when the disk works.",
-    )
-
-
 # --- a run that ended early -------------------------------------------------------------------------
 
 
-def not_complete(record: ShareRecord) -> TrimaranError:
+def not_complete(copy: Copy, update: Update) -> TrimaranError:
     """The download stopped without an error: it was paused, or waits."""
-    if record.state is State.PAUSED and not record.reason:
-        message = f"{name_of(record)} was paused by another command; what was fetched is kept."
-        hint = f"Get it again, or continue with: {command_line('resume', name_of(record))}"
+    if update.state is State.PAUSED and not update.reason:
+        message = f"{name_of(copy)} was paused by another command; what was fetched is kept."
+        hint = f"Get it again, or continue with: {command_line('resume', name_of(copy))}"
     else:
-        message = f"{name_of(record)} is not complete: {record.reason or record.state.value}."
+        message = f"{name_of(copy)} is not complete: {update.reason or update.state.value}."
         hint = "What was fetched is kept. Get it again to continue."
     return UnfinishedError(message, code="unfinished", hint=hint)
 
 
-def cancelled(record: ShareRecord) -> TrimaranError:
+def cancelled(copy: Copy) -> TrimaranError:
     return UnfinishedError(
-        f"{name_of(record)} was cancelled by another command; its unfinished part is deleted.",
+        f"{name_of(copy)} was cancelled by another command; what was fetched is deleted.",
         code="cancelled",
         hint="Get it again to start from the beginning.",
     )
 
 
-def replaced(record: ShareRecord) -> TrimaranError:
-    return UnfinishedError(
-        f"{name_of(record)} has a new version, and no peer has the one that was being fetched.",
-        code="replaced",
-        hint="Get it again for the new version: what is the same in both is not fetched twice.",
-    )
-
-
-def withdrawn(record: ShareRecord, reason: str) -> TrimaranError:
+def withdrawn(copy: Copy, reason: str) -> TrimaranError:
     return DeniedError(
-        f"{name_of(record)} cannot be fetched any more: {reason}.",
+        f"{name_of(copy)} cannot be fetched any more: {reason}.",
         code="withdrawn",
         hint="What was fetched is kept until you cancel it.",
     )
 
 
-def disk_failed(record: ShareRecord, reason: str) -> TrimaranError:
-    return UnfinishedError(
-        f"The disk does not take {name_of(record)}: {reason}.",
-        code="disk-trouble",
-        hint="What was fetched is kept. Get it again when the disk works.",
-    )
-
-
-def unexpected(record: ShareRecord, reason: str, log_file: Path) -> TrimaranError:
+def unexpected(copy: Copy, error: Exception, log_file: Path) -> TrimaranError:
     return TrimaranError(
-        f"{name_of(record)}: {reason}.",
+        f"{name_of(copy)}: something unexpected happened ({type(error).__name__}).",
         code="unexpected",
         hint=f"The details are in {log_file}; what was fetched is kept.",
-    )
-
-
-def other_download_ended() -> TrimaranError:
-    return UnfinishedError(
-        "The other download of the same content ended early.",
-        code="unfinished",
-        hint="Get it again to continue.",
-    )
-
-
-# --- verification -----------------------------------------------------------------------------------
-
-
-def verifying_already(record: ShareRecord) -> TrimaranError:
-    return ConflictError(
-        f"{name_of(record)} is being verified already.",
-        code="verifying",
-        hint=f"Look at it with: {command_line('ps')}",
-    )
-
-
-def verification_interrupted(record: ShareRecord) -> TrimaranError:
-    return UnfinishedError(
-        f"{name_of(record)} was not verified completely: another command needed it.",
-        code="unfinished",
-        hint=f"Verify it again with: {command_line('verify', name_of(record))}",
     )
 
 
@@ -203,6 +242,7 @@ def share_ended(group: str, name: str) -> TrimaranError:
     )
 
 
-def name_of(file: ShareRecord | t.FileView) -> str:
+def name_of(file: Copy | t.FileView) -> str:
     """Return the name that people type. The file of a link is in no group."""
-    return f"{file.group}/{file.name}" if file.group else file.name
+    group = file.group.name if isinstance(file, Copy) else file.group
+    return f"{group}/{file.name}" if group else file.name

@@ -1,72 +1,91 @@
-"""The download manager: all unfinished downloads of this peer, and the commands get, pause, resume, cancel, verify and
-ps.
+"""The download manager: all unfinished downloads of this peer, and the commands get, pause, resume, cancel, verify and ps.
 
-The session calls the commands, and the engine reports lost rights. A `get` prepares the download (`preparation.py`),
-starts it (`Download.start`, which calls `runner.py`), and waits until it is complete (`completion_wait.py`).
+A `get` asks the trackers for the version and a peer for its manifest. Then it starts the download of the copy at its
+target, or gives a running one the new aim, and waits until it is complete (`completion_wait.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
-from collections.abc import Iterator, Mapping, Sequence
+import errno
+import os
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Final
 
-import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
 
-from peer.bitfield import full_mask
+from cluster.api import types as t
+from cluster.api.durable_files import sync_open_folder
+from cluster.api.tasks import finish_even_if_cancelled
+from cluster.client.errors import TrackerError
 from peer.download import errors
-from peer.download.completion_wait import ALONE_SECONDS, wait_for_completion
-from peer.download.download import Download, DownloadContext, delete_download
+from peer.download.completion_wait import ALONE_SECONDS, NewerVersionError, wait_for_completion
+from peer.download.download import Download, DownloadContext
 from peer.download.driver import DownloadDriver
-from peer.download.preparation import DownloadPreparation, GetRequest, target_path
-from peer.download.runner import DownloadRunner, is_same_path
-from peer.download.selection import Selections
-from peer.download.status import row_of_download, row_of_share, sources, state_when_stopped
-from peer.errors import in_quarantine, translate_tracker_error
-from peer.home.state_db import ShareKey, ShareRecord
-from peer.manifest import Manifest
-from peer.storage.piece_map import pieces_on_disk
-from peer.storage.verification import sha256_of
-from peer.swarm.swarm import Swarm
-from trimaran.errors import TrimaranError
-from trimaran.reports import FolderFile, GetReport, OnProgress, PsRow, State
+from peer.download.runner import DownloadRunner
+from peer.download.status import get_report, is_in_ps, row_of_copy, row_of_download, state_when_stopped
+from peer.errors import in_quarantine, is_unanswered, path_as_utf8, translate_tracker_error
+from peer.home.records import Copy, GroupKey, Mode, Selection, ShareKey, Update
+from peer.manifest import FORMAT, Manifest, ManifestError
+from peer.paths import PathError, check_name
+from peer.sharing.catalog import EARLIER_GROUP, is_same_path, version_of
+from peer.sharing.fetcher import Answered, Asked, Fetcher, quick_client
+from peer.sharing.inspection import ALL_PATHS
+from peer.storage.atomic import Tree, rename_new
+from peer.storage.obeyed_names import refuse_homes
+from peer.storage.plan import Selector
+from peer.storage.update import has_any_file, recover
+from trimaran.errors import ConflictError, TrimaranError
+from trimaran.reports import GetReport, OnProgress, Progress, PsRow, State
 
-log = logging.getLogger("trimaran.peer.download")
+FOLLOWED_SECONDS_MAX: Final = (
+    3.0  # in which the follower asks for a manifest, before other files get their turn
+)
+
+
+class Wish(Struct, frozen=True, kw_only=True):
+    """What a command asks of a download; `Update` explains the fields. Without `version`, the current one."""
+
+    version: int | None = None
+    mode: Mode = Mode.ADD
+    selection: Selection = Selection()
+    umask: int | None = None
+    room_bytes: int = 0
+    down_bytes_per_second: int = 0
+    checksum: bool = False
+    gives_up: bool = True  # after `ALONE_SECONDS` without peers
 
 
 class DownloadManager:
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self.unfinished: dict[ShareKey, Download] = {}
-        self._runner = DownloadRunner(context, self._other_versions)
-        self._selections = Selections(context, self._runner)
-        self.preparation = DownloadPreparation(
-            context, self.unfinished, self._new_download, self._selections.complete
+        self.unfinished: dict[int, Download] = {}  # by the id of the copy
+        self._runner = DownloadRunner(context)
+
+    def _add(self, copy: Copy, update: Update) -> Download:
+        copy.update = update
+        download = self.unfinished[copy.id] = Download(
+            self._context, copy, update, self._runner.run, lambda _: self._forget(copy)
         )
-
-    def _new_download(self, record: ShareRecord, manifest: Manifest) -> Download:
-        return Download(self._context, record, manifest, self._runner.run, self._forget)
-
-    def _forget(self, download: Download) -> None:
-        self.unfinished.pop(download.key, None)
-
-    def _find(self, group: str, name: str) -> Download | None:
-        return next((each for each in self.unfinished.values() if each.key[:2] == (group, name)), None)
-
-    def _find_or_raise(self, group: str, name: str) -> Download:
-        download = self._find(group, name)
-        if download is None:
-            raise errors.no_download(group, name, is_complete=bool(self._context.catalog.find(group, name)))
         return download
 
-    def _other_versions(self, download: Download) -> list[Download]:
+    def _forget(self, copy: Copy) -> None:
+        del self.unfinished[copy.id]
+
+    def find(self, group: str, name: str) -> list[Download]:
         return [
-            other
-            for other in self.unfinished.values()
-            if other.key[:2] == download.key[:2] and other.key != download.key
+            self.unfinished[copy.id]
+            for copy in self._context.catalog.find(group, name)
+            if copy.id in self.unfinished
         ]
+
+    def _find_or_raise(self, group: str, name: str) -> list[Download]:
+        if not (downloads := self.find(group, name)):
+            raise errors.no_download(group, name, is_complete=bool(self._context.catalog.find(group, name)))
+        return downloads
 
     def drivers(self) -> Iterator[DownloadDriver]:
         """Return the drivers of the downloads that receive pieces from other peers now."""
@@ -78,249 +97,327 @@ class DownloadManager:
 
     # --- start and stop of the peer -------------------------------------------------------------
 
-    async def restore(self) -> None:
-        """Load the unfinished downloads of the home. `resume_all` starts them."""
-        context = self._context
-        for record in await asyncio.to_thread(context.database.records):
-            if record.user != context.user or not record.part:
-                continue
-            manifest = await asyncio.to_thread(context.home.load_manifest, record.manifest_id)
-            if manifest is None:
-                log.warning("the manifest of %s/%s is gone; get it again", record.group, record.name)
-                with contextlib.suppress(OSError):  # if the disk is full, the next start tries again
-                    await asyncio.to_thread(delete_download, context.database, record)
-                continue
-            download = self._new_download(record, manifest)
-            with contextlib.suppress(OSError):  # if the disk is full, the next `get` tries again
-                if await self._runner.finish_after_crash(download):
-                    continue
-            download.set_state(state_when_stopped(record), record.reason)
-            download.have = await asyncio.to_thread(pieces_on_disk, Path(record.map), manifest.pieces)
-            self.unfinished[record.key] = download
-            context.agent.join_group(record.group)
+    def restore(self) -> None:
+        """Take the unfinished downloads from the catalog. `resume_all` starts them."""
+        for copy in self._context.catalog.copies.values():
+            if (update := copy.update) is not None:
+                self._add(copy, update).set_state(state_when_stopped(update), update.reason)
+                if update.staging and not copy.is_removed:
+                    self._context.store.stagings[str(copy.folder / update.staging)] = copy.group
 
     async def resume_all(self) -> None:
-        """Start all downloads that are not paused."""
+        """Start all downloads that are not paused. A keeper starts its own."""
         for download in list(self.unfinished.values()):
-            if download.state is not State.PAUSED:
+            if download.state is not State.PAUSED and download.copy.kept is None:
                 await download.start()
 
     async def stop(self) -> None:
+        """Running downloads get the state `WAITING`, so that the next start of the peer resumes them."""
         for download in list(self.unfinished.values()):
-            await download.suspend()
+            if download.is_running:
+                await download.stop(State.WAITING)
+            else:
+                await download.stop(download.state, download.update.reason)
 
     # --- get ------------------------------------------------------------------------------------
 
     async def get(
+        self, group: str, name: str, folder: Path, wish: Wish, on_progress: OnProgress
+    ) -> GetReport:
+        """Bring the copy in a folder to a version; see `Client.get`. Raises TrimaranError, and OSError on a full home."""
+        target, started_at = self._target(group, name, folder), asyncio.get_running_loop().time()
+        Selector(wish.selection)  # raises TrimaranError for a bad pattern
+        while True:
+            with contextlib.suppress(NewerVersionError):
+                download = await self._begin(group, name, target, wish, on_progress)
+                if download is None:
+                    continue
+                download.waiting_commands += 1
+                try:
+                    patience_seconds = ALONE_SECONDS if wish.gives_up else None
+                    await wait_for_completion(download, self._context.agent, on_progress, patience_seconds)
+                finally:
+                    download.waiting_commands -= 1
+                if download.copy.conflicts and wish.mode is not Mode.FOLLOW:
+                    raise errors.not_all_written(download.copy)
+                seconds = asyncio.get_running_loop().time() - started_at
+                return await get_report(download, seconds, checksum=wish.checksum)
+
+    def _target(self, group: str, name: str, folder: Path) -> Path:
+        """Return the path of a download into a folder. A copy that was shared under another name is named by its own path.
+        Raises TrimaranError."""
+        target = _target_path(folder, name)
+        sources = (copy for copy in self._context.catalog.find(group, name) if copy.is_source)
+        is_named = any(copy.path == str(target.parent) and copy.top != name for copy in sources)
+        return target.parent if is_named else target
+
+    async def _begin(
+        self, group: str, name: str, target: Path, wish: Wish, on_progress: OnProgress
+    ) -> Download | None:
+        """Start the download for a wish. Return None if it must be tried again, because another one was in the way."""
+        catalog = self._context.catalog
+        begun = [each for each in self.find(group, name) if is_same_path(Path(each.copy.path), target)]
+        file = await self.find_file(group, name, wish.version, may_be_unknown=bool(begun))
+        if file is None:  # the download continues when a tracker answers
+            await begun[0].start()
+            return begun[0]
+        key = GroupKey(group, self._context.agent.credentials.require_group_id(group))
+        update = Update(
+            version=version_of(file),
+            mode=wish.mode,
+            selection=wish.selection,
+            is_pinned=wish.version is not None,
+            umask=wish.umask,
+            room_bytes=wish.room_bytes,
+        )
+        manifest, answered = None, Answered()
+        if not any(
+            each.update.version.manifest_id == file.manifest_id and each.copy.group == key for each in begun
+        ):
+            patience_seconds = FOLLOWED_SECONDS_MAX if wish.mode is Mode.FOLLOW else ALONE_SECONDS
+            manifest = await self.fetch_manifest(
+                file,
+                patience_seconds if wish.gives_up else None,
+                on_progress,
+                answered,
+                is_pinned=update.is_pinned,
+            )
+        if wish.selection.only and file.kind == "file" and not wish.selection.has_name:
+            raise errors.nothing_selected(file)
+        async with catalog.lock((group, name)):
+            renamed = catalog.copy_in(key, name, target.parent)
+            if renamed is not None and renamed.top != name == target.name:
+                with contextlib.suppress(FileExistsError, ConflictError):
+                    await self.rename(renamed)
+            copy = catalog.copy_at(key, name, target)
+            if copy.kept is not None:
+                raise errors.is_kept(copy)
+            if wish.mode is Mode.FOLLOW and (copy.id not in catalog.copies or copy.is_removed):
+                await self._take_path(copy)
+            download = self.unfinished.get(copy.id)
+            if download is not None and (copy.is_removed or copy.is_before(file.file_id)):
+                await download.cancel()  # what it has is of a removed file
+                return None
+            if download is None or not _is_in_the_way(download, update):
+                if (
+                    copy.is_format_1
+                    and not copy.is_removed
+                    and await asyncio.to_thread(os.path.lexists, target)
+                ):
+                    raise errors.being_converted(copy)
+                copy.is_format_1 = False
+                await catalog.take_over(copy, file.file_id)
+                download = download or self._add(copy, update)
+                download.down_bytes_per_second, download.answered = wish.down_bytes_per_second, answered
+                download.waiting_commands += 1  # already, or an interrupted command could pause it
+                try:
+                    await download.start(None if _serves(download, update) else update, manifest)
+                finally:
+                    download.waiting_commands -= 1
+                return None if download.is_ended and download.update is not update else download
+        on_progress(_waiting(file, "another download into this folder comes first"))
+        await download.wait(1.0)
+        return None
+
+    async def keep(
         self,
-        group: str,
-        name: str,
-        target_folder: Path,
-        *,
-        down_bytes_per_second: int,
-        checksum: bool,
-        replace: bool,
-        umask: int | None = None,
-        only: Sequence[str] = (),
-        versions_folder: str = "",
+        copy: Copy,
+        file: t.FileView,
+        manifest: Manifest,
+        mode: Mode,
+        room_bytes: int,
         on_progress: OnProgress,
-        foreground: bool,
-    ) -> GetReport:
-        """Download a file; see `Client.get`. With `foreground`, give up after `ALONE_SECONDS` without peers.
+    ) -> None:
+        """Get a version for the copy of a keeper. Raises as `wait_for_completion` does."""
+        update = Update(
+            version=version_of(file), mode=mode, is_pinned=mode is Mode.HISTORY, room_bytes=room_bytes
+        )
+        download = self.unfinished.get(copy.id) or self._add(copy, update)
+        await download.start(None if _serves(download, update) else update, manifest)
+        await wait_for_completion(download, self._context.agent, on_progress, ALONE_SECONDS)
 
-        With `versions_folder`, `replace` replaces only an earlier version of the file, which that folder keeps.
+    async def _take_path(self, copy: Copy) -> None:
+        """Make sure that a copy which arrives by itself is the only one at its path. Else a member could change or move,
+        through one of them, what belongs to another. Raises TrimaranError, and OSError."""
+        for other in self._context.catalog.others_at(copy):
+            if (
+                other.is_source
+                or other.kept
+                or other.update
+                or await asyncio.to_thread(os.path.lexists, other.path)
+            ):
+                raise errors.target_exists(copy, [])
+            await self._context.catalog.delete(other)
+
+    async def rename(self, copy: Copy) -> None:
+        """Give a copy the new name of its file. If something else is in its place by now, or nothing, forget the copy.
+
+        Raises FileExistsError if the new name is taken, or another copy has the old one; also OSError and TrimaranError.
         """
-        started_at = asyncio.get_running_loop().time()
-        request = GetRequest(
-            target=target_path(target_folder, name),
-            checksum=checksum,
-            replace=replace,
-            umask=umask,
-            versions_folder=versions_folder,
-            patience_seconds=ALONE_SECONDS if foreground else None,
-            on_progress=on_progress,
-        )
-        has_download = self._find(group, name) is not None
-        file = await self.preparation.find_file(group, name, has_download=has_download)
-        if only and file is not None:
-            manifest = await self.preparation.fetch_manifest(file, request)
-            return await self._selections.get(file, manifest, request, only, down_bytes_per_second)
-        if file is not None:
-            result = await self.preparation.prepare(file, request)
-        elif (existing := self._find(group, name)) is not None:
-            result = existing
-        else:
-            raise errors.file_unknown()
-        if isinstance(result, Download) and not is_same_path(Path(result.record.path), request.target):
-            raise errors.downloading_elsewhere(result.record)
-        if file is not None:
-            await self._keep_from_replacing(result.key, request.target)
-        if isinstance(result, ShareRecord):
-            return await self._report(result, None, started_at, checksum=checksum)
-        return await self._run(result, request, started_at, down_bytes_per_second)
+        context, target = self._context, _target_path(copy.folder, copy.name)
 
-    async def list_folder(self, group: str, name: str, *, foreground: bool) -> list[FolderFile]:
-        """Return the files of a shared folder, from its manifest. Raises TrimaranError."""
-        file = await self.preparation.find_file(group, name, has_download=False)
-        if file is None:
-            raise errors.file_unknown()
-        request = GetRequest(
-            target=Path(name),
-            checksum=False,
-            replace=False,
-            patience_seconds=ALONE_SECONDS if foreground else None,
-            on_progress=lambda _: None,
-        )
-        layout = (await self.preparation.fetch_manifest(file, request)).manifest.layout
-        return [FolderFile(path=entry.path or name, size_bytes=entry.size_bytes) for entry in layout.files]
+        def rename() -> bool:
+            refuse_homes(context.home.folder, target)
+            recover(copy, context.store)
+            with Tree(copy.folder) as tree:
+                if has_any_file(copy, context.store, tree, copy.top):
+                    rename_new(tree.at(copy.top), tree.at(target.name))
+                    sync_open_folder(tree.root)
+                elif has_any_file(copy, context.store, tree, target.name):
+                    pass  # a kill came between the rename and its record
+                elif context.store.index.has_rows(copy) or os.path.lexists(target):
+                    return False
+            old_top, copy.path, copy.conflicts = copy.top, str(copy.folder / target.name), {}
+            context.store.index.move(copy, old_top)
+            return True
 
-    async def _run(
-        self, download: Download, request: GetRequest, started_at: float, down_bytes_per_second: int
-    ) -> GetReport:
-        """Start a download, unless it runs already, and wait for its end."""
-        if request.replace:
-            download.set_replace(True, request.versions_folder)
-        download.down_bytes_per_second = down_bytes_per_second
-        download.waiting_commands += 1
+        if copy.top == target.name:
+            return
+        if context.catalog.others_at(copy):
+            raise FileExistsError(errno.EEXIST, "another share has the same path")
+        await self._take_path(replace(copy, path=str(target)))
+        if (download := self.unfinished.get(copy.id)) is not None and download.is_running:
+            await download.stop(State.WAITING)
+        await context.catalog.inspect(copy)
+        async with context.catalog.lock(copy.id):
+            is_done = copy.top == target.name or copy.id not in context.catalog.copies  # by another caller
+            if is_done or await finish_even_if_cancelled(asyncio.to_thread(rename)):
+                return
+        if download is not None:
+            await download.cancel()
+        await context.catalog.delete(copy)
+
+    async def find_file(
+        self, group: str, name: str, version: int | None = None, *, may_be_unknown: bool = False
+    ) -> t.FileView | None:
+        """Return a version from the trackers; while none answers, from the cache. Raises TrimaranError if that has none,
+        unless it `may_be_unknown`."""
+        agent = self._context.agent
         try:
-            await download.start()
-            await wait_for_completion(
-                download,
-                self._context.agent,
-                request.on_progress,
-                patience_seconds=request.patience_seconds,
-            )
-            report = await self._report(
-                download.record, download.driver, started_at, checksum=request.checksum
-            )
-            return msgspec.structs.replace(report, kept_path=download.kept_path)
-        finally:
-            download.waiting_commands -= 1
+            await agent.ensure_token(group)
+            file = (await quick_client(self._context).show_file(group, name, version=version)).file
+        except TrackerError as error:
+            has_token = agent.credentials.token(group) is not None
+            if not is_unanswered(error):
+                raise translate_tracker_error(error) from error
+            if not has_token and not may_be_unknown:
+                raise errors.no_token(group, group in agent.rights.tokens, error) from error
+            cached = agent.cache.file(group, name) if has_token else None
+            if cached is None or version not in (None, cached.version):
+                if may_be_unknown:
+                    return None
+                raise errors.file_unknown() from error
+            file = cached
+        if file.format != FORMAT:
+            raise errors.other_format(file)
+        return file
 
-    async def _keep_from_replacing(self, wanted: ShareKey, target: Path) -> None:
-        """Make sure that no running download of another version replaces the wanted version when it is complete."""
-        for other in list(self.unfinished.values()):
-            is_other_version = other.key[:2] == wanted[:2] and other.key != wanted
-            if is_other_version and other.record.replace and is_same_path(Path(other.record.path), target):
-                other.set_replace(False)
-                await other.save_if_possible()
+    async def fetch_manifest(
+        self,
+        file: t.FileView,
+        patience_seconds: float | None,
+        on_progress: OnProgress = lambda _: None,
+        answered: Answered | None = None,
+        *,
+        is_pinned: bool = True,
+    ) -> Manifest:
+        """Raises TrimaranError; and NewerVersionError instead of waiting for a replaced version that is not pinned."""
+        context = self._context
 
-    async def _report(
-        self, record: ShareRecord, driver: DownloadDriver | None, started_at: float, *, checksum: bool
-    ) -> GetReport:
-        loop = asyncio.get_running_loop()
-        received_bytes = driver.received_bytes if driver is not None else 0
-        digest = None
-        if checksum and record.kind == "file":
-            digest = await loop.run_in_executor(self._context.file_threads, sha256_of, Path(record.path))
-        return GetReport(
-            path=record.path,
-            size_bytes=record.size_bytes,
-            manifest_id=record.manifest_id,
-            verified=True,
-            seconds=round(loop.time() - started_at, 6),
-            received_bytes=received_bytes,
-            reused_bytes=record.size_bytes - received_bytes,
-            sources=sources(driver.sources) if driver is not None else [],
-            sha256=digest,
-            is_own_copy=record.state is State.WAITING,
-        )
+        def on_waiting(reason: str) -> None:
+            current = context.agent.cache.file(file.group, file.name)
+            if not is_pinned and current is not None and current.version > file.version:
+                raise NewerVersionError
+            on_progress(_waiting(file, reason))
+
+        key = GroupKey(file.group, context.agent.credentials.require_group_id(file.group))
+        asked = Asked(key, file.name, file.manifest_id, on_waiting, patience_seconds)
+        try:
+            manifest = await Fetcher(context, asked, answered).manifest()
+            if (manifest.kind, manifest.size_bytes, manifest.pieces) != (
+                file.kind,
+                file.size_bytes,
+                file.pieces,
+            ):
+                raise ManifestError("its kind or size is not the one that the group lists")
+        except ManifestError as error:
+            raise errors.bad_manifest(file, error) from error
+        return manifest
 
     # --- the other commands ---------------------------------------------------------------------
 
     async def pause(self, group: str, name: str) -> None:
-        download = self._find_or_raise(group, name)
-        await download.stop(State.PAUSED)
-        if download.state is State.COMPLETE:  # it was complete before it could be paused
+        downloads = self._find_or_raise(group, name)
+        for download in downloads:
+            await download.stop(State.PAUSED)
+        if all(download.state is State.COMPLETE for download in downloads):  # before they could be paused
             raise errors.no_download(group, name, is_complete=True)
 
     async def resume(self, group: str, name: str) -> None:
-        await self._find_or_raise(group, name).start()
+        for download in self._find_or_raise(group, name):
+            await download.start()
 
-    async def interrupt(self, group: str, name: str, *, except_version: str | None = None) -> None:
-        """Pause the downloads of a file that no `get` waits for. `except_version` is the id of a manifest."""
-        for key, download in list(self.unfinished.items()):
-            if (key.group, key.name) == (group, name) and key.manifest_id != except_version:
+    async def interrupt(self, group: str, name: str, folder: Path) -> None:
+        """Pause the download into a folder, unless another command waits for it."""
+        for download in self.find(group, name):
+            if is_same_path(Path(download.copy.path), self._target(group, name, folder)):
                 await download.pause_if_unwanted()
 
     async def cancel(self, group: str, name: str) -> None:
-        download = self._find_or_raise(group, name)
-        await download.cancel()
-        if download.state is State.COMPLETE:
+        downloads = self._find_or_raise(group, name)
+        for download in downloads:
+            await download.cancel()
+        if all(download.state is State.COMPLETE for download in downloads):
             raise errors.no_download(group, name, is_complete=True)
 
     async def verify(self, group: str, name: str) -> PsRow:
-        """Hash the pieces that this peer has of a file. Return its row, with a message about wrong pieces.
+        """Hash all copies of a file. Return the row of one that has changed, or else of any.
 
-        A download fetches its wrong pieces again. The wrong pieces of a share are not offered any more.
+        A download hashes what it has whenever it begins to run, so a running one begins again.
         """
-        if shares := self._context.catalog.find(group, name):
-            return await self._verify_share(shares[-1])
-        download = self._find_or_raise(group, name)
-        message = await download.verify()
-        row = row_of_download(download)
-        return msgspec.structs.replace(row, reason=message) if message else row
-
-    def verify_part(self, swarm: Swarm) -> None:
-        """Hash the pieces of an unfinished download in the background, because some on the disk are wrong."""
-        for download in self.unfinished.values():
-            if download.part is not None and download.part.content is swarm.content:
-                self._context.run_in_background(_verify_quietly(download))
-
-    async def _verify_share(self, record: ShareRecord) -> PsRow:
-        context = self._context
-        manifest = await asyncio.to_thread(context.home.load_manifest, record.manifest_id)
-        await context.catalog.check(record, full_mask(manifest.pieces) if manifest is not None else 0)
-        current = context.catalog.records.get(record.key)
-        if current is None:
-            raise errors.share_ended(record.group, record.name)
-        return self._row_of_share(current)
+        catalog = self._context.catalog
+        copies = catalog.find(group, name) or [each.copy for each in self._find_or_raise(group, name)]
+        for copy in copies:
+            if copy.version is not None:
+                await catalog.inspect(copy, ALL_PATHS)
+            if (download := self.unfinished.get(copy.id)) is not None and download.is_running:
+                await download.restart()
+        rows = [self._row(copy) for copy in copies if copy.id in catalog.copies]
+        if not rows:
+            raise errors.share_ended(group, name)
+        return next((row for row in rows if row.state in (State.CHANGED, State.MISSING)), rows[-1])
 
     # --- lost rights ----------------------------------------------------------------------------
 
-    def group_lost(self, group: str, reason: str) -> None:
+    def stop_where(self, group: str, is_lost: Callable[[Download], bool], reason: str) -> None:
+        """Let those downloads of a group fail that no peer will serve any more."""
         for download in list(self.unfinished.values()):
-            if download.record.group == group:
-                self._fail(download, errors.withdrawn(download.record, reason), reason)
-
-    def group_identified(self, group: str, group_id: int) -> None:
-        """See `TrackerEvents.group_identified`."""
-        for download in self.unfinished.values():
-            if download.record.is_of(group, 0):
-                download.record = msgspec.structs.replace(download.record, group_id=group_id)
-                self._context.run_in_background(download.save_if_possible())
+            if download.copy.group.name == group and download.state is not State.FAILED and is_lost(download):
+                self._fail(download, errors.withdrawn(download.copy, reason), reason)
 
     def stop_earlier_group(self, group: str) -> None:
         """Stop the downloads that were begun in an earlier group of this name."""
-        credentials = self._context.agent.credentials
         for download in list(self.unfinished.values()):
-            if download.record.group == group and credentials.is_earlier_group(
-                group, download.record.group_id
-            ):
-                error = errors.of_earlier_group(download.record)
-                self._fail(download, error, error.message)
+            copy = download.copy
+            if copy.group.name == group and self._context.agent.credentials.is_earlier_group(*copy.group):
+                self._fail(download, error := errors.of_earlier_group(copy), error.message)
 
-    def files_seen(self, group: str, file_ids: Mapping[str, int]) -> None:
-        """Cancel the downloads of removed files whose names belong to other files now. `file_ids` is by name."""
+    def stop_removed(self, group: str) -> None:
+        """Stop the downloads of removed files. What they have fetched is not reused."""
         for download in self.unfinished.values():
-            record = download.record
-            if record.group == group and record.is_before(file_ids.get(record.name, 0)):
-                self._context.run_in_background(download.cancel())
-
-    def file_removed(self, group: str, name: str) -> None:
-        reason = "it was taken off the group"
-        for download in list(self.unfinished.values()):
-            if download.key[:2] == (group, name):
-                self._fail(download, errors.withdrawn(download.record, reason), reason)
+            if download.copy.group.name == group and download.copy.is_removed:
+                self._context.store.stagings.pop(str(download.copy.folder / download.update.staging), None)
+        self.stop_where(group, lambda each: each.copy.is_removed, "it was taken off the group")
 
     def rights_changed(self) -> None:
         """Stop running downloads that no peer would serve: this peer is in quarantine, or its session has ended."""
         context, session_error = self._context, self._context.agent.credentials.session_error
         for download in list(self.unfinished.values()):
-            group = download.record.group
+            group = download.copy.group.name
             if download.is_running and context.authorizer.is_quarantined(group, context.peer_id):
-                reason = "this peer is in quarantine in the group"
-                self._fail(download, in_quarantine(group, context.peer_id), reason)
+                self._fail(
+                    download, in_quarantine(group, context.peer_id), "this peer is in quarantine in the group"
+                )
             elif download.is_running and session_error and download.driver and download.driver.waiting:
                 error = translate_tracker_error(session_error)
                 context.run_in_background(
@@ -333,32 +430,83 @@ class DownloadManager:
     # --- ps -------------------------------------------------------------------------------------
 
     def rows(self) -> list[PsRow]:
-        rows = [row_of_download(download) for download in self.unfinished.values()]
-        rows += [self._row_of_share(record) for record in self._context.catalog.listed()]
         reachability = self._context.serving_report()
-        rows = [msgspec.structs.replace(row, reachability=reachability) for row in rows]
-        return sorted(rows, key=lambda row: (row.group, row.name))
+        rows = [
+            replace(self._row(copy), reachability=reachability)
+            for copy in self._context.catalog.copies.values()
+            if is_in_ps(copy)
+        ]
+        return sorted(rows, key=lambda row: (row.group, row.name, row.path))
 
-    def _row_of_share(self, record: ShareRecord) -> PsRow:
-        row = row_of_share(record, self._context.swarms.get(record.swarm_key))
-        current = self._context.agent.cache.file(record.group, record.name)
-        if record.is_removed:
-            return row
-        if current and (record.group, record.name, current.manifest_id) not in self._context.catalog.records:
-            row = msgspec.structs.replace(row, has_new_version=True)
-        if row.state is State.COMPLETE and self._context.agent.credentials.session_error is not None:
-            reason = "not offered: the session has ended; sign in again"
-            return msgspec.structs.replace(row, state=State.WAITING, reason=reason)
-        if row.state is State.COMPLETE and self._context.authorizer.is_quarantined(
-            record.group, self._context.peer_id
+    def _row(self, copy: Copy) -> PsRow:
+        context, group = self._context, copy.group.name
+        if (download := self.unfinished.get(copy.id)) is not None:
+            return row_of_download(download)
+        manifest_id = copy.version.manifest_id if copy.version else ""
+        row = row_of_copy(
+            copy, context.swarms.get((copy.group, manifest_id)), context.catalog.notes.get(copy.id, "")
+        )
+        refusal = context.catalog.why_refused(copy.group, ShareKey(group, copy.name, manifest_id))
+        if copy.is_removed:
+            is_lost = group in context.catalog.lost_groups or refusal == EARLIER_GROUP
+            return replace(row, state=State.WAITING, reason=refusal if is_lost else row.reason)
+        current = context.agent.cache.file(group, copy.name)
+        if (
+            current is not None
+            and current.manifest_id != manifest_id
+            and (not copy.version or current.version >= copy.version.number)
         ):
-            error = in_quarantine(record.group, self._context.peer_id)
-            return msgspec.structs.replace(
-                row, state=State.WAITING, reason=f"not offered: {error.message} {error.hint}"
-            )
-        return row
+            row = replace(row, has_new_version=not copy.is_pinned)
+            refusal = context.catalog.why_refused(copy.group, ShareKey(group, copy.name, current.manifest_id))
+        if not refusal and row.state is State.COMPLETE:
+            if context.agent.credentials.session_error is not None:
+                refusal = "not offered: the session has ended; sign in again"
+            elif context.authorizer.is_quarantined(group, context.peer_id):
+                error = in_quarantine(group, context.peer_id)
+                refusal = f"not offered: {error.message} {error.hint}"
+        return replace(row, state=State.WAITING, reason=refusal) if refusal else row
 
 
-async def _verify_quietly(download: Download) -> None:
-    with contextlib.suppress(TrimaranError):  # another command verifies the download already, or stops it
-        await download.verify()
+def _serves(download: Download, update: Update) -> bool:
+    """Whether a download does what another command wants as well."""
+    own = download.update
+    is_same = (own.version.manifest_id, own.selection) == (update.version.manifest_id, update.selection)
+    if update.mode is Mode.ADD:
+        return is_same and (download.is_running or own.mode is Mode.ADD)
+    return is_same and (own.mode, own.room_bytes) == (update.mode, update.room_bytes)
+
+
+def _is_in_the_way(download: Download, update: Update) -> bool:
+    """Whether an update must wait until the download has ended. The user takes a download from the follower."""
+    own = download.update
+    if (
+        not download.is_running
+        or not download.waiting_commands
+        or own.mode is Mode.FOLLOW
+        or _serves(download, update)
+    ):
+        return False
+    is_pinned = (own.is_pinned or update.is_pinned) and own.version.manifest_id != update.version.manifest_id
+    return is_pinned or own.selection != update.selection or update.mode is Mode.FOLLOW
+
+
+def _waiting(file: t.FileView, reason: str) -> Progress:
+    return Progress(
+        group=file.group,
+        name=file.name,
+        state=State.WAITING,
+        done_bytes=0,
+        size_bytes=file.size_bytes,
+        message=reason,
+    )
+
+
+def _target_path(folder: Path, name: str) -> Path:
+    """Raises TrimaranError for a name that leads out of the folder, and for a folder that is not UTF-8."""
+    try:
+        check_name(name)
+    except PathError as error:
+        raise errors.bad_name(name, error) from error
+    target = Path(os.path.realpath(folder.expanduser()), name)
+    path_as_utf8(target)
+    return target

@@ -69,7 +69,7 @@ class PeerDiscovery:
                 # Peers from the cache may still be running, and name further peers.
                 self.add_peers(driver, self._agent.cache.peers(group, manifest_id))
                 return
-            self._agent.cache.set_peers(answer.manifest_id, answer.peers)
+            self._agent.cache.set_peers(group, answer.manifest_id, answer.peers)
             self.add_peers(driver, answer.peers)
 
     def add_peers(self, driver: DownloadDriver, peers: Iterable[t.SwarmPeer]) -> None:

@@ -1,60 +1,87 @@
 """The runner: performs the steps of a download.
 
-It opens the part, copies the pieces that this peer has in other files, fetches the rest from other peers, gives the
-complete file its final name, and offers it to the group. `Download.start` calls `run`. `strategy/scheduler.py` decides
-which piece comes from which peer, and `driver.py` sends the requests.
+1. Look at the copy, and plan the update (`storage/plan.py`).
+2. Get the chunk lists of the new files, and reserve their room.
+3. Copy the chunks that this peer has, and fetch the others (`driver.py`) into the staging folder.
+4. Put the files in place (`storage/update.py`), and offer the version.
+
+If the copy has changed meanwhile, it plans again. `Download.start` calls `run`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
+import os
+import secrets
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, suppress
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
-from peer.bitfield import PieceSet, full_mask, mask_of
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.bitfield import without
+from peer.chunks import ChunkListError
 from peer.download import errors
 from peer.download.activity import STALLED_SECONDS, Activity
 from peer.download.download import Download, DownloadContext
-from peer.download.driver import DownloadDriver, PieceWriter, finish_even_if_cancelled
-from peer.download.local_copies import LocalCopy, copy_pieces, find_local_copies
-from peer.download.manifest_fetcher import ManifestResult
+from peer.download.driver import DownloadDriver
+from peer.download.room import fit_into_room, fit_onto_disk
 from peer.download.status import progress_of
-from peer.errors import is_disk_full
-from peer.home.state_db import ShareRecord
-from peer.storage.completion import move_to_target
-from peer.storage.content import Content
-from peer.storage.part_files import remove_part
-from peer.storage.part_store import DiskError, PartAwayError, PartStore, is_away, no_space
-from peer.storage.piece_map import PieceMapDamagedError, pieces_on_disk
-from peer.storage.verification import same_content
+from peer.home.records import Mode, Selection
+from peer.manifest import Manifest, ManifestError
+from peer.paths import staging_name
+from peer.sharing.fetcher import Answered, Asked, Fetcher
+from peer.storage.atomic import Tree
+from peer.storage.index import FOLDER, Listing, Row, is_file
+from peer.storage.obeyed_names import first_obeyed, refuse_homes
+from peer.storage.plan import Plan, Selector, make_plan, plan_history, wanted_of
+from peer.storage.staging import Staging, file_system_of
+from peer.storage.trash import add_to_history
+from peer.storage.update import Looker, Outcome, Updater, clashing_paths, recover
 from peer.strategy import events as ev
-from peer.swarm.swarm import Swarm
+from peer.swarm.swarm import SwarmKey
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
 
+T = TypeVar("T")
 log = logging.getLogger("trimaran.peer.download")
 
 RUNNING_MAX: Final = 8  # downloads that are not stalled; others are queued
 AWAY_SECONDS: Final = 2.0  # between looks for a disk or folder that is away
-OTHER_DOWNLOAD_SECONDS: Final = 0.2  # between looks at another download of the same content
+STUCK_SECONDS: Final = 3.0  # in which the connected peers have none of the missing chunks
+# A plan with so many paths takes much memory. So the follower makes one such plan at a time for each member.
+MANY_PATHS: Final = 10_000
+PLANS_MAX: Final = 4  # in one run, if the copy keeps changing
+
+
+class _StoppedError(Exception):
+    """The run was cancelled while a thread read."""
+
+
+class _Work(NamedTuple):
+    """A plan, the rows from which it was made, and the files in the manifest that it needs in the staging folder."""
+
+    plan: Plan
+    rows: dict[str, Row]
+    needed: list[int]
+    held: set[bytes]  # files that are there, and are known to be the group's
 
 
 class DownloadRunner:
-    """Runs all downloads of this peer, and divides the memory for pieces and the download rate among them.
-    `other_versions(download)` returns the unfinished downloads of other versions of the same file."""
+    """Runs all downloads of this peer, and divides the memory for pieces and the download rate among them."""
 
-    def __init__(
-        self, context: DownloadContext, other_versions: Callable[[Download], list[Download]]
-    ) -> None:
+    def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self._other_versions = other_versions
         self._slots = asyncio.Semaphore(RUNNING_MAX)
         self._drivers: list[DownloadDriver] = []
+        self._queued: list[SwarmKey] = []  # of downloads that wait for another download of their version
+        self._claims: dict[Download, int] = {}  # bytes of `--room` that running downloads will take
+        self._claiming = asyncio.Lock()
 
     def drivers(self) -> Iterator[DownloadDriver]:
         """Return the drivers of the downloads that receive pieces from other peers now."""
@@ -65,8 +92,7 @@ class DownloadRunner:
         rate = self._context.download_limiter.bytes_per_second
         running = [driver for driver in self._drivers if not driver.is_held]
         for driver in running:
-            piece_bytes = driver.swarm.manifest.layout.piece_bytes
-            pieces = max(2, self._context.settings.memory_bytes // piece_bytes // len(running))
+            pieces = max(2, self._context.settings.memory_bytes // driver.piece_bytes // len(running))
             limits = [limit for limit in (rate / len(running), driver.own_limiter.bytes_per_second) if limit]
             driver.feed(ev.BudgetChanged(pieces, min(limits, default=0.0)))
 
@@ -75,13 +101,37 @@ class DownloadRunner:
     async def run(self, download: Download) -> None:
         """Run until the download is complete or has failed. While its disk or folder is away, wait for it."""
         while True:
+            if await asyncio.to_thread(_is_away, download):
+                await download.close_staging(syncs=False)
+                reason = f"the folder {download.copy.folder} is gone, or its disk is not connected"
+                if download.update.reason != reason:
+                    download.set_state(State.WAITING, reason)
+                    await download.save()
+                await asyncio.sleep(AWAY_SECONDS)
+                continue
             try:
-                await self._run_once(download)
+                async with self._slot(download):
+                    await self._perform(download)
                 return
-            except PartAwayError as error:
-                download.set_state(State.WAITING, error.reason)
-                await download.save_if_possible()
-            await asyncio.sleep(AWAY_SECONDS)
+            except TrimaranError as error:
+                failure = error
+            except (ManifestError, ChunkListError) as error:
+                failure = errors.bad_manifest(download.copy, error)
+            except OSError as error:
+                if await asyncio.to_thread(_is_away, download):
+                    continue
+                failure = errors.of_disk(
+                    download.copy, download.update, error, download.size_bytes - download.done_bytes
+                )
+            except Exception as error:
+                # A defect in this program. The waiting commands must still get an error, and `ps` must not show a
+                # running download.
+                log.exception("download of %s failed", errors.name_of(download.copy))
+                failure = errors.unexpected(download.copy, error, self._context.home.folder / "peer.log")
+            finally:
+                self._claims.pop(download, None)
+            await finish_even_if_cancelled(download.fail(failure))
+            return
 
     @asynccontextmanager
     async def _slot(self, download: Download) -> AsyncIterator[None]:
@@ -110,298 +160,400 @@ class DownloadRunner:
             self._hold(download, True)
 
     def _hold(self, download: Download, is_held: bool) -> None:
+        download.is_held = is_held  # also for a driver that starts later
         if (driver := download.driver) is not None and driver.is_held != is_held:
             driver.is_held = is_held
             if is_held:
                 driver.feed(ev.BudgetChanged(0, driver.own_limiter.bytes_per_second))
             self.update_budgets()
 
-    async def _run_once(self, download: Download) -> None:
-        """Raises PartAwayError; any other error ends the download."""
-        async with self._slot(download):
-            download.set_state(State.DOWNLOADING)
-            try:
-                await download.save()
-                await self._perform(download)
-            except PartAwayError:
-                raise
-            except TrimaranError as error:
-                await download.fail(error, error.message)
-            except (DiskError, OSError) as error:
-                await download.close_part()
-                if await asyncio.to_thread(_is_away, download.record):
-                    raise PartAwayError(Path(download.record.path)) from error
-                if isinstance(error, OSError):
-                    path = error.filename or download.record.path
-                    error = DiskError(f"{path}: {error.strerror}", full=is_disk_full(error))
-                await download.fail(_disk_error(download, error), str(error))
-            except Exception as error:
-                # A defect in this program. The waiting commands must still get an error, and `ps` must not show a
-                # running download.
-                log.exception("download of %s/%s failed", download.record.group, download.record.name)
-                reason = f"something unexpected happened ({type(error).__name__})"
-                log_file = self._context.home.folder / "peer.log"
-                await download.fail(errors.unexpected(download.record, reason, log_file), reason)
-
     async def _perform(self, download: Download) -> None:
-        if self._context.agent.credentials.is_earlier_group(download.record.group, download.record.group_id):
-            raise errors.of_earlier_group(download.record)
-        if download.part is None and await self.finish_after_crash(download):
+        context, copy, update = self._context, download.copy, download.update
+        if context.agent.credentials.is_earlier_group(*copy.group):
+            raise errors.of_earlier_group(copy)
+        if copy.is_removed:
+            raise errors.withdrawn(copy, "it was taken off the group")
+        await context.catalog.save(copy)
+        manifest = download.manifest = download.manifest or await self._fetcher(download).manifest()
+        await context.catalog.offer(copy.group, copy.name, manifest)
+        if not update.mode.is_automatic or len(manifest.paths()) < MANY_PATHS:
+            await self._bring_to(download, manifest)
             return
-        part = await download.open_part()
-        # The user may just have deleted the copy that is served.
-        await self._context.catalog.check_copies(download.record.swarm_key)
-        swarm, is_copied = self._join_swarm(download, part), True
-        try:
-            have = part.map.mask | await self._copy_local_pieces(download, part)
-            download.have = have
-            if _is_served(part, swarm):
-                swarm.add_pieces(have)
-                if have != swarm.all_pieces:
-                    await self._fetch(download, part, swarm)
-            elif have != swarm.all_pieces:
-                is_copied = await self._copy_from_other_download(download, part, swarm)
-            if is_copied:
-                await finish_even_if_cancelled(self._finish(download, part, swarm))
-        finally:
-            if download.driver is not None:
-                # Not earlier: another download of the same content waits for this, and then copies the complete file.
-                swarm.driver = None
-            if download.state is not State.COMPLETE:
-                self._leave_swarm(download, part, swarm)
-        if not is_copied:  # the other copy was wrong, and is not served any more
-            await self._perform(download)
+        del manifest
+        download.manifest = None
+        download.set_state(State.WAITING, f"another large folder of {update.version.shared_by} comes first")
+        async with context.catalog.lock(("many paths", update.version.shared_by)):
+            download.manifest = await self._fetcher(download).manifest()
+            await self._bring_to(download, download.manifest)
 
-    def _join_swarm(self, download: Download, part: PartStore) -> Swarm:
-        """Return the swarm of this version, and offer it to the group. The swarm serves the pieces of the part, unless
-        it already serves another copy of the same content on this peer."""
-        context, manifest, record = self._context, download.manifest, download.record
-        swarm = context.swarms.get(record.swarm_key)
-        if swarm is not None and not swarm.is_complete and swarm.content.signatures is not None:
-            context.connections.reopen(swarm)  # a damaged share: the download has the missing pieces soon
-            swarm = None
-        if swarm is None or swarm.withdrawn_reason:
-            swarm = Swarm(
-                context.peer_id, record.group, record.group_id, manifest, part.content, part.map.mask
+    async def _bring_to(self, download: Download, manifest: Manifest) -> None:
+        context, copy, update = self._context, download.copy, download.update
+        plans, is_stuck = 0, False
+        while True:
+            download.set_state(State.VERIFYING)
+            reads_all = not update.mode.is_automatic and not plans
+            async with context.catalog.lock(copy.id):
+                work = await self._in_thread(download, partial(self._plan, download, manifest, reads_all))
+            await self._claim_room(download, work.plan)
+            is_complete = await self._collect(download, manifest, work, is_stuck=is_stuck)
+            is_stuck, plans = not is_complete, plans + is_complete
+            may_end = is_complete and plans == PLANS_MAX
+            if await finish_even_if_cancelled(self._apply(download, manifest, work, is_complete, may_end)):
+                return
+
+    def _fetcher(self, download: Download) -> Fetcher:
+        copy, manifest_id = download.copy, download.update.version.manifest_id
+        asked = Asked(
+            copy.group, copy.name, manifest_id, lambda reason: download.set_state(State.WAITING, reason)
+        )
+        return Fetcher(self._context, asked, download.answered)
+
+    async def _in_thread(self, download: Download, work: Callable[[Callable[[int], None]], T]) -> T:
+        """Do work that reports the bytes which it reads. If the run is cancelled, the work ends at its next report."""
+        is_stopped, download.read_bytes = threading.Event(), 0
+
+        def on_read(size_bytes: int) -> None:
+            if is_stopped.is_set():
+                raise _StoppedError
+            download.read_bytes += size_bytes
+
+        running = asyncio.get_running_loop().run_in_executor(self._context.file_threads, work, on_read)
+        return await finish_even_if_cancelled(running, is_stopped.set)
+
+    # --- 1. the plan ----------------------------------------------------------------------------
+
+    def _plan(
+        self, download: Download, manifest: Manifest, reads_all: bool, on_read: Callable[[int], None]
+    ) -> _Work:
+        """Blocks."""
+        store, copy, update = self._context.store, download.copy, download.update
+        selector = Selector(update.selection)
+        wanted = wanted_of(manifest, copy.top, selector)
+        if not wanted:
+            raise errors.nothing_selected(copy)
+        download.size_bytes = sum(each.size_bytes for each in wanted.values())
+        if update.mode is Mode.HISTORY:
+            recover(copy, store)
+            plan = plan_history(wanted, store.index.kept_by(copy))
+            return _Work(plan, {}, [step.new.number for step in plan.puts if step.new], set())
+        folders = [path.partition("/")[2] for path, each in wanted.items() if each.content == FOLDER]
+        refuse_homes(self._context.home.folder, Path(copy.path), folders)
+        if not update.mode.is_automatic:
+            copy.folder.mkdir(parents=True, exist_ok=True)
+        recover(copy, store)
+        rows = store.index.rows(copy)
+        if update.mode.is_automatic and copy.top != copy.hidden_top:
+            # With the rows, because files of two versions can be there at once.
+            paths = (path.partition("/")[2] for path in wanted.keys() | rows.keys())
+            if (obeyed := first_obeyed(copy.name, paths)) is not None:
+                raise errors.obeyed(copy, update.version.shared_by, obeyed)
+        with Tree(copy.folder) as tree:
+            look = Looker(tree, copy, rows, store, on_read, reads_all=reads_all)
+            plan = make_plan(wanted, rows, look, update.mode, selector, clashing_paths(wanted, tree))
+        _refuse_foreign_target(download, plan, manifest, rows)
+        kept = {step.new.content: step.new for step in plan.keeps if step.new and step.new.size_bytes}
+        held = {row.content for row in rows.values() if row.listing is Listing.LISTED and row.content in kept}
+        held |= store.index.statuses(copy.group, kept.keys() - held).keys()
+        needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
+        if (
+            update.mode is not Mode.ADD
+        ):  # a file that only has the right hash is offered once it has come from the group
+            needed += [each.number for content, each in kept.items() if content not in held]
+        # What the user does not follow may grow old.
+        others = rows.items() if update.mode is not Mode.FOLLOW else ()
+        download.outdated_files = sum(
+            is_file(row.content)
+            and path not in wanted
+            and not selector.takes(path)
+            and _differs(manifest, path, row)
+            for path, row in others
+        )
+        return _Work(plan, rows, needed, held)
+
+    async def _claim_room(self, download: Download, plan: Plan) -> None:
+        context, copy, room_bytes = self._context, download.copy, download.update.room_bytes
+        if not room_bytes:
+            return
+
+        async def claim() -> None:
+            others = (
+                each for each in self._claims if each is not download and each.copy.folder == copy.folder
             )
-            context.swarms.add(swarm)
-        swarm.names.add(record.name)
-        context.agent.join_group(download.record.group)
-        if _is_served(part, swarm):
-            context.announce(swarm)
-        return swarm
+            claimed_bytes = sum(self._claims[each] for each in others if each.copy.group == copy.group)
+            self._claims[download] = await asyncio.to_thread(
+                fit_into_room, context, copy, room_bytes, plan, claimed_bytes
+            )
 
-    def _leave_swarm(self, download: Download, part: PartStore, swarm: Swarm) -> None:
-        context = self._context
-        if _is_served(part, swarm):
-            context.agent.announcer.withdraw(download.key)
-            context.connections.leave_swarm(swarm, "paused")
-            context.swarms.remove(swarm)
-            swarm.names.clear()
-            context.server.recheck()
-            context.catalog.offer_remains(swarm.key)
-            return
-        complete = context.catalog.records.get(download.key)  # a share of the same version from another path
-        if complete is None or complete.state is not State.COMPLETE:
-            context.catalog.stop_offering(download.record, "paused")
+        async with self._claiming:
+            try:
+                await claim()
+            except TrimaranError:  # the user may have deleted files since they were counted
+                for other in list(context.catalog.copies.values()):
+                    if other.group == copy.group and other.folder == copy.folder:
+                        await context.catalog.inspect(other, reads=False)
+                await claim()
 
-    # --- pieces from this peer ------------------------------------------------------------------
+    # --- 2. and 3. the new files ----------------------------------------------------------------
 
-    async def _copy_local_pieces(self, download: Download, part: PartStore) -> PieceSet:
-        """Copy pieces from shares of this peer and from other versions of this file. Return the copied pieces."""
-        if not download.manifest.pieces:
-            return 0
-        copies = await find_local_copies(self._context, download, self._other_versions(download))
-        return await self._copy_from(copies, part) if copies else 0
-
-    async def _copy_from(self, copies: Sequence[LocalCopy], part: PartStore) -> PieceSet:
-        copied: list[int] = []
-        is_stopped = threading.Event()
-        copying = asyncio.get_running_loop().run_in_executor(
-            self._context.file_threads, copy_pieces, part, copies, copied.append, is_stopped.is_set
-        )
-        await finish_even_if_cancelled(copying, is_stopped.set)
-        return mask_of(copied)
-
-    async def _copy_from_other_download(self, download: Download, part: PartStore, swarm: Swarm) -> bool:
-        """Wait until another download of the same content is complete, and copy its file instead of fetching it. If the
-        file turns out to be wrong, stop serving it, and return False."""
-        # While the swarm has a driver, the file may not have its final name yet.
-        while not swarm.is_complete or swarm.driver is not None:
-            if swarm.withdrawn_reason or self._context.swarms.get(swarm.key) is not swarm:
-                raise errors.other_download_ended()
-            await asyncio.sleep(OTHER_DOWNLOAD_SECONDS)
-        await self._copy_from([LocalCopy(swarm.manifest, swarm.content, is_version=False)], part)
-        download.have = part.map.mask
-        if download.have == swarm.all_pieces:
+    async def _collect(self, download: Download, manifest: Manifest, work: _Work, *, is_stuck: bool) -> bool:
+        """Bring the needed files into the staging folder. Return False if those that are complete should be put in place
+        without waiting for the others, which no peer has."""
+        if not work.needed and all(step.new and step.new.content == FOLDER for step in work.plan.puts):
             return True
-        await self._context.catalog.check_copies(swarm.key, swarm.all_pieces)
-        if swarm.is_complete and not swarm.withdrawn_reason:  # it could not be read now, but is right
-            raise errors.other_download_ended()
-        return False
+        context, copy, key = self._context, download.copy, (download.copy.group, manifest.id)
+        staging = await self._open_staging(download)
+        is_automatic = download.update.mode.is_automatic
+        if (
+            is_automatic and not download.update.is_begun
+        ):  # before the chunk lists, which a member could make endless
+            await asyncio.to_thread(fit_onto_disk, context, copy, work.plan.new_bytes, keeps_reserve=True)
+        await self._fetcher(download).lists(manifest, work.needed)
 
-    # --- pieces from the swarm ------------------------------------------------------------------
+        def prepare(on_read: Callable[[int], None]) -> None:
+            staging.want(manifest, work.needed, on_read)
+            files = [manifest.files[number] for number in work.needed]
+            twice_bytes = sum(each.size_bytes for each in files) - sum(
+                {e.file_hash: e.size_bytes for e in files}.values()
+            )
+            fit_onto_disk(context, copy, staging.bytes_to_reserve() + twice_bytes, keeps_reserve=is_automatic)
+            staging.reserve()
+            staging.reuse(on_read, context.store.index.unlisted_places(copy))
 
-    async def _fetch(self, download: Download, part: PartStore, swarm: Swarm) -> None:
-        driver = download.driver = self.make_driver(
-            swarm, part, download.record.group, download.down_bytes_per_second
-        )
-        found, download.manifest_result = download.manifest_result, None
+        while True:
+            download.set_state(State.VERIFYING)
+            await self._in_thread(download, prepare)
+            download.done_bytes = download.size_bytes - staging.missing_bytes
+            if not staging.missing_bytes:
+                return True
+            download.update.is_begun = True
+            if (turn := context.catalog.lock(("fetching", key))).locked():
+                await self._wait_for_turn(download, key, turn)
+                continue  # the other download has brought chunks, which are copied now
+            async with turn:
+                download.set_state(State.DOWNLOADING)
+                await download.save()
+                if await self._fetch(download, staging, work, is_stuck=is_stuck):
+                    if staging.is_doubted:
+                        continue
+                    return True
+            if download.may_place_some and _has_something_to_place(work.plan, staging):
+                return False
+
+    async def _wait_for_turn(self, download: Download, key: SwarmKey, turn: asyncio.Lock) -> None:
+        download.set_state(State.WAITING, "another download of this version comes first")
+        self._queued.append(key)
+        download.is_behind_other = True
         try:
-            await self.run_driver(driver, found)
+            async with turn:
+                pass
         finally:
-            download.have = part.map.mask
+            self._queued.remove(key)
+            download.is_behind_other = False
 
-    def make_driver(
-        self,
-        swarm: Swarm,
-        store: PieceWriter,
-        group: str,
-        down_bytes_per_second: int,
-        unwanted: PieceSet = 0,
-    ) -> DownloadDriver:
-        """Return a driver that fetches the missing pieces of a swarm, except the `unwanted`, and gives them to `store`."""
-        context = self._context
-        driver = DownloadDriver(
-            peer_id=context.peer_id,
-            swarm=swarm,
-            part=store,
-            group=group,
-            unwanted=unwanted,
-            peer_client=context.peer_client,
-            memory_bytes=context.settings.memory_bytes,
-            executor=context.piece_threads,
-            connections=context.connections,
-            token=context.agent.credentials.token,
-            limiter=context.download_limiter,
-            find_peers=context.peer_discovery.find,
-            report=context.peer_discovery.report,
-            announce=context.announce,
-        )
-        driver.own_limiter.set_rate(down_bytes_per_second, asyncio.get_running_loop().time())
-        return driver
+    async def _open_staging(self, download: Download) -> Staging:
+        context, copy, update = self._context, download.copy, download.update
+        if download.staging is None:
+            if not update.staging:
+                update.staging, update.file_system = (
+                    staging_name(secrets.token_hex(12)),
+                    await asyncio.to_thread(file_system_of, copy.folder),
+                )
+            await context.catalog.save(
+                copy
+            )  # first: after a kill, a folder without a record would never be deleted
 
-    async def run_driver(self, driver: DownloadDriver, found: ManifestResult | None) -> None:
-        """Fetch pieces until the driver is done. `found` are the peers that just sent the manifest."""
+            def open_staging() -> None:
+                download.staging = Staging(copy.folder / update.staging, copy.group, context.store)
+
+            await finish_even_if_cancelled(asyncio.to_thread(open_staging))
+            context.store.stagings[str(copy.folder / update.staging)] = copy.group
+        assert download.staging is not None
+        return download.staging
+
+    async def _fetch(self, download: Download, staging: Staging, work: _Work, *, is_stuck: bool) -> bool:
+        """Fetch the missing chunks. Return False if no peer has them, and there is something better to do than to wait."""
+        context, copy, manifest = self._context, download.copy, staging.manifest
+        missing = await asyncio.to_thread(staging.missing_pieces)
+        holding = partial(context.store.holding, copy.group, manifest, [copy])
+        held, _ = await asyncio.to_thread(holding, staging.needed_hashes)
+        # Others are not invited to ask for a piece that is on its way. But it may never come, and has other files.
+        have = without(held, missing[0])
+        if is_stuck:
+            have |= (await asyncio.to_thread(holding))[0]
+        async with context.catalog.fetching(copy, manifest, have) as swarm:
+            driver = download.driver = swarm.driver = DownloadDriver(
+                peer_id=context.peer_id,
+                swarm=swarm,
+                staging=staging,
+                missing=missing,
+                sources=download.sources,
+                compress=context.settings.compress,
+                peer_client=context.peer_client,
+                memory_bytes=context.settings.memory_bytes,
+                executor=context.piece_threads,
+                connections=context.connections,
+                token=context.agent.credentials.token,
+                limiter=context.download_limiter,
+                find_peers=context.peer_discovery.find,
+                report=context.peer_discovery.report,
+                announce=context.catalog.announce,
+            )
+            try:
+                self._start_driver(download, driver)
+                if is_complete := await self._wait_for_driver(download, driver, work.plan, staging):
+                    context.catalog.keep_pieces(swarm)
+                return is_complete
+            finally:
+                await finish_even_if_cancelled(driver.stop())
+                download.driver, download.done_bytes = None, download.size_bytes - staging.missing_bytes
+                self._drivers.remove(driver)
+                self.update_budgets()
+
+    def _start_driver(self, download: Download, driver: DownloadDriver) -> None:
         context = self._context
+        self._drivers.append(driver)
+        driver.own_limiter.set_rate(download.down_bytes_per_second, asyncio.get_running_loop().time())
         if context.agent.trackers_unreachable:
             driver.feed(ev.TrackersAway())
-        driver.swarm.driver = driver
         driver.start()
-        self._drivers.append(driver)
+        self._hold(download, download.is_held)
         self.update_budgets()
-        if found is not None:
-            driver.ask_first(found.seeders_that_answered())
-            context.peer_discovery.add_peers(driver, found.peers)
+        answered, download.answered = download.answered, Answered()
+        driver.ask_first(answered.seeders())
+        context.peer_discovery.add_peers(driver, answered.peers)
         context.peer_discovery.find(driver)
-        try:
-            await driver.done
-        finally:
-            await driver.stop()
-            self._drivers.remove(driver)
-            self.update_budgets()
 
-    # --- the complete file ----------------------------------------------------------------------
+    async def _wait_for_driver(
+        self, download: Download, driver: DownloadDriver, plan: Plan, staging: Staging
+    ) -> bool:
+        looked_at_bytes = -1
+        while True:
+            received_bytes = driver.received_bytes
+            await asyncio.wait({driver.done}, timeout=STUCK_SECONDS)
+            if driver.done.done():
+                driver.done.result()
+                return True
+            if driver.received_bytes != received_bytes or driver.waiting is not ev.WaitReason.PIECES_MISSING:
+                continue
+            if driver.swarm.key in self._queued:
+                return False
+            if looked_at_bytes != received_bytes:
+                looked_at_bytes = received_bytes
+                driver.unfinished = await asyncio.to_thread(staging.unfinished_paths)
+                download.may_place_some = download.update.mode is Mode.FOLLOW or driver.has_met_changed_file
+                if download.may_place_some and _has_something_to_place(plan, staging):
+                    return False
 
-    async def _finish(self, download: Download, part: PartStore, swarm: Swarm) -> None:
-        """Give the complete part its final name, and offer it as a share."""
-        context, loop = self._context, asyncio.get_running_loop()
-        record = download.completed_record()
-        previous = await context.catalog.previous_version(record)
-        try:
-            async with context.catalog.replacing(record) as replaced:
-                signatures, kept = await loop.run_in_executor(
-                    context.file_threads,
-                    partial(
-                        move_to_target,
-                        part,
-                        replace=download.record.replace,
-                        previous=previous,
-                        versions_folder=Path(folder) if (folder := download.record.versions_folder) else None,
-                    ),
-                )
-                download.kept_path = str(kept) if kept is not None else None
-                part.map.delete()  # before `save_complete`, which deletes the record with the path of the piece map
-                await context.catalog.save_complete(record, signatures, [*replaced, download.record])
-        except (OSError, TrimaranError):
-            # The part may already have its final name, as after a kill at this point. Then the next run calls
-            # `finish_after_crash`.
-            download.part = None
-            await loop.run_in_executor(context.file_threads, part.close)
-            raise
-        content = Content(Path(record.path), download.manifest.layout, signatures)
-        if _is_served(part, swarm):
-            swarm.content = content
-        download.complete(record)
-        await self._cancel_superseded(download)
-        part.close()
-        download.part = None
-        context.catalog.offer(record, download.manifest, content)
+    # --- 4. in place ----------------------------------------------------------------------------
 
-    async def finish_after_crash(self, download: Download) -> bool:
-        """Complete a download whose part has its final name, but whose record was not saved, because of a kill or a
-        full disk. Return whether the download is complete now."""
-        context, manifest = self._context, download.manifest
-        loop, record = asyncio.get_running_loop(), download.completed_record()
-        part, piece_map = Path(download.record.part), Path(download.record.map)
-        target = Path(record.path)
-        if part.exists() or not target.exists():
-            return False
-        if piece_map.exists() and await asyncio.to_thread(
-            pieces_on_disk, piece_map, manifest.pieces
-        ) != full_mask(manifest.pieces):
-            return False  # the part was deleted, and what is at the target did not come from the group
-        signatures = await loop.run_in_executor(context.file_threads, same_content, target, manifest)
-        if signatures is None:
-            return False
-        await asyncio.to_thread(remove_part, part)
-        piece_map.unlink(missing_ok=True)
-        async with context.catalog.replacing(record) as replaced:
-            await context.catalog.save_complete(record, signatures, [*replaced, download.record])
-        download.complete(record)
-        await self._cancel_superseded(download)
-        context.catalog.offer(record, manifest, Content(target, manifest.layout, signatures))
-        return True
+    async def _apply(
+        self, download: Download, manifest: Manifest, work: _Work, is_complete: bool, may_end: bool
+    ) -> bool:
+        """Carry out the plan as far as the files are there. Return whether the download has ended."""
+        context, copy, update, staging = self._context, download.copy, download.update, download.staging
+        now = max(time.time(), context.agent.clock.trackers_seconds() or 0)  # either clock may be wrong
 
-    async def _cancel_superseded(self, download: Download) -> None:
-        """Cancel the unfinished downloads of other versions with the same target path, where the complete file is
-        now."""
-        for other in self._other_versions(download):
-            has_same_target = is_same_path(Path(other.record.path), Path(download.record.path))
-            if has_same_target and other.is_idle and not other.waiting_commands:
-                try:
-                    await other.cancel()
-                except OSError as error:
-                    log.warning("the unfinished part of another version could not be deleted: %s", error)
+        def is_held(file_hash: bytes) -> bool:
+            return file_hash in work.held or (
+                bool(work.needed) and staging is not None and staging.has(file_hash)
+            )
+
+        def carry_out() -> Outcome:
+            if update.mode is Mode.HISTORY:
+                if work.needed and staging is not None:
+                    add_to_history(copy, staging, work.plan.puts, context.store.index, now)
+                return Outcome()
+            copy.publishing = ""  # if the group gets that content again, it is not from here
+            outcome = Updater(copy, work.rows, context.store, staging, now).carry_out(work.plan, is_held)
+            copy.conflicts = outcome.conflicts
+            context.store.index.change(copy, outcome.rows, saves_copy=True)
+            return outcome
+
+        async with context.catalog.lock(copy.id):
+            context.trash.busy[str(copy.folder)] += 1
+            try:
+                outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, carry_out)
+            finally:
+                context.trash.busy[str(copy.folder)] -= 1
+        download.trashed += outcome.trashed
+        kept = (step.new for step in work.plan.keeps if step.new and step.new.size_bytes)
+        download.is_own_copy = not all(is_held(each.content) for each in kept)
+        has_ended = may_end or (is_complete and not outcome.is_outdated)
+        if has_ended and not download.outdated_files and update.mode is not Mode.HISTORY:
+            is_whole = (
+                copy.version and copy.version.manifest_id == manifest.id and copy.selection == Selection()
+            )
+            copy.version, copy.selection = update.version, Selection() if is_whole else update.selection
+            copy.is_pinned, copy.is_mixed = update.is_pinned, False
+        if copy.state is not State.COMPLETE:
+            await context.catalog.inspect(copy, reads=False)
+        await context.catalog.offer(copy.group, copy.name, manifest)
+        if has_ended:
+            if update.room_bytes:
+                await self._claim_room(download, Plan())
+            await download.complete()
+        return has_ended
+
+
+def _refuse_foreign_target(download: Download, plan: Plan, manifest: Manifest, rows: dict[str, Row]) -> None:
+    """Raise TrimaranError if the update would touch something of the user without leave.
+
+    No member adds files to a folder that only has the name of a share. It is taken for a copy if it has a file of the
+    version; by the follower, only if it has all, and no others.
+    """
+    copy, update = download.copy, download.update
+    if update.mode is Mode.ADD and plan.obstacles:
+        raise errors.target_exists(copy, plan.obstacles)
+    is_new = not any(row.listing is not Listing.OWN and row.content != FOLDER for row in rows.values())
+    if update.mode in (Mode.REPLACE, Mode.KEEP) or not is_new or (rows and copy.version):
+        return
+    if not any(_contents(Path(copy.path))):
+        return
+    if update.mode is Mode.FOLLOW:
+        known = {Path(copy.path, path) for path in manifest.paths()}
+        if plan.puts or plan.conflicts or not all(map(known.__contains__, _contents(Path(copy.path)))):
+            raise errors.target_exists(copy, [])
+    has_file = any(step.new and step.new.content != FOLDER for step in plan.keeps)
+    if plan.puts and not has_file and not update.selection.only:
+        raise errors.target_exists(copy, [])
+
+
+def _contents(path: Path) -> Iterator[Path]:
+    """Yield all that is at or below a path, except folders."""
+    if path.is_dir() and not path.is_symlink():
+        for inner in path.iterdir():
+            yield from _contents(inner)
+    elif os.path.lexists(path):
+        yield path
+
+
+def _differs(manifest: Manifest, path: str, row: Row) -> bool:
+    entry = manifest.find(path.partition("/")[2])
+    return entry is None or entry.file_hash != row.content
+
+
+def _has_something_to_place(plan: Plan, staging: Staging) -> bool:
+    return any(step.new and staging.has(step.new.content) for step in plan.puts)
+
+
+def _is_away(download: Download) -> bool:
+    """Whether the folder of a download that has begun is not there, or another disk is in its place. Blocks."""
+    folder, update = download.copy.folder, download.update
+    if not update.is_begun:
+        return False
+    try:
+        return not (folder / update.staging).exists() and file_system_of(folder) != update.file_system
+    except OSError as error:
+        return error.errno in (
+            errno.ENOENT,
+            errno.ENOTDIR,
+            errno.EIO,
+            errno.ESTALE,
+            errno.ENOTCONN,
+            errno.ENODEV,
+        )
 
 
 async def _watch(download: Download, activity: Activity) -> None:
     await asyncio.sleep(STALLED_SECONDS / 2)
     activity.note(progress_of(download))
-
-
-def is_same_path(one: Path, other: Path) -> bool:
-    """Whether both paths name the same file, though links may lead to its folder. The file need not exist."""
-    if one == other:
-        return True
-    try:
-        return one.name == other.name and one.parent.samefile(other.parent)
-    except OSError:
-        return False
-
-
-def _is_served(part: PartStore, swarm: Swarm) -> bool:
-    """Whether the swarm serves this part. Otherwise it serves another copy on this peer."""
-    return swarm.content is part.content
-
-
-def _is_away(record: ShareRecord) -> bool:
-    with suppress(OSError, PieceMapDamagedError):
-        return is_away(Path(record.part), Path(record.path), Path(record.map))
-    return False
-
-
-def _disk_error(download: Download, error: DiskError) -> TrimaranError:
-    if error.full:
-        return no_space(Path(download.record.path), download.record.size_bytes - download.done_bytes())
-    return errors.disk_failed(download.record, str(error))

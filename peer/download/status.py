@@ -1,176 +1,206 @@
-"""Status: the progress reports of downloads, and the rows of `ps` for downloads and shares.
+"""Status: the progress and the result of a download, and the rows of `ps`.
 
-The manager returns them to commands, and `completion_wait.py` reports the progress of a `get`. `saved_rows` makes the
-rows from the home alone, while no peer runs in it.
+`saved_rows` makes the rows from the home alone, while no peer runs in it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
-from cluster.api import types as t
 from peer.bitfield import density_map
 from peer.download.download import Download
 from peer.download.driver import Contribution
-from peer.home.home import Home
-from peer.home.state_db import ShareRecord, StateDatabase
-from peer.storage.piece_map import pieces_on_disk
+from peer.home.records import Copy, Selection, Update
+from peer.home.state_db import StateDatabase
+from peer.sharing.group_changes import TAKEN_OFF
+from peer.storage.index import Reason
+from peer.storage.plan import Selector
+from peer.storage.trash import location
 from peer.strategy.events import WaitReason
 from peer.swarm.swarm import Swarm
-from trimaran.reports import Progress, PsRow, SourceReport, State
+from trimaran.formatting import format_names
+from trimaran.reports import Conflict, GetReport, Progress, PsRow, SourceReport, State
 
 MAP_PARTS_MAX: Final = 100
 
 
 def sources(contributions: Mapping[str, Contribution]) -> list[SourceReport]:
     """Return the peers that sent pieces, the largest contribution first."""
-    senders: Iterable[tuple[str, Contribution]] = (
-        (peer_id, contribution) for peer_id, contribution in contributions.items() if contribution.pieces
-    )
     return [
-        SourceReport(
-            peer_id=peer_id, bytes=contribution.bytes, pieces=contribution.pieces, user=contribution.user
-        )
-        for peer_id, contribution in sorted(senders, key=lambda pair: (-pair[1].bytes, pair[0]))
+        SourceReport(peer_id=peer_id, bytes=each.bytes, pieces=each.pieces, user=each.user)
+        for peer_id, each in sorted(contributions.items(), key=lambda pair: (-pair[1].bytes, pair[0]))
+        if each.pieces
     ]
 
 
 def progress_of(download: Download) -> Progress:
-    driver, record = download.driver, download.record
-    state, reason = record.state, record.reason
-    if download.is_running and driver is not None:
+    driver, staging = download.driver, download.staging
+    state, reason, done_bytes = download.state, download.update.reason, download.done_bytes
+    if driver is not None and staging is not None:
+        done_bytes = download.size_bytes - staging.missing_bytes
         if driver.is_held and driver.has_source:
             state = State.QUEUED
         elif driver.waiting is not None:
             state, reason = State.WAITING, driver.wait_message
-    done_bytes = download.done_bytes()
-    rate = driver.bytes_per_second() if driver is not None and download.is_running else 0.0
+    elif state is State.VERIFYING:
+        done_bytes = max(done_bytes, download.read_bytes)
+        reason = "reading what is there already" if download.read_bytes else ""
+    done_bytes, rate = min(done_bytes, download.size_bytes), driver.bytes_per_second() if driver else 0.0
     return Progress(
-        group=record.group,
-        name=record.name,
+        group=download.copy.group.name,
+        name=download.copy.name,
         state=state,
         done_bytes=done_bytes,
-        size_bytes=record.size_bytes,
+        size_bytes=download.size_bytes,
         rate_bytes_per_second=rate,
-        seconds_left=(record.size_bytes - done_bytes) / rate if rate > 0 else None,
+        seconds_left=(download.size_bytes - done_bytes) / rate if rate > 0 else None,
         peers=len(driver.scheduler.connected_peers) if driver is not None else 0,
-        sources=sources(driver.sources) if driver is not None else [],
+        sources=sources(download.sources),
         message=reason,
         arriving_bytes=sum(each.received_bytes for each in driver.scheduler.requests) if driver else 0,
         peers_are_busy=driver is not None and driver.waiting is WaitReason.BUSY,
     )
 
 
-def waiting_for_manifest(file: t.FileView, reason: str) -> Progress:
-    """Progress of a download that has no manifest yet."""
-    return Progress(
-        group=file.group,
-        name=file.name,
-        state=State.WAITING,
-        done_bytes=0,
-        size_bytes=file.size_bytes,
-        rate_bytes_per_second=0.0,
-        seconds_left=None,
-        peers=0,
-        sources=[],
-        message=reason,
+async def get_report(download: Download, seconds: float, *, checksum: bool) -> GetReport:
+    """Return the result of a complete download. If one file of a folder was selected, it names that file."""
+    copy, update, manifest = download.copy, download.update, download.manifest
+    assert manifest is not None
+    path, is_file = Path(copy.path), manifest.kind == "file"
+    if (
+        update.selection != Selection()
+        and update.selection.only
+        and not is_file
+        and not update.selection.has_name
+    ):
+        selector = Selector(update.selection)
+        selected = await asyncio.to_thread(
+            lambda: [e.path for e in manifest.files if selector.takes(f"/{e.path}")]
+        )
+        if is_file := len(selected) == 1:
+            path /= selected[0]
+    received_bytes = sum(each.bytes for each in download.sources.values())
+    changes = [row for row in download.trashed if row.reason is Reason.CHANGED]
+    return GetReport(
+        group=copy.group.name,
+        name=copy.name,
+        path=str(path),
+        size_bytes=download.size_bytes,
+        manifest_id=manifest.id,
+        version=update.version.number,
+        verified=True,
+        seconds=round(seconds, 6),
+        received_bytes=received_bytes,
+        reused_bytes=max(0, download.size_bytes - received_bytes),
+        sources=sources(download.sources),
+        sha256=await asyncio.to_thread(_sha256_of, path) if checksum and is_file else None,
+        kept_path=str(location(changes[0])) if changes else None,
+        is_own_copy=download.is_own_copy,
+        trashed=len(download.trashed),
+        trashed_changes=[str(copy.folder / row.path) for row in changes],
+        outdated_files=download.outdated_files,
     )
 
 
-def reading_target(file: t.FileView) -> Progress:
-    """Progress of a `get` whose target exists, and is being hashed."""
-    return msgspec.structs.replace(
-        waiting_for_manifest(file, "reading what is there already"), state=State.VERIFYING
-    )
+def conflicts_of(copy: Copy) -> list[Conflict]:
+    return [Conflict(path=str(copy.folder / path), why=why) for path, why in sorted(copy.conflicts.items())]
+
+
+def _sha256_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def row_of_download(download: Download) -> PsRow:
-    progress = progress_of(download)
-    row = PsRow(
-        group=progress.group,
-        name=progress.name,
+    progress, driver = progress_of(download), download.driver
+    row = replace(
+        _saved_download_row(download.copy, download.update),
         state=progress.state,
         done_bytes=progress.done_bytes,
         size_bytes=progress.size_bytes,
         rate_bytes_per_second=progress.rate_bytes_per_second,
         peers=progress.peers,
-        manifest_id=download.record.manifest_id,
-        path=download.record.path,
         reason=progress.message,
-        piece_map=density_map(download.complete_pieces(), download.manifest.pieces, MAP_PARTS_MAX),
     )
-    return row if download.driver is None else _with_uploads(row, download.driver.swarm)
-
-
-def row_of_share(record: ShareRecord, swarm: Swarm | None) -> PsRow:
-    row = _row_of_record(record)
-    if swarm is None:
+    if driver is None:
         return row
-    if record.state is State.CHANGED and swarm.content.path == Path(record.path):
-        row = msgspec.structs.replace(row, done_bytes=swarm.manifest.layout.size_of(swarm.have))
-    return _with_uploads(msgspec.structs.replace(row, peers=len(swarm.connections)), swarm)
+    piece_map = density_map(driver.scheduler.have, driver.swarm.pieces, MAP_PARTS_MAX)
+    return _with_uploads(replace(row, piece_map=piece_map), driver.swarm)
+
+
+def row_of_copy(copy: Copy, swarm: Swarm | None = None, note: str = "") -> PsRow:
+    """Return the row of a copy that is not being updated. `note` is what the watch says of it."""
+    version, state = copy.version, copy.state
+    reason = note if copy.is_watched and note else copy.reason or note
+    if copy.is_removed:
+        state, reason = State.WAITING, f"not offered: {TAKEN_OFF}"
+    elif copy.conflicts:
+        reason = format_names([f"{path}: {why}" for path, why in sorted(copy.conflicts.items())])
+    elif not reason and (version is None or (copy.selection != Selection() and not copy.selection.has_name)):
+        reason = f"only some of its files are in {copy.path}"
+    size_bytes = version.size_bytes if version else 0
+    done_bytes = {State.CHANGED: max(0, size_bytes - copy.lost_bytes), State.MISSING: 0}.get(
+        state, size_bytes
+    )
+    row = PsRow(
+        group=copy.group.name,
+        name=copy.name,
+        state=state,
+        done_bytes=done_bytes,
+        size_bytes=size_bytes,
+        rate_bytes_per_second=0.0,
+        peers=len(swarm.connections) if swarm is not None else 0,
+        manifest_id=version.manifest_id if version else "",
+        version=version.number if version else 0,
+        path=copy.path,
+        reason=reason,
+        is_source=copy.is_source,
+        is_removed=copy.is_removed,
+    )
+    return row if swarm is None else _with_uploads(row, swarm)
 
 
 def _with_uploads(row: PsRow, swarm: Swarm) -> PsRow:
     rate = swarm.upload_rate.bytes_per_second(asyncio.get_running_loop().time())
-    return msgspec.structs.replace(row, uploaded_bytes=swarm.uploaded_bytes, upload_bytes_per_second=rate)
+    return replace(row, uploaded_bytes=swarm.uploaded_bytes, upload_bytes_per_second=rate)
 
 
-def saved_rows(home: Home, database: StateDatabase) -> list[PsRow]:
+def is_in_ps(copy: Copy) -> bool:
+    """A keeper may have thousands of files. They have a row only while they are downloaded."""
+    return copy.kept is None or copy.update is not None
+
+
+def saved_rows(database: StateDatabase) -> list[PsRow]:
     """Return the rows of a home in which no peer runs. Blocks."""
-    return [
-        _saved_download_row(home, record) if record.part else _saved_share_row(record)
-        for record in database.records()
-    ]
+    rows = []
+    for copy in filter(is_in_ps, database.copies()):
+        row = _saved_download_row(copy, copy.update) if copy.update else row_of_copy(copy)
+        if row.state is State.COMPLETE and not os.path.lexists(copy.path):
+            row = replace(row, state=State.MISSING, done_bytes=0, reason=f"{copy.path} is gone")
+        rows.append(row)
+    return sorted(rows, key=lambda row: (row.group, row.name, row.path))
 
 
-def state_when_stopped(record: ShareRecord) -> State:
+def state_when_stopped(update: Update) -> State:
     """Return the state of a download that does not run. After a kill, its record still says that it runs."""
-    return record.state if record.state in (State.PAUSED, State.FAILED) else State.WAITING
+    return update.state if update.state in (State.PAUSED, State.FAILED) else State.WAITING
 
 
-def _saved_share_row(record: ShareRecord) -> PsRow:
-    row = _row_of_record(record)
-    if record.state is State.COMPLETE and not os.path.lexists(record.path):
-        return msgspec.structs.replace(row, state=State.MISSING, reason=f"{record.path} is gone")
-    return row
-
-
-def _saved_download_row(home: Home, record: ShareRecord) -> PsRow:
-    row = msgspec.structs.replace(_row_of_record(record), done_bytes=0)
-    manifest = home.load_manifest(record.manifest_id)
-    if manifest is None:
-        return row
-    have = pieces_on_disk(Path(record.map), manifest.pieces)
-    layout, state = manifest.layout, state_when_stopped(record)
-    return msgspec.structs.replace(
-        row,
+def _saved_download_row(copy: Copy, update: Update) -> PsRow:
+    state = state_when_stopped(update)
+    return replace(
+        row_of_copy(copy),
         state=state,
-        reason=record.reason or ("no peer runs in this home" if state is State.WAITING else ""),
-        done_bytes=layout.size_of(have),
-        piece_map=density_map(have, manifest.pieces, MAP_PARTS_MAX),
-    )
-
-
-def _row_of_record(record: ShareRecord) -> PsRow:
-    """Return the row of a share. `done_bytes` is the size, unless the shared file was edited or is missing. A share
-    that waits, for example because its group was lost, is complete."""
-    return PsRow(
-        group=record.group,
-        name=record.name,
-        state=record.state,
-        done_bytes=record.size_bytes if record.state in (State.COMPLETE, State.WAITING) else 0,
-        size_bytes=record.size_bytes,
-        rate_bytes_per_second=0.0,
-        peers=0,
-        manifest_id=record.manifest_id,
-        path=record.path,
-        reason=record.reason,
-        is_removed=record.is_removed,
+        reason=update.reason or ("no peer runs in this home" if state is State.WAITING else ""),
+        done_bytes=update.done_bytes,
+        size_bytes=update.version.size_bytes,
+        manifest_id=update.version.manifest_id,
+        version=update.version.number,
     )

@@ -12,7 +12,6 @@ import contextlib
 import logging
 import math
 import os
-import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -25,33 +24,35 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.download.activity import STALLED_SECONDS, Activity
-from peer.download.download import DownloadContext
-from peer.download.driver import NOBODY_RUNS, finish_even_if_cancelled
-from peer.download.manager import DownloadManager
+from peer.download.download import Download, DownloadContext
+from peer.download.errors import other_format
+from peer.download.manager import DownloadManager, Wish
+from peer.download.status import conflicts_of
 from peer.errors import path_as_utf8, translated_errors
-from peer.follow import old_versions
-from peer.follow.local_files import LocalFile, look
-from peer.follow.old_versions import OldVersion
-from peer.follow.rules import CHANGED_BY_USER, GroupFile, Local, Plan, Rules
+from peer.follow.rules import NOT_TAKEN, GroupFile, Local, Plan, Rules
+from peer.home.records import Copy, GroupKey, Mode, Selection
 from peer.home.saved_setting import SavedSetting
-from peer.home.state_db import ShareKey, StateDatabase
-from peer.paths import MARK, versions_path
+from peer.home.state_db import StateDatabase
+from peer.manifest import FORMAT
+from peer.paths import MARK
 from peer.settings import FollowOptions
-from peer.storage.obeyed_names import refuse_group_folder, refuse_homes
-from trimaran.errors import NoSpaceError, NotFoundError, TrimaranError
+from peer.sharing.fetcher import NOBODY_RUNS
+from peer.storage.index import TrashRow
+from peer.storage.obeyed_names import first_obeyed, refuse_group_folder, refuse_homes
+from trimaran.errors import ConflictError, NoSpaceError, NotFoundError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder
-from trimaran.reports import FollowReport, HeldBack, State
+from trimaran.reports import Conflict, FollowReport, HeldBack, State
 
 log = logging.getLogger("trimaran.peer.follow")
 
 DOWNLOADS_MAX: Final = 4  # at once for each group, without those that are stalled
 PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, with those that are stalled
-GATHER_SECONDS: Final = 1.0  # after a change; further changes in this time are handled together
+GATHER_SECONDS: Final = 0.2  # after a change; further changes in this time are handled together
 LOOK_SECONDS: Final = 60.0  # between looks at the disk, and before a failed download is tried again
+CONFLICT_SECONDS: Final = 20.0  # at least, between updates of a copy with conflicts
 ASKED_SINGLY_MAX: Final = 8  # files that wait for a peer; for more, the whole group is listed
 SAVED_BYTES_PER_SECOND: Final = 50_000  # on average, of the setting
-FREE_BYTES: Final = 5 << 30  # of each disk, or a twentieth of a smaller one, stays free
 _SETTING: Final = "followed/"  # then the user's name
 
 
@@ -63,7 +64,6 @@ class Followed(Struct, kw_only=True):
     options: FollowOptions
     arrived: set[str] = set()  # names of files; if one is not in the folder any more, the user has deleted it
     skipped: dict[str, str] = {}  # with `from_now`: names and manifest ids that the group had before
-    old_versions: list[OldVersion] = []
     group_id: int | None = None  # earlier builds saved none
 
 
@@ -94,16 +94,34 @@ class _Group:
         # Ids of the manifests of which the trackers have named a peer since the last attempt began.
         self.offered: set[str] = set()
         self.obstacles: dict[str, _Obstacle] = {}  # by name
-        self.found: dict[str, LocalFile] = {}  # by name
+        self.conflicts: list[Conflict] = []
+        self.rechecked: set[str] = (
+            set()
+        )  # names that have arrived, and are updated only to look at their conflicts
+        self.trash: list[TrashRow] = []
+        self.looked_at: dict[int, float] = {}  # by the id of a copy with conflicts: when it was last updated
+        self.selection = Selection(followed.options.only, followed.options.exclude, has_name=True)
         self.plan = Plan(0, [], [])
         self.reason = "the trackers have not listed its files yet"  # why nothing arrives now
 
+    @property
+    def key(self) -> GroupKey:
+        return GroupKey(self.followed.group, self.followed.group_id or 0)
+
     def report(self) -> FollowReport:
         stalled = {name: why for name in self.plan.coming if (why := self._why_stalled(name))}
-        waiting = [HeldBack(name=name, why=why) for name, why in stalled.items()]
-        coming = [name for name in self.plan.coming if name not in stalled]
-        return _report(
-            self.followed, Plan(self.plan.here, coming, self.plan.held_back + waiting), self.reason
+        shared_at = {name: file.shared_at for name, file in (self.files or {}).items()}
+        waiting = [HeldBack(name=name, why=why, since=shared_at.get(name)) for name, why in stalled.items()]
+        coming = [name for name in self.plan.coming if name not in stalled and name not in self.rechecked]
+        here = self.plan.here + len(self.plan.coming) - len(coming) - len(stalled)
+        plan = Plan(here, coming, self.plan.held_back + waiting)
+        times = [*(shared_at.get(name) for name in coming), *(each.since for each in plan.held_back)]
+        return msgspec.structs.replace(
+            _report(self.followed, plan, self.reason),
+            behind_since=min(filter(None, times), default=None),
+            conflicts=self.conflicts,
+            old_versions=len(self.trash),
+            old_versions_bytes=sum(row.size_bytes for row in self.trash),
         )
 
     def _why_stalled(self, name: str) -> str | None:
@@ -129,12 +147,9 @@ def _report(followed: Followed, plan: Plan, reason: str) -> FollowReport:
         exclude=options.exclude,
         max_size_bytes=options.max_size_bytes,
         room_bytes=options.room_bytes,
-        keep_versions=options.keep_versions,
         here=plan.here,
         coming=len(plan.coming),
         held_back=plan.held_back,
-        old_versions=len(followed.old_versions),
-        old_versions_bytes=sum(version.size_bytes for version in followed.old_versions),
         reason=reason,
     )
 
@@ -171,7 +186,6 @@ class GroupFollower:
                 group.followed.group_id = context.agent.credentials.group_id(name) or 0
                 self._setting.mark_changed()
         self._changed = asyncio.Event()
-        self._noting = asyncio.Lock()  # so that no old version gets two records
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -211,18 +225,21 @@ class GroupFollower:
             files = (await context.client.list_files(name)).files
         folder.mkdir(parents=True, exist_ok=True)
         make_own_folder(folder / MARK)
-        followed = Followed(group=name, folder=path_as_utf8(folder), options=options)
+        followed = Followed(group=name, folder=path_as_utf8(folder.resolve()), options=options)
         followed.group_id = context.agent.credentials.require_group_id(name)
         if options.from_now:
             followed.skipped = {file.name: file.manifest_id for file in files}
         before = self._groups.get(name)
         if before is not None and before.followed.folder == followed.folder:
             followed.arrived = before.followed.arrived
-            followed.old_versions = before.followed.old_versions
         if before is not None:
-            await self._stop_downloads(before)
+            await self._stop_downloads(before, cancels=before.followed.folder != followed.folder)
         group = self._groups[name] = _Group(followed)
         await self._save()
+        for copy in list(context.catalog.copies.values()):
+            if copy.is_pinned and (copy.group, str(copy.folder)) == (group.key, followed.folder):
+                copy.is_pinned = False
+                await context.catalog.save_if_possible(copy)
         self.files_listed(name, files)
         await self._make_plan(group)
         return group.report()
@@ -236,7 +253,7 @@ class GroupFollower:
                 code="not-followed",
                 hint=f"See what it follows with: {command_line('follow')}",
             )
-        await self._stop_downloads(group)
+        await self._stop_downloads(group, cancels=True)
         await self._save()
 
     async def forget(self, name: str, is_lost: Callable[[int | None], bool]) -> bool:
@@ -249,6 +266,13 @@ class GroupFollower:
     async def reports(self) -> list[FollowReport]:
         for group in list(self._groups.values()):
             await self._make_plan(group)
+            key, folder = str(group.key), Path(group.followed.folder)
+            with contextlib.suppress(OSError):
+                group.trash = [
+                    row
+                    for row in await asyncio.to_thread(self._context.trash.rows, folder)
+                    if row.group_key == key
+                ]
         return [group.report() for _, group in sorted(self._groups.items())]
 
     async def _save(self) -> None:
@@ -261,11 +285,19 @@ class GroupFollower:
                 hint="Make room there, and repeat the command.",
             )
 
-    async def _stop_downloads(self, group: _Group) -> None:
-        """Give up the unfinished downloads of a group."""
+    async def _stop_downloads(self, group: _Group, *, cancels: bool) -> None:
+        """End the unfinished downloads of a group. Without `cancels` they wait, with what they have, for new options."""
         for name in list(group.downloads):
             await self._stop_waiting(group, name)
-            await self._cancel(group.followed.group, name)
+        for download in self._downloads_of(group):
+            with contextlib.suppress(OSError):
+                await (download.cancel() if cancels else download.stop(State.WAITING))
+
+    def _downloads_of(self, group: _Group) -> list[Download]:
+        downloads = self._downloads.unfinished.values()
+        return [
+            each for each in downloads if each.copy.group == group.key and each.update.mode is Mode.FOLLOW
+        ]
 
     # --- changes in the groups ------------------------------------------------------------------
 
@@ -307,6 +339,17 @@ class GroupFollower:
             followed.files.pop(name, None)
             self._changed.set()
 
+    def file_renamed(self, group: str, name: str, new_name: str) -> None:
+        """The next plan gives the copy its new name."""
+        if (followed := self._groups.get(group)) is not None:
+            if name in followed.followed.arrived:
+                followed.followed.arrived = followed.followed.arrived - {name} | {new_name}
+            if name in followed.followed.skipped:
+                followed.followed.skipped[new_name] = followed.followed.skipped.pop(name)
+            self._setting.mark_changed()
+            self.file_removed(group, name)
+            self.file_published(group, new_name)
+
     def group_lost(self, group: str, reason: str) -> None:
         """Nothing arrives any more, and nothing is deleted. If the user becomes a member again, the files are listed."""
         if (followed := self._groups.get(group)) is not None:
@@ -317,14 +360,23 @@ class GroupFollower:
     async def _run(self) -> None:
         while True:
             self._changed.clear()
+            started_at = asyncio.get_running_loop().time()
             for group in list(self._groups.values()):
-                await self._make_plan(group)
-                await self._start_downloads(group)
+                try:
+                    await self._make_plan(group)
+                    await self._start_downloads(group)
+                except Exception as error:  # a defect, which must not end all following in silence
+                    log.exception("following %s failed", group.followed.group)
+                    group.reason = f"something unexpected happened: {error!r}"
+            # The plans for a large group take long, and must leave time for the downloads.
+            pause_seconds = min(
+                max(GATHER_SECONDS, 2 * (asyncio.get_running_loop().time() - started_at)), 2.0
+            )
             while not await self._changes_within(STALLED_SECONDS / 2):
                 for group in list(self._groups.values()):
                     if any(each.activity.is_stalled for each in group.downloads.values()):
                         await self._start_downloads(group)
-            await asyncio.sleep(GATHER_SECONDS)
+            await asyncio.sleep(pause_seconds)
 
     async def _changes_within(self, seconds: float) -> bool:
         with contextlib.suppress(TimeoutError):
@@ -333,16 +385,10 @@ class GroupFollower:
         return self._changed.is_set()
 
     async def _keep_looking(self) -> None:
-        """Delete expired versions, ask for what the group watch has not told, and have the plans made again."""
+        """Ask for what the group watch has not told, and have the plans made again."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             for name, group in list(self._groups.items()):
-                if not group.reason:
-                    # Those that a `get` has kept, or the follower just before a kill.
-                    await self._note_old_versions(
-                        group.followed, group.followed.arrived - set(group.downloads)
-                    )
-                    await self._delete_expired(group.followed)
                 with contextlib.suppress(TrackerError):
                     if group.files is None:
                         self.files_listed(name, (await self._context.client.list_files(name)).files)
@@ -362,17 +408,6 @@ class GroupFollower:
         else:
             for file_name in waiting:
                 group.note_peers([(await client.show_file(name, file_name)).file])
-
-    async def _delete_expired(self, followed: Followed) -> None:
-        versions, keep = followed.old_versions, followed.options.keep_versions
-        if (trackers_seconds := self._context.agent.clock.trackers_seconds()) is None:
-            return
-        has_undated = any(version.replaced_at == math.inf for version in versions)
-        ended = await asyncio.to_thread(old_versions.delete_expired, list(versions), keep, trackers_seconds)
-        is_connected = await asyncio.to_thread(os.path.isdir, Path(followed.folder, MARK))
-        if (ended or has_undated) and is_connected:
-            versions[:] = [version for version in versions if version.path not in ended]
-            self._setting.mark_changed()
 
     async def _make_plan(self, group: _Group) -> None:
         """Find out what is in the folder, and decide which files arrive."""
@@ -396,64 +431,121 @@ class GroupFollower:
 
     async def _look_and_decide(self, group: _Group, files: list[t.FileView]) -> None:
         """Raises OSError if the folder cannot be read."""
-        followed, context = group.followed, self._context
-        folder = Path(followed.folder)
-        disk = await asyncio.to_thread(shutil.disk_usage, folder / MARK)
-        records = [
-            record
-            for record in context.catalog.records.values()
-            if record.is_of(followed.group, followed.group_id)
-        ]
-        found = await asyncio.to_thread(look, context.home, context.database, folder, files, records)
-        group.found = found
-        present = {
-            name
-            for name, each in found.items()
-            if each.local in (Local.CURRENT, Local.EARLIER, Local.CHANGED)
+        followed, folder = group.followed, Path(group.followed.folder)
+        await asyncio.to_thread((folder / MARK).stat)
+        copies = {file.name: self._copy_in_folder(group, file) for file in files}
+        refused = {
+            name: await self._rename(group, copy)
+            for name, copy in copies.items()
+            if copy and copy.top != name
         }
+        copies = {file.name: self._copy_in_folder(group, file) for file in files}  # a rename may forget one
+        names = await asyncio.to_thread(lambda: {name for name in copies if os.path.lexists(folder / name)})
+        group.rechecked = set()
+        for name in (
+            followed.arrived - names
+        ):  # the user has deleted the earlier file with that name, not this one
+            earlier = self._context.catalog.find(followed.group, name)
+            if not copies.get(name) and any(each.is_removed and each.folder == folder for each in earlier):
+                followed.arrived.discard(name)
+        local = {file.name: self._local(group, file, copies[file.name], file.name in names) for file in files}
+        present = {name for name in names if (copy := copies[name]) and copy.version}
         if not present <= followed.arrived:
             followed.arrived |= present
             self._setting.mark_changed()
+        group.conflicts = [each for copy in copies.values() if copy for each in conflicts_of(copy)]
         group.plan = group.rules.plan(
-            [
-                GroupFile(
-                    name=file.name,
-                    size_bytes=file.size_bytes,
-                    is_folder=file.kind == "folder",
-                    local=found[file.name].local,
-                    local_bytes=found[file.name].size_bytes,
-                    was_here=file.name in followed.arrived,
-                    was_shared_before=followed.skipped.get(file.name) == file.manifest_id,
-                    is_downloading=(file.group, file.name, file.manifest_id) in self._downloads.unfinished,
-                    obstacle=self._obstacle(group, file),
-                )
-                for file in files
-            ],
-            free_bytes=disk.free - min(FREE_BYTES, disk.total // 20),
-            old_versions_bytes=sum(version.size_bytes for version in followed.old_versions),
+            GroupFile(
+                name=file.name,
+                size_bytes=file.size_bytes,
+                is_folder=file.kind == "folder",
+                local=Local.EARLIER if refused.get(file.name) else local[file.name],
+                was_here=file.name in followed.arrived,
+                was_shared_before=followed.skipped.get(file.name) == file.manifest_id,
+                is_downloading=bool((copy := copies[file.name]) and copy.update),
+                shared_at=file.shared_at,
+                obstacle=refused.get(file.name) or self._obstacle(group, file, copy),
+            )
+            for file in files
         )
 
-    def _obstacle(self, group: _Group, file: t.FileView) -> str:
+    def _copy_in_folder(self, group: _Group, file: t.FileView) -> Copy | None:
+        """Return the copy of a file in the followed folder. After a rename it still has its old name there."""
+        return self._context.catalog.copy_in(group.key, file.name, Path(group.followed.folder))
+
+    def _local(self, group: _Group, file: t.FileView, copy: Copy | None, is_there: bool) -> Local:
+        def has_version(each: Copy) -> bool:
+            is_wanted = each.selection in (Selection(), group.selection) or file.kind == "file"
+            is_same = each.version is not None and each.version.manifest_id == file.manifest_id
+            return is_same and is_wanted and not each.is_mixed
+
+        if copy is None or not is_there:
+            others = self._context.catalog.find(file.group, file.name)
+            sources = [
+                each for each in others if each.is_source and each.group == group.key and not each.is_removed
+            ]
+            if any(has_version(each) or each.publishing == file.manifest_id for each in sources):
+                return Local.SHARED
+            return Local.OTHER if is_there else Local.NOTHING
+        if copy.is_watched:
+            return (
+                Local.CURRENT if has_version(copy) or copy.publishing == file.manifest_id else Local.WATCHED
+            )
+        # The user ends a conflict by moving a file, of which nobody tells the follower.
+        now = asyncio.get_running_loop().time()
+        is_due = bool(copy.conflicts) and now - group.looked_at.get(copy.id, -math.inf) > CONFLICT_SECONDS
+        if has_version(copy) and copy.conflicts:
+            group.rechecked.add(file.name)
+        return Local.CURRENT if has_version(copy) and not copy.update and not is_due else Local.EARLIER
+
+    async def _rename(self, group: _Group, copy: Copy) -> str:
+        """Give a copy the new name of its file. Return why it keeps the old one, or ""."""
+        kept = f"it keeps the name {copy.top}"
+        if first_obeyed(copy.name) is not None:
+            return f"{kept}: other programs obey {copy.name!r}"
+        try:
+            await self._downloads.rename(copy)
+            if copy.top != copy.name and await asyncio.to_thread(os.path.lexists, copy.path):
+                group.followed.arrived.discard(
+                    copy.name
+                )  # the user's own stays, and the group's arrives anew
+                self._setting.mark_changed()
+        except (FileExistsError, ConflictError):
+            return f"{kept}: the folder has another file with the old or the new one"
+        except (OSError, TrimaranError) as error:
+            return f"{kept}: {getattr(error, 'strerror', None) or error}"
+        return ""
+
+    def _obstacle(self, group: _Group, file: t.FileView, copy: Copy | None) -> str:
         """Return why a version cannot arrive now; "" if it can."""
-        download = self._downloads.unfinished.get(ShareKey(file.group, file.name, file.manifest_id))
-        if download is not None and download.state is State.PAUSED:
+        if copy is not None and copy.update is not None and copy.update.state is State.PAUSED:
             return "its download is paused"
+        if copy is not None and copy.is_pinned and copy.version is not None:
+            again = command_line("get", f"{file.group}/{file.name}", output=copy.folder, replace=True)
+            return f"you asked for version {copy.version.number} here; to follow it again: {again}"
+        if file.format != FORMAT:
+            error = other_format(file)
+            return f"{error.message.removesuffix(' Nothing was written.')} {error.hint}"
         obstacle = group.obstacles.get(file.name)
         if obstacle is not None and obstacle.manifest_id != file.manifest_id:
             obstacle = None
         if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
             return obstacle.reason
-        if not group.lacks_peer(file):
+        is_known = self._context.catalog.knows((group.key, file.manifest_id)) and obstacle is None
+        if is_known or not group.lacks_peer(file):
             return ""
         return f"it waits for a peer: {obstacle.reason if obstacle is not None else NOBODY_RUNS}"
 
     async def _start_downloads(self, group: _Group) -> None:
         files = group.files or {}
         for name, attempt in list(group.downloads.items()):
-            if name in files and files[name].manifest_id != attempt.file.manifest_id:
-                # The download of the new version takes over the pieces that are the same.
-                await self._stop_waiting(group, name)
-                await self._downloads.interrupt(group.followed.group, name)
+            if name not in files or files[name].manifest_id != attempt.file.manifest_id:
+                await self._stop_waiting(group, name)  # the next attempt gives the download the new version
+        unwanted = {each.name for each in group.plan.held_back if each.is_chosen}
+        for download in self._downloads_of(group):
+            if download.copy.is_removed or download.copy.name in unwanted:
+                with contextlib.suppress(OSError):
+                    await download.cancel()
         if self._groups.get(group.followed.group) is not group:
             return  # the user has changed the options meanwhile, or does not follow it any more
         moving = sum(not each.activity.is_stalled for each in group.downloads.values())
@@ -475,12 +567,8 @@ class GroupFollower:
         if (attempt := group.downloads.pop(name, None)) is not None:
             await cancel_and_wait(attempt.task)
 
-    async def _cancel(self, group: str, name: str) -> None:
-        with contextlib.suppress(TrimaranError, OSError):  # it is complete, or was cancelled already
-            await self._downloads.cancel(group, name)
-
     async def _download(self, group: _Group, file: t.FileView, activity: Activity) -> None:
-        """Download a file, and keep the version that it replaces."""
+        """Bring the copy of a file to its current version."""
         followed, name = group.followed, file.name
         folder = Path(followed.folder)
         try:
@@ -488,26 +576,14 @@ class GroupFollower:
             await self._context.agent.ensure_token(followed.group)  # a saved token may be of an earlier group
             if self._context.agent.credentials.group_id(followed.group) != followed.group_id:
                 return
-            # A restart has resumed the download of an earlier version. Paused, it is deleted when this one is complete.
-            await self._downloads.interrupt(followed.group, name, except_version=file.manifest_id)
-            report = await self._downloads.get(
-                followed.group,
-                name,
-                folder,
-                down_bytes_per_second=0,
-                checksum=False,
-                replace=name in group.found and group.found[name].local is Local.EARLIER,
-                versions_folder=str(versions_path(folder / name)),
-                on_progress=activity.note,
-                foreground=True,
-            )
+            wish = Wish(mode=Mode.FOLLOW, selection=group.selection, room_bytes=followed.options.room_bytes)
+            await self._downloads.get(followed.group, name, folder, wish, activity.note)
+            if (copy := self._copy_in_folder(group, file)) is not None and copy.conflicts:
+                group.looked_at[copy.id] = asyncio.get_running_loop().time()
+                asyncio.get_running_loop().call_later(CONFLICT_SECONDS + GATHER_SECONDS, self._changed.set)
             followed.arrived.add(name)
             group.obstacles.pop(name, None)
             group.offered.add(file.manifest_id)  # the group may have it under another name, too
-            if report.kept_path is not None:
-                await finish_even_if_cancelled(
-                    self._note_old_versions(followed, [name], Path(report.kept_path))
-                )
             self._setting.mark_changed()
         except TrackerError as error:
             self._hold_back(group, file, error.message, LOOK_SECONDS)
@@ -515,55 +591,27 @@ class GroupFollower:
             if error.code in ("no-peers", "unfinished"):  # tried again when the trackers name a peer
                 self._hold_back(group, file, activity.reason, 0.0)
             else:
-                await self._note_failure(group, file, error)
+                self._note_failure(group, file, error)
         except OSError as error:  # of the disk with the folder or with the home
             log.warning("%s/%s cannot arrive now: %s", followed.group, name, error)
             self._hold_back(group, file, f"the disk reports: {error.strerror}", LOOK_SECONDS)
         finally:
-            group.downloads.pop(name, None)
+            if (attempt := group.downloads.get(name)) is not None and attempt.activity is activity:
+                del group.downloads[name]
             self._changed.set()
 
-    async def _note_old_versions(
-        self, followed: Followed, names: Iterable[str], just_moved: Path | None = None
-    ) -> None:
-        """Record the old versions of these files that have no record yet."""
-        async with self._noting:
-            # Of all groups, because two may have the same folder.
-            recorded = {each.path for group in self._groups.values() for each in group.followed.old_versions}
-            with contextlib.suppress(OSError):  # the next look tries again
-                for path in await asyncio.to_thread(
-                    old_versions.unrecorded, Path(followed.folder), names, recorded
-                ):
-                    with contextlib.suppress(OSError):
-                        await self._note_old_version(followed, path, is_just_moved=path == just_moved)
-
-    async def _note_old_version(self, followed: Followed, path: Path, *, is_just_moved: bool) -> None:
-        """Raises OSError."""
-        name = path.parent.name
-        earlier = next((each for each in reversed(followed.old_versions) if each.name == name), None)
-        if earlier is not None:
-            earlier.size_bytes -= await asyncio.to_thread(
-                old_versions.link_same_files, Path(earlier.path), path
-            )
-        followed.old_versions.append(
-            await asyncio.to_thread(old_versions.describe, path, is_just_moved=is_just_moved)
-        )
-        self._setting.mark_changed()
-
-    async def _note_failure(self, group: _Group, file: t.FileView, error: TrimaranError) -> None:
+    def _note_failure(self, group: _Group, file: t.FileView, error: TrimaranError) -> None:
         """Remember why a file did not arrive, so that the next plan holds it back for a while."""
         reason = error.message
         if error.code == "cancelled":
             group.followed.arrived.add(file.name)  # as if the user had deleted it
             self._setting.mark_changed()
-        elif error.code == "changed-by-user":
-            reason = CHANGED_BY_USER
-            await self._cancel(file.group, file.name)  # its part would take up room
         elif error.code == "target-exists":
             reason = "the folder has another file with this name"
-        elif error.code == "withdrawn" and group.files is not None and file.name not in group.files:
-            await self._cancel(file.group, file.name)
-        self._hold_back(group, file, reason, math.inf if error.code == "obeyed-name" else LOOK_SECONDS)
+        elif error.code == "not-selected":
+            reason = NOT_TAKEN
+        is_final = error.code in ("obeyed-name", "not-selected")  # for this version
+        self._hold_back(group, file, reason, math.inf if is_final else LOOK_SECONDS)
 
     def _hold_back(self, group: _Group, file: t.FileView, reason: str, seconds: float) -> None:
         if seconds:  # it did not fail for lack of a peer

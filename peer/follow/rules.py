@@ -15,9 +15,7 @@ from peer.patterns import Patterns
 from peer.settings import FollowOptions
 from trimaran.reports import HeldBack
 
-CHANGED_BY_USER: Final = "you changed it"
-DISK_FULL: Final = "the disk is almost full"
-NO_ROOM: Final = "it does not fit into the room for this group"
+NOT_TAKEN: Final = "not among the files to take"
 
 
 class Local(Enum):
@@ -26,8 +24,8 @@ class Local(Enum):
     NOTHING = auto()
     CURRENT = auto()  # the group's version, whether the user has changed it or not
     SHARED = auto()  # nothing from the group, but this peer shares the group's version from another folder
-    EARLIER = auto()  # an earlier version, unchanged
-    CHANGED = auto()  # an earlier version that the user has changed, or has shared from there
+    EARLIER = auto()  # another version, or other files of this one
+    WATCHED = auto()  # another version, which this peer watches there
     OTHER = auto()  # something that did not come from the group; it is never replaced
 
 
@@ -38,10 +36,10 @@ class GroupFile(Struct, frozen=True, kw_only=True):
     size_bytes: int
     is_folder: bool = False
     local: Local = Local.NOTHING
-    local_bytes: int = 0  # size of what is in the folder
     was_here: bool = False  # it has arrived, or its download was cancelled
     was_shared_before: bool = False  # the user follows the group only from a later time
-    is_downloading: bool = False  # its room on the disk is reserved
+    is_downloading: bool = False
+    shared_at: str = ""
     obstacle: str = ""  # why it cannot arrive now, for example because its download is paused
 
 
@@ -59,37 +57,23 @@ class Rules:
         self._only = Patterns(options.only)
         self._exclude = Patterns(options.exclude)
 
-    def plan(self, files: Iterable[GroupFile], *, free_bytes: int, old_versions_bytes: int) -> Plan:
-        """Decide about all files of a group. Smaller files come first. `free_bytes` may be used on the disk."""
-        here, used_bytes = 0, old_versions_bytes
-        wanted: list[GroupFile] = []
-        why: dict[str, str] = {}
-        chosen: set[str] = set()
-        for file in files:
-            used_bytes += file.local_bytes
+    def plan(self, files: Iterable[GroupFile]) -> Plan:
+        """Decide about all files of a group. Smaller files come first. Each download decides itself whether it fits."""
+        here, wanted, held_back = 0, [], []
+        for file in sorted(files, key=lambda file: file.name):
             if file.local in (Local.CURRENT, Local.SHARED):
                 here += 1
-            elif file.local is Local.CHANGED:
-                why[file.name] = CHANGED_BY_USER
             elif (reason := self._why_unwanted(file)) is not None:
-                why[file.name] = reason
-                chosen.add(file.name)
-            elif file.obstacle:
-                why[file.name] = file.obstacle
+                held_back.append(HeldBack(name=file.name, why=reason, is_chosen=True))
+            elif (
+                why := "you watch it here, and the group has another version" * (file.local is Local.WATCHED)
+                or file.obstacle
+            ):
+                held_back.append(HeldBack(name=file.name, why=why, since=file.shared_at))
             else:
                 wanted.append(file)
-        coming = []
-        for file in sorted(wanted, key=lambda file: (not file.is_downloading, file.size_bytes, file.name)):
-            if 0 < self._options.room_bytes < used_bytes + file.size_bytes:
-                why[file.name] = NO_ROOM
-            elif file.size_bytes > free_bytes and not file.is_downloading:
-                why[file.name] = DISK_FULL
-            else:
-                coming.append(file.name)
-                used_bytes += file.size_bytes
-                free_bytes -= 0 if file.is_downloading else file.size_bytes
-        held_back = [HeldBack(name=name, why=why[name], is_chosen=name in chosen) for name in sorted(why)]
-        return Plan(here, coming, held_back)
+        wanted.sort(key=lambda file: (not file.is_downloading, file.size_bytes))
+        return Plan(here, [file.name for file in wanted], held_back)
 
     def _why_unwanted(self, file: GroupFile) -> str | None:
         """Return how the user has chosen that a file does not arrive; None if it is wanted."""
@@ -98,8 +82,11 @@ class Rules:
             return "you deleted it"
         if self._exclude.match(file.name, is_folder=file.is_folder):
             return "excluded"
-        if options.only and not self._only.match(file.name, is_folder=file.is_folder):
-            return "not among the files to take"
+        # Whether a folder has files to take shows in its manifest.
+        if file.obstacle == NOT_TAKEN or (
+            options.only and not file.is_folder and not self._only.match(file.name)
+        ):
+            return NOT_TAKEN
         if 0 < options.max_size_bytes < file.size_bytes:
             return "too large"
         return "shared before you followed the group" if file.was_shared_before else None

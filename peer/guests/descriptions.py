@@ -1,7 +1,7 @@
 """The files that describe a guest link to download programs: a torrent, and a Metalink (RFC 5854).
 
 `LocalSession.make_guest_link` has them written. The torrent is of version 1 (BEP 3), which all clients read. It is
-private (BEP 27), has the pieces of the manifest, and names the link as its web seed (BEP 19).
+private (BEP 27), has the stretches of the manifest as its pieces, and names the link as its web seed (BEP 19).
 """
 
 from __future__ import annotations
@@ -20,9 +20,8 @@ from fastbencode import bencode
 from cluster.api.durable_files import write_durably
 from peer.guests.links import GuestContext, GuestLink, GuestLinks, path_of
 from peer.guests.seeding import Seeding
-from peer.manifest import Layout, Manifest, piece_digest
-from peer.storage.content import SourceChangedError
-from peer.swarm.swarm import Swarm
+from peer.home.records import GroupKey
+from peer.manifest import Manifest
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, State
@@ -51,13 +50,14 @@ class Descriptions:
                 raise ConflictError(
                     f"{path} exists. No link was made.", code="target-exists", hint="Name a new file."
                 )
-        swarm, url = self._links.served(link), self._links.url
-        if swarm is None:
+        group, url = self._links.served(link), self._links.url
+        manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
+        if group is None or manifest is None:
             raise _changed(link)
         if seed:
             self._seeding.check_is_possible()
         if torrent is not None:
-            info = _info(link, swarm.manifest.layout, await self._sha1_hashes(link, swarm, on_progress))
+            info = _info(link, manifest, await self._hashes(link, group, manifest, "sha1", on_progress))
             if seed:
                 await asyncio.to_thread(
                     write_durably, self._seeding.torrent_file(link), bencode({b"info": info}), mode=0o600
@@ -65,39 +65,48 @@ class Descriptions:
             link.torrent, link.info_hash, link.is_seeded = str(torrent), _sha1(bencode(info)).hex(), seed
             await asyncio.to_thread(write_durably, torrent, _torrent(link, info, url), mode=0o600)
         if metalink is not None:
-            content = await asyncio.to_thread(_metalink, link, swarm.manifest, url)
+            hashes = (
+                await self._hashes(link, group, manifest, "sha256", on_progress)
+                if link.kind == "file"
+                else []
+            )
+            content = await asyncio.to_thread(_metalink, link, manifest, hashes, url)
             await asyncio.to_thread(write_durably, metalink, content, mode=0o600)
             link.metalink = str(metalink)
         await self._links.save_changes()
 
-    async def _sha1_hashes(self, link: GuestLink, swarm: Swarm, on_progress: OnProgress) -> bytes:
-        """Read all pieces, and check each against the manifest, so that the torrent vouches for no damaged bytes."""
-        layout = swarm.manifest.layout
+    async def _hashes(
+        self, link: GuestLink, group: GroupKey, manifest: Manifest, algorithm: str, on_progress: OnProgress
+    ) -> list[bytes]:
+        """Hash each stretch of the joined files. The store checks the bytes, so no damage is vouched for."""
 
         def hash_piece(index: int) -> bytes:
-            try:
-                piece = swarm.content.read(layout.spans(index))
-            except SourceChangedError as error:
-                raise _changed(link) from error
-            if piece_digest(layout.algorithm)(piece) != swarm.manifest.digest(index):
-                raise _changed(link)
-            return _sha1(piece)
+            digest = hashlib.new(algorithm)
+            for number, start, end in manifest.files_in(*manifest.stretch(index)):
+                if (
+                    data := self._context.store.read_range(group, manifest.files[number], start, end)
+                ) is None:
+                    raise _changed(link)
+                digest.update(data)
+            return digest.digest()
 
-        hashes = bytearray()
+        hashes = []
         began_at = reported_at = time.monotonic()
-        for index in range(layout.pieces):
-            hashes += await asyncio.get_running_loop().run_in_executor(
-                self._context.file_threads, hash_piece, index
+        for index in range(manifest.pieces):
+            hashes.append(
+                await asyncio.get_running_loop().run_in_executor(
+                    self._context.file_threads, hash_piece, index
+                )
             )
             if time.monotonic() - reported_at > PROGRESS_SECONDS:
                 reported_at = time.monotonic()
-                on_progress(_progress(link, index * layout.piece_bytes, reported_at - began_at))
-        return bytes(hashes)
+                on_progress(_progress(link, index * manifest.piece_bytes, reported_at - began_at))
+        return hashes
 
 
-def _info(link: GuestLink, layout: Layout, hashes: bytes) -> dict[bytes, Any]:
+def _info(link: GuestLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
     """Return the part of a torrent whose SHA-1 is the info hash."""
-    if not layout.size_bytes:
+    if not manifest.size_bytes:
         raise UsageError(
             f"{link.name} is empty, and a torrent cannot be. No link was made.",
             code="empty-torrent",
@@ -105,15 +114,15 @@ def _info(link: GuestLink, layout: Layout, hashes: bytes) -> dict[bytes, Any]:
         )
     info = {
         b"name": link.name.encode(),
-        b"piece length": layout.piece_bytes,
-        b"pieces": hashes,
+        b"piece length": manifest.piece_bytes,
+        b"pieces": b"".join(hashes),
         b"private": 1,
         # Each link gets an info hash of its own, which strangers cannot compute.
         b"source": hashlib.sha256(f"torrent {link.secret}".encode()).hexdigest().encode(),
     }
-    if layout.kind == "file":
-        return info | {b"length": layout.size_bytes}
-    files = [{b"length": file.size_bytes, b"path": file.path.encode().split(b"/")} for file in layout.files]
+    if manifest.kind == "file":
+        return info | {b"length": manifest.size_bytes}
+    files = [{b"length": file.size_bytes, b"path": file.path.encode().split(b"/")} for file in manifest.files]
     return info | {b"files": files}
 
 
@@ -136,19 +145,18 @@ def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
     return bytes(bencode(torrent))
 
 
-def _metalink(link: GuestLink, manifest: Manifest, url: str) -> bytes:
-    """Only a single file with SHA-256 gets hashes: the pieces of a folder span several files, and clients lack BLAKE3."""
-    layout = manifest.layout
+def _metalink(link: GuestLink, manifest: Manifest, hashes: list[bytes], url: str) -> bytes:
+    """Only a single file gets `hashes`, which are SHA-256: the pieces of a folder span several files."""
     root = Element("metalink", xmlns="urn:ietf:params:xml:ns:metalink")
-    for entry in layout.files:
+    for entry in manifest.files:
         parts = entry.path.split("/") if entry.path else []
         file = SubElement(root, "file", name="/".join([link.name, *parts]))
         SubElement(file, "size").text = str(entry.size_bytes)
         SubElement(file, "url").text = url + path_of(link, *parts)
-        if layout.kind == "file" and layout.algorithm == "sha256" and layout.pieces:
-            pieces = SubElement(file, "pieces", length=str(layout.piece_bytes), type="sha-256")
-            for index in range(layout.pieces):
-                SubElement(pieces, "hash").text = manifest.digest(index).hex()
+        if hashes:
+            pieces = SubElement(file, "pieces", length=str(manifest.piece_bytes), type="sha-256")
+            for digest in hashes:
+                SubElement(pieces, "hash").text = digest.hex()
     return bytes(tostring(root, encoding="utf-8", xml_declaration=True))
 
 

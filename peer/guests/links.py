@@ -1,6 +1,7 @@
 """The guest links of this home: which there are, how long each counts, and what ends it.
 
-A link has a secret of its own, and stands for one version of a file. It ends with its time, with the right of its maker,
+A link has a secret of its own, and stands for one version of a file: it never gains later content, and serves the files
+of that version for as long as this peer has them. It ends with its time, with the right of its maker,
 and when this peer no longer shares the file. The session makes, lists and ends links here, and `server.py` looks up the
 link of each request. An ended link is forgotten, and cannot count again.
 
@@ -24,11 +25,10 @@ from msgspec import Struct
 
 from cluster.client.errors import TrackerError
 from peer.errors import is_refusal, translated_errors
-from peer.home.state_db import ShareKey, StateDatabase
+from peer.home.records import Copy, GroupKey, ShareKey
+from peer.home.state_db import StateDatabase
 from peer.settings import GuestAddress, PeerSettings
-from peer.sharing.catalog import ShareCatalog, SharingContext
-from peer.storage.content import SourceChangedError
-from peer.swarm.swarm import Swarm
+from peer.sharing.catalog import Holding, SharingContext
 from state_machine.timestamps import rfc3339
 from trimaran.errors import ConflictError, DeniedError, NoSpaceError, NotFoundError, TrimaranError
 from trimaran.hints import command_line
@@ -91,11 +91,8 @@ class GuestContext(SharingContext, Protocol):
     """The parts of the running peer that guest links use. `Engine` implements it."""
 
     settings: PeerSettings
-    catalog: ShareCatalog
 
     def limits(self) -> Limits: ...
-    def source_changed(self, swarm: Swarm, change: SourceChangedError) -> None: ...
-    async def find_damage(self, swarm: Swarm, index: int) -> bool: ...
 
 
 class GuestLinks:
@@ -128,32 +125,38 @@ class GuestLinks:
         link = self._links.get(secret)
         return None if link is None or self._has_ended(link) else link
 
-    def served(self, link: GuestLink) -> Swarm | None:
-        """Return the swarm whose files a link gives away; None if it cannot be served now."""
-        group_id = self._context.agent.credentials.group_id(link.group)
-        swarm = self._context.swarms.get((link.group, group_id, link.manifest_id))
+    def served(self, link: GuestLink) -> GroupKey | None:
+        """Return the group whose content a link gives away; None if it cannot be served now."""
+        credentials, catalog = self._context.agent.credentials, self._context.catalog
+        group = GroupKey(link.group, credentials.group_id(link.group) or 0)
         if (
             self._links.get(link.secret) is not link
             or self._has_ended(link)
             or link.secret in self._unconfirmed
-            or self._context.agent.credentials.token(link.group)
-            is None  # this user may be no member any more
-            or swarm is None
-            or swarm.withdrawn_reason
-            or not swarm.is_complete
-            or link.name not in swarm.names
+            or not credentials.has_fresh_token(link.group)  # this user may be no member any more
+            or not catalog.knows((group, link.manifest_id))
+            or catalog.why_refused(group, link.key)
         ):
             return None
-        return swarm
+        return group
+
+    def copy_of(self, link: GuestLink) -> Copy | None:
+        """Return a copy that is all of the link's version, and unchanged."""
+        return _whole_copy(self._context, link.key)
 
     def _has_ended(self, link: GuestLink) -> bool:
-        record = self._context.catalog.records.get(link.key)
+        catalog = self._context.catalog
+        copies = [copy for copy in catalog.find(link.group, link.name) if not copy.is_removed]
         return (
             link.expires_ms <= time.time() * 1000
             or link.made_by != self._context.user
             or self._context.agent.credentials.session_error is not None
-            or record is None
-            or record.state is State.WAITING  # the file is not in the group any more, or this user is not
+            or link.group in catalog.lost_groups
+            or not any(
+                catalog.knows((copy.group, link.manifest_id))
+                or (copy.version and copy.version.manifest_id == link.manifest_id)
+                for copy in copies
+            )
         )
 
     def check(self) -> None:
@@ -224,11 +227,10 @@ class GuestLinks:
                 hint=f"The owner can allow them: {command_line('group links', group, 'on')}",
             )
         file = answer.file
-        record = context.catalog.records.get(ShareKey(group, name, file.manifest_id))
-        if record is None or record.state is not State.COMPLETE:
+        if _whole_copy(context, ShareKey(group, name, file.manifest_id)) is None:
+            reasons = "".join(f" {copy.reason}" for copy in context.catalog.find(group, name) if copy.reason)
             raise NotFoundError(
-                f"This peer does not share the whole of {group}/{name}."
-                + (f" {record.reason}" if record is not None and record.reason else ""),
+                f"This peer does not share the whole of {group}/{name}.{reasons}",
                 code="not-shared-here",
                 hint=f"Get it first: {command_line('get', f'{group}/{name}')}",
             )
@@ -307,7 +309,28 @@ class GuestLinks:
             await self._save()
 
     def report(self, link: GuestLink) -> GuestLinkReport:
-        return _report(link, self.url, "" if self.served(link) else "it cannot be served now")
+        reason = (
+            ""
+            if self.copy_of(link)
+            else "the file has changed here; guests get only what this peer still has of it"
+        )
+        return _report(link, self.url, reason if self.served(link) else "it cannot be served now")
+
+
+def _whole_copy(context: GuestContext, key: ShareKey) -> Copy | None:
+    for copy in context.catalog.find(key.group, key.name):
+        offers = context.catalog.offers(copy.group, copy.name)
+        is_whole = any(each.key == key and context.catalog.holding(each) is Holding.WHOLE for each in offers)
+        is_version = copy.version is not None and copy.version.manifest_id == key.manifest_id
+        if (
+            is_whole
+            and is_version
+            and copy.state is State.COMPLETE
+            and not copy.update
+            and not copy.conflicts
+        ):
+            return copy
+    return None
 
 
 def saved_guest_links(database: StateDatabase) -> list[GuestLinkReport]:

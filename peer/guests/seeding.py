@@ -105,13 +105,13 @@ class Seeding:
         wanted = {
             link.info_hash: Seed(
                 torrent=str(self.torrent_file(link)),
-                path=str(swarm.content.path),
+                path=copy.path,
                 host=host,
                 is_encrypted=self._links.url.startswith("https:"),
                 up_bytes_per_second=rate,
             )
             for link in self._links
-            if link.is_seeded and (swarm := self._links.served(link)) is not None
+            if link.is_seeded and self._links.served(link) and (copy := self._links.copy_of(link)) is not None
         }
         for info_hash, seeded in list(self.running.items()):
             if wanted.get(info_hash) != seeded.request:

@@ -15,12 +15,11 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import hashlib
 import logging
 import re
 import socket
 import ssl
-import time
-from bisect import bisect_left
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote, unquote, urlsplit
@@ -34,25 +33,22 @@ from peer.guests.announces import Announces
 from peer.guests.descriptions import Descriptions
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.guests.seeding import Seeding
-from peer.manifest import Layout, Span
+from peer.home.records import GroupKey
+from peer.manifest import FileEntry, Manifest
 from peer.settings import GuestAddress
 from peer.sharing.listener import SERVER_NAME, LimitedServer
 from peer.sharing.uploads import Uploads, reset
-from peer.storage.content import SourceChangedError
-from peer.swarm.swarm import Swarm
 from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import Exit, TrimaranError, UsageError
 
 log = logging.getLogger("trimaran.peer.guests")
 
 CONNECTIONS_MAX: Final = 128
-BLOCK_BYTES: Final = 256 << 10  # read and sent at once; so all connections together need 32 MiB
+BLOCK_BYTES: Final = 1 << 20  # read at once
 WRITE_SECONDS_MAX: Final = 60.0  # a guest who does not read for so long loses the connection
 IDLE_SECONDS_MAX: Final = 30.0
 RETRY_SECONDS: Final = 5.0  # while another program has the port
 CERTIFICATE_SECONDS: Final = 3600.0  # between readings of a certificate, which is renewed from time to time
-# A piece that was hashed within this time is not hashed again for the next block.
-VERIFIED_SECONDS: Final = 10.0
 # Somewhere outside: guests are not where the trackers are.
 _OUTSIDE: Final = "https://192.0.2.1"
 _RANGE: Final = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
@@ -73,8 +69,6 @@ class GuestServer:
         self._announces = Announces(self._seeding)
         self._udp: asyncio.DatagramTransport | None = None
         self.descriptions = Descriptions(context, links, self._seeding)
-        self._verified: set[tuple[str, int]] = set()  # manifest id and piece
-        self._verified_until = 0.0
         links.on_change = self._links_changed
 
     # --- start and stop -------------------------------------------------------------------------
@@ -189,30 +183,28 @@ class GuestServer:
             return _not_found()
         assert self._http is not None
         self._http.prove(request.protocol, network_of(request.remote or ""))
-        swarm = self._links.served(link)
-        if swarm is None:
+        group = self._links.served(link)
+        manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
+        if group is None or manifest is None:
             return _plain(
                 503, "This file cannot be sent at the moment. Try again later.", {"Retry-After": "30"}
             )
-        layout = swarm.manifest.layout
-        file_index = _find_file(layout, "/".join(parts))
-        if file_index is not None:
-            if layout.kind == "file" and not query and _is_browser(request):
+        if (entry := manifest.find("/".join(parts))) is not None:
+            if manifest.kind == "file" and not query and _is_browser(request):
                 return _html(pages.file_page(link))
-            return await self._send_file(request, link, swarm, file_index)
+            return await self._send_file(request, link, group, entry)
         folder = parts[:-1] if parts and not parts[-1] else parts
-        entries = await asyncio.to_thread(_entries, layout, folder) if layout.kind == "folder" else []
+        entries = await asyncio.to_thread(_entries, manifest, folder) if manifest.kind == "folder" else []
         if folder and not entries:
             return _not_found()
         return _html(pages.folder_page(link, folder, entries))
 
     async def _send_file(
-        self, request: web.BaseRequest, link: GuestLink, swarm: Swarm, file_index: int
+        self, request: web.BaseRequest, link: GuestLink, group: GroupKey, entry: FileEntry
     ) -> web.StreamResponse:
         """Send a file, or the range of it that the request names."""
-        entry = swarm.manifest.layout.files[file_index]
         size_bytes = entry.size_bytes
-        tag = f'"{link.manifest_id[:32]}-{file_index}"'
+        tag = f'"{hashlib.sha256(link.secret.encode() + entry.file_hash).hexdigest()[:32]}"'
         start, end = 0, size_bytes
         headers = {
             "Accept-Ranges": "bytes",
@@ -252,13 +244,10 @@ class GuestServer:
             return response
         self._transfers[transport] = link
         try:
-            await self._send_bytes(request, response, link, swarm, (file_index, start, end))
-        except SourceChangedError as error:
-            self._context.source_changed(swarm, error)
-            if response.prepared:
-                reset(transport)
-                raise ConnectionResetError from error
-            return _plain(503, "This file has changed, and cannot be sent at the moment.")
+            if not await self._send_bytes(request, response, link, group, (entry, start, end)):
+                if response.prepared:
+                    raise ConnectionResetError
+                return _plain(503, "This file has changed, and cannot be sent at the moment.")
         except (OSError, TimeoutError):
             reset(transport)  # only the end of the connection can report an error
             raise
@@ -271,56 +260,51 @@ class GuestServer:
         request: web.BaseRequest,
         response: web.StreamResponse,
         link: GuestLink,
-        swarm: Swarm,
-        part: tuple[int, int, int],
-    ) -> None:
-        """Send the bytes of a file from `start` to `end`, as fast as the upload limit of this peer allows."""
-        file_index, start, end = part
-        loop = asyncio.get_running_loop()
+        group: GroupKey,
+        part: tuple[FileEntry, int, int],
+    ) -> bool:
+        """Send the bytes of a file from `start` to `end`, as fast as the upload limit of this peer allows. Return False if
+        this peer lacks some. The store hashes them, which a browser cannot."""
+        entry, start, end = part
+        context, loop = self._context, asyncio.get_running_loop()
+        swarm, block = context.swarms.get((group, link.manifest_id)), memoryview(b"")
         while start < end:
-            count = await self._uploads.wait_for_limit(min(end - start, BLOCK_BYTES))
-            span = Span(file_index, start, count)
-            await self._verify(swarm, span)
-            block = await loop.run_in_executor(self._context.piece_threads, swarm.content.read, [span])
+            if not block:
+                read = await loop.run_in_executor(
+                    context.piece_threads,
+                    context.store.read_range,
+                    group,
+                    entry,
+                    start,
+                    min(end, start + BLOCK_BYTES),
+                )
+                if read is None or self._links.served(link) is None:
+                    return False
+                block = read
+            count = await self._uploads.wait_for_limit(len(block))
             if not response.prepared:
                 await response.prepare(request)
             async with asyncio.timeout(WRITE_SECONDS_MAX):
-                await response.write(block)
-            start += count
+                await response.write(block[:count])
+            start, block = start + count, block[count:]
             link.fetched_bytes += count
-            swarm.uploaded_bytes += count
-            swarm.upload_rate.add(count, loop.time())
+            if swarm is not None:
+                swarm.uploaded_bytes += count
+                swarm.upload_rate.add(count, loop.time())
         if not response.prepared:  # an empty file
             await response.prepare(request)
         async with asyncio.timeout(WRITE_SECONDS_MAX):
             await response.write_eof()
-
-    async def _verify(self, swarm: Swarm, span: Span) -> None:
-        """Hash the pieces of a span before it is sent, because a browser cannot. Raises SourceChangedError."""
-        if time.monotonic() > self._verified_until:
-            self._verified, self._verified_until = set(), time.monotonic() + VERIFIED_SECONDS
-        for index in swarm.manifest.layout.pieces_of_span(span):
-            if (swarm.manifest_id, index) not in self._verified:
-                if await self._context.find_damage(swarm, index):
-                    file = swarm.content.file(span.file_index)
-                    raise SourceChangedError(f"{file} is damaged", file_index=span.file_index)
-                self._verified.add((swarm.manifest_id, index))
+        return True
 
 
-def _find_file(layout: Layout, path: str) -> int | None:
-    """Return the index of a file; None if there is none with this path. The path of a single file is empty."""
-    encoded = path.encode()
-    index = bisect_left(layout.files, encoded, key=lambda entry: entry.path.encode())
-    return index if index < len(layout.files) and layout.files[index].path == path else None
-
-
-def _entries(layout: Layout, folder: list[str]) -> list[tuple[str, int, bool]]:
+def _entries(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
     """Return the name and size of everything in a folder, and whether it is a folder itself. Blocks."""
     prefix = "".join(f"{part}/" for part in folder)
     found: dict[tuple[str, bool], int] = {}
     for path, size_bytes in [
-        *((entry.path, entry.size_bytes) for entry in layout.files),
-        *((f"{each}/", 0) for each in layout.empty_folders),
+        *((entry.path, entry.size_bytes) for entry in manifest.files),
+        *((f"{each}/", 0) for each in manifest.empty_folders),
     ]:
         if path.startswith(prefix) and path != prefix:
             name, slash, _ = path.removeprefix(prefix).partition("/")

@@ -8,10 +8,10 @@ contents of the other files.
     HOME/peer.key           the peer's private key, mode 0600
     HOME/peer.pem           its certificate, renewed automatically
     HOME/session.json       the signed-in user, mode 0600
+    HOME/next-identity/     for a moment: the key, password and sign-in that a copied home has got for itself
     HOME/cluster.json       the cluster that the home belongs to, and its user there
-    HOME/state.db           shares, downloads, settings, keys of pending writes (SQLite, WAL, synchronous=FULL)
+    HOME/state.db           copies and their index, settings, keys of pending writes (SQLite, WAL, synchronous=FULL)
     HOME/manifests/ID       manifests, named by their own hash
-    HOME/maps/ID-N          piece maps of unfinished downloads
     HOME/control.sock       the socket on which the running peer answers other commands
     HOME/peer.log           the log
 
@@ -33,13 +33,14 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
-from peer.manifest import Manifest, ManifestError
+from peer.manifest import Manifest, ManifestError, OtherManifestError
 from state_machine.names import name_fault
 from trimaran.errors import ConflictError, UsageError
 from trimaran.ownership import refuse_foreign_home
 
+KEY_FILE = "peer.key"
 SESSION_FILE = "session.json"
-UNUSED_SECONDS = 86_400.0  # a manifest that no share or download needs is deleted after so long
+UNUSED_SECONDS = 3600.0  # a manifest that no share or download needs is deleted after so long
 
 
 class HomeInUseError(ConflictError):
@@ -58,22 +59,21 @@ class Home:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder.expanduser().absolute()
-        self.key_file = self.folder / "peer.key"
+        self.key_file = self.folder / KEY_FILE
         self.certificate_file = self.folder / "peer.pem"
         self.session_file = self.folder / SESSION_FILE
+        self.next_identity = self.folder / "next-identity"
         self.state_file = self.folder / "state.db"
         self.manifests = self.folder / "manifests"
-        self.maps = self.folder / "maps"
         self._lock: int | None = None
         self._lock_count = 0
         try:
             # The folder itself may be any folder that the user named, so its mode stays.
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             refuse_foreign_home(self.folder)
-            for each in (self.manifests, self.maps):
-                each.mkdir(mode=0o700, exist_ok=True)
-                with contextlib.suppress(PermissionError):
-                    each.chmod(0o700)
+            self.manifests.mkdir(mode=0o700, exist_ok=True)
+            with contextlib.suppress(PermissionError):
+                self.manifests.chmod(0o700)
         except OSError as error:
             raise UsageError(
                 f"The home {self.folder} cannot be created: {error.strerror}.",
@@ -115,29 +115,23 @@ class Home:
         """Blocks for a disk sync. Raises OSError."""
         write_durably(self.manifest_file(manifest.id), manifest.encode())
 
-    def load_manifest(self, manifest_id: str, *, renew: bool = False) -> Manifest | None:
-        """Return a saved manifest; None if it is missing or damaged. `renew` keeps it for another day. Blocks."""
-        file = self.manifest_file(manifest_id)
+    def load_manifest(self, manifest_id: str) -> Manifest | None:
+        """Return a saved manifest; None if it is missing or damaged. Blocks."""
         try:
-            if renew:
-                os.utime(file)
-            return Manifest.decode(file.read_bytes(), manifest_id)
-        except (OSError, ManifestError):
+            return Manifest.decode(self.manifest_file(manifest_id).read_bytes(), manifest_id, is_checked=True)
+        except (OSError, ManifestError, OtherManifestError):
             return None
 
-    def delete_unused_manifests(self, needed: Container[str]) -> set[str]:
-        """Delete the manifests that are not `needed`, and return their ids. Raises OSError.
+    def delete_unused_manifests(self, needed: Container[str]) -> None:
+        """Delete the manifests that are not `needed`. Raises OSError.
 
-        Manifests younger than a day stay: they may belong to a share or download that is being prepared, and has no
-        record yet.
+        Manifests younger than an hour stay: they may belong to a share or download that has no record yet.
         """
-        oldest, deleted = time.time() - UNUSED_SECONDS, set()
+        oldest = time.time() - UNUSED_SECONDS
         for file in self.manifests.iterdir():
             with contextlib.suppress(FileNotFoundError):  # a temporary file that was renamed meanwhile
                 if file.name not in needed and file.stat().st_mtime < oldest:
                     file.unlink()
-                    deleted.add(file.name)
-        return deleted
 
 
 _CLUSTER_FILE = "cluster.json"
@@ -148,11 +142,13 @@ class HomeCluster(Struct, frozen=True, kw_only=True):
     cluster.
 
     Commands use these addresses when the trackers named in the settings do not answer. The file stays when the user
-    signs out. It does not decide which trackers are trusted; the CA does.
+    signs out. The CA decides which trackers are trusted.
     """
 
     user: str
     trackers: tuple[str, ...]
+    node_keys: tuple[str, ...] = ()  # of the present nodes; only these can announce a move
+    is_in_a_home: bool = False  # the tracker that answered last runs on a member's computer, and may move
 
     def save(self, home: Path) -> None:
         """Blocks for a disk sync. Raises OSError."""
@@ -162,7 +158,7 @@ class HomeCluster(Struct, frozen=True, kw_only=True):
 def home_cluster(home: Path, trackers: Sequence[str]) -> HomeCluster | None:
     """Return the cluster that a home belongs to; None before the first sign-in. Also None if the `trackers` of the
     settings belong to another cluster."""
-    cluster = _load_cluster(home)
+    cluster = load_cluster(home)
     return None if cluster is None or set(trackers).isdisjoint(cluster.trackers) else cluster
 
 
@@ -182,11 +178,11 @@ def check_home_is_of(home: Path, trackers: Sequence[str], user: str) -> None:
 
 def user_of_home(home: Path) -> str | None:
     """Return the user who signed in on this home last; None before the first sign-in."""
-    cluster = _load_cluster(home)
+    cluster = load_cluster(home)
     return None if cluster is None else cluster.user
 
 
-def _load_cluster(home: Path) -> HomeCluster | None:
+def load_cluster(home: Path) -> HomeCluster | None:
     try:
         return msgspec.json.decode((home / _CLUSTER_FILE).read_bytes(), type=HomeCluster)
     except (OSError, msgspec.DecodeError):

@@ -21,7 +21,7 @@ from cryptography import x509
 from msgspec import Struct
 
 from cluster.api import certificates
-from cluster.api.durable_files import write_durably
+from cluster.api.durable_files import sync_folder, write_durably
 from peer.home.home import SESSION_FILE, Home
 from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
@@ -47,6 +47,18 @@ def load_sign_in(home: Path) -> SignIn | None:
         return msgspec.json.decode((home / SESSION_FILE).read_bytes(), type=SignIn)
     except (OSError, msgspec.DecodeError):
         return None
+
+
+def adopt_next_identity(home: Home) -> None:
+    """Replace the home's key, certificate, password and sign-in by those that wait for it. Blocks. Raises OSError.
+
+    The sign-in is written last and moved last. So after a kill, either none of the files count, or the rest is moved.
+    """
+    if (sign_in := home.next_identity / SESSION_FILE).exists():
+        for file in sorted(home.next_identity.iterdir(), key=lambda file: file == sign_in):
+            file.replace(home.folder / file.name)
+            sync_folder(home.folder)
+        home.next_identity.rmdir()
 
 
 class Identity:

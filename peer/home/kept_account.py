@@ -2,6 +2,8 @@
 
 `trimaran start` and `trimaran join` make the account for a name. The background peer signs in with it, also after a
 session has expired. `trimaran passwd` replaces the random password by one that the user chooses, and deletes the file.
+
+After a device link, the password is not that of the account, but one that only this computer has.
 """
 
 from __future__ import annotations

@@ -41,6 +41,7 @@ class SavedSetting:
         self._encode = encode
         self._pause_seconds = pause_seconds
         self._changed = asyncio.Event()
+        self._saving = asyncio.Lock()
 
     def load(self, content: type[C]) -> C | None:
         """Return the saved content; None if there is none, or it is damaged."""
@@ -62,14 +63,15 @@ class SavedSetting:
 
     async def save(self) -> int | None:
         """Save the content if it has changed. Return the number of bytes written; None if the disk is full."""
-        if not self._changed.is_set():
-            return 0
-        self._changed.clear()
-        body = self._encode()
-        try:
-            await asyncio.to_thread(self._database.put_setting, self._name, body)
-        except OSError as error:
-            self._changed.set()
-            log.warning("the setting %s could not be saved: %s", self._name, error.strerror or error)
-            return None
-        return len(body)
+        async with self._saving:
+            if not self._changed.is_set():
+                return 0
+            self._changed.clear()
+            body = self._encode()
+            try:
+                await asyncio.to_thread(self._database.put_setting, self._name, body)
+            except OSError as error:
+                self._changed.set()
+                log.warning("the setting %s could not be saved: %s", self._name, error.strerror or error)
+                return None
+            return len(body)

@@ -1,4 +1,4 @@
-"""The state database: the shares, downloads, settings and pending writes of a peer.
+"""The state database: the copies, offers, index, settings and pending writes of a peer.
 
 `LocalSession` (`session/local.py`) opens it; sharing, downloads and the tracker agent read and write their records. The
 database is SQLite in WAL mode with `synchronous=FULL`: a committed change survives `kill -9` and power failures, and an
@@ -14,99 +14,41 @@ import errno
 import os
 import sqlite3
 import threading
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any, Literal, NamedTuple
+from typing import Any
 
 import msgspec
-from msgspec import Struct
 
-from peer.manifest import StatSignature
+from peer.home.records import Copy, Offer
 from trimaran.errors import TrimaranError, UsageError
-from trimaran.reports import Limits, State
+from trimaran.reports import Limits
 
-_SCHEMA_VERSION = 1
-# In `prints`, each body has the `StatSignature`s of a share's files. Existing homes have this name.
+_SCHEMA_VERSION = 2
+# `storage/index.py` owns the tables from `files` on. Homes of format 1 have two more (`sharing/format_1.py`).
 _SCHEMA = """
-CREATE TABLE IF NOT EXISTS records (
-    group_name TEXT NOT NULL, name TEXT NOT NULL, manifest_id TEXT NOT NULL, body BLOB NOT NULL,
-    PRIMARY KEY (group_name, name, manifest_id)) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS prints (
-    path TEXT PRIMARY KEY, manifest_id TEXT NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS pending (
     intent TEXT PRIMARY KEY, request_id TEXT NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS settings (name TEXT PRIMARY KEY, body BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS copies (id INTEGER PRIMARY KEY, group_key TEXT, folder TEXT, body BLOB);
+CREATE TABLE IF NOT EXISTS offers (key TEXT PRIMARY KEY, body BLOB) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS files (
+    copy INT, is_pending INT, path TEXT, content BLOB, size INT, mtime INT, inode INT, ctime INT,
+    executable INT, status INT, listing INT, PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS files_by_content ON files (content);
+CREATE TABLE IF NOT EXISTS trash (
+    stored TEXT PRIMARY KEY, group_key TEXT, name TEXT, folder TEXT, path TEXT, reason TEXT, version INT,
+    trashed_at REAL, content BLOB, size INT, mtime INT, inode INT, listing INT);
+CREATE INDEX IF NOT EXISTS trash_by_content ON trash (content);
+CREATE INDEX IF NOT EXISTS trash_by_name ON trash (group_key, name);
+CREATE TABLE IF NOT EXISTS lists (
+    id INTEGER PRIMARY KEY AUTOINCREMENT, group_key TEXT, file_hash BLOB, used_at REAL, body BLOB,
+    UNIQUE (group_key, file_hash));
+CREATE TABLE IF NOT EXISTS chunks (short_hash INT, list INT, offset INT, PRIMARY KEY (short_hash, list)) WITHOUT ROWID;
 """
-
 _FULL = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
-
-_PUT_RECORD = "INSERT OR REPLACE INTO records VALUES (?, ?, ?, ?)"
-_DELETE_RECORD = "DELETE FROM records WHERE group_name=? AND name=? AND manifest_id=?"
-_PUT_SIGNATURES = "INSERT OR REPLACE INTO prints VALUES (?, ?, ?)"
-
-
-class ShareKey(NamedTuple):
-    group: str
-    name: str
-    manifest_id: str
-
-
-class ShareRecord(Struct, frozen=True, kw_only=True):
-    """One version of a file on this peer, shared or downloaded.
-
-    Saved as msgpack: fields keep their names, and new ones need a default.
-    """
-
-    group: str
-    name: str
-    manifest_id: str
-    user: str  # the user who was signed in
-    origin: Literal["share", "get"]
-    kind: Literal["file", "folder"]
-    path: str  # of the complete file or folder
-    size_bytes: int
-    state: State
-    reason: str = ""
-    part: str = ""  # path of the unfinished file; "" when the download is complete
-    map: str = ""  # path of its piece map
-    checksum: bool = False
-    damaged: bool = False  # `verify` found wrong bytes, although size and time are unchanged
-    replace: bool = False  # the complete download may replace a previous version at `path`
-    # Keeps the replaced version; then a version that the user changed is not replaced.
-    versions_folder: str = ""
-    received_bytes: int = 0
-    umask: int | None = None  # of the command that began the download; None: that of the peer's process
-    exclude: tuple[str, ...] = ()  # patterns of the files that `share` left out
-    takes_secrets: bool = False  # files that look secret may be shared, too
-    watch: bool = False  # share the folder again when it has changed
-    # Distinguishes groups that had the same name. 0, which no group has, in file links and from trackers of earlier builds.
-    group_id: int = 0
-    file_id: int | None = None  # see `FileView`; earlier builds saved none
-    shared_by: str | None = None  # of a download: who shared that version
-    is_removed: bool = False  # from its group; only a `share` or a download offers it again
-
-    @property
-    def key(self) -> ShareKey:
-        return ShareKey(self.group, self.name, self.manifest_id)
-
-    @property
-    def swarm_key(self) -> tuple[str, int, str]:
-        return self.group, self.group_id, self.manifest_id
-
-    def is_before(self, file_id: int) -> bool:
-        """Whether this is of a file that had its name before the file with this id."""
-        return self.file_id is not None and self.file_id < file_id
-
-    def is_of(self, group: str, group_id: int | None) -> bool:
-        return (self.group, self.group_id) == (group, group_id)
-
-
-def _row_key(record: ShareRecord) -> tuple[str, str, str]:
-    """Return the primary key of a record. An unfinished download has another key than a share of the same version,
-    because both may exist at once."""
-    return record.group, record.name, record.manifest_id + (".part" if record.part else "")
 
 
 class StateDatabase:
@@ -115,7 +57,7 @@ class StateDatabase:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         with self._as_os_error():
             self._open(file)
 
@@ -138,15 +80,15 @@ class StateDatabase:
             self.connection.execute("PRAGMA synchronous=FULL")
             self.connection.execute("PRAGMA fullfsync=ON")  # on macOS: also empty the drive's own cache
             (version,) = self.connection.execute("PRAGMA user_version").fetchone()
-            if version not in (0, _SCHEMA_VERSION):
+            if version > _SCHEMA_VERSION:
                 raise UsageError(
                     f"The state in {file} was written by another version of Trimaran (format {version}).",
                     code="home-format",
                     hint="Use the version that wrote it, or another home.",
                 )
-            if not version:  # only in a new database, so that an existing one can be opened on a full disk
+            if version < _SCHEMA_VERSION:  # not always, so that the database can be opened on a full disk
                 self.connection.executescript(_SCHEMA)
-            if not version or small_blocks:  # this first write reserves all blocks of the index
+            if version < _SCHEMA_VERSION or small_blocks:  # this first write reserves all blocks of the index
                 self.connection.execute(f"PRAGMA user_version={_SCHEMA_VERSION}")
         except sqlite3.DatabaseError as error:
             if error.sqlite_errorcode in _FULL:
@@ -161,69 +103,54 @@ class StateDatabase:
         with self._lock:
             self.connection.close()
 
-    # --- shares and downloads -------------------------------------------------------------------
+    # --- copies and offers (`records.py`) -------------------------------------------------------
 
-    def put(self, record: ShareRecord) -> None:
-        self._write(_PUT_RECORD, (*_row_key(record), msgspec.msgpack.encode(record)))
+    def put_copy(self, copy: Copy) -> None:
+        with self._lock:  # also while encoding, so that the last write has the newest state
+            values = copy.id, str(copy.group), str(copy.folder), msgspec.msgpack.encode(copy)
+            self.write("INSERT OR REPLACE INTO copies VALUES (?, ?, ?, ?)", values)
 
-    def put_complete(
-        self, record: ShareRecord, signatures: Iterable[StatSignature], replaced: Iterable[ShareRecord] = ()
-    ) -> None:
-        """Save the record of a complete share and the signatures of its files, and delete the `replaced` records, in
-        one transaction."""
-        with self._lock, self._as_os_error(), self.connection:
-            self.connection.execute("BEGIN")
-            for each in replaced:
-                self.connection.execute(_DELETE_RECORD, _row_key(each))
-            self.connection.execute(_PUT_SIGNATURES, (record.path, record.manifest_id, _packed(signatures)))
-            self.connection.execute(_PUT_RECORD, (*_row_key(record), msgspec.msgpack.encode(record)))
+    def delete_copy(self, copy: Copy) -> None:
+        with self.transaction() as sql:
+            sql.execute("DELETE FROM files WHERE copy=?", (copy.id,))
+            sql.execute("DELETE FROM copies WHERE id=?", (copy.id,))
 
-    def delete(self, record: ShareRecord) -> None:
-        self._write(_DELETE_RECORD, _row_key(record))
+    def copies(self) -> list[Copy]:
+        return [
+            msgspec.msgpack.decode(body, type=Copy) for (body,) in self.read("SELECT body FROM copies", ())
+        ]
 
-    def records(self) -> list[ShareRecord]:
-        rows = self._read("SELECT body FROM records ORDER BY group_name, name, manifest_id", ())
-        return [msgspec.msgpack.decode(body, type=ShareRecord) for (body,) in rows]
+    def put_offer(self, offer: Offer) -> None:
+        with self._lock:
+            self.write(
+                "INSERT OR REPLACE INTO offers VALUES (?, ?)", (_key(offer), msgspec.msgpack.encode(offer))
+            )
 
-    def needed_manifests(self) -> set[str]:
-        """Return the ids of the manifests that shares and downloads need."""
-        return {record.manifest_id for record in self.records()}
+    def delete_offer(self, offer: Offer) -> None:
+        self.write("DELETE FROM offers WHERE key=?", (_key(offer),))
 
-    # --- signatures of the files of shares ------------------------------------------------------
-
-    def put_signatures(self, path: str, manifest_id: str, signatures: Iterable[StatSignature]) -> None:
-        self._write(_PUT_SIGNATURES, (path, manifest_id, _packed(signatures)))
-
-    def signatures(self, path: str) -> tuple[str, list[StatSignature]] | None:
-        """Return the manifest id of the share at `path`, and its files' signatures in the order of the manifest."""
-        for manifest_id, body in self._read("SELECT manifest_id, body FROM prints WHERE path=?", (path,)):
-            return manifest_id, msgspec.msgpack.decode(body, type=list[StatSignature])
-        return None
-
-    def delete_signatures(self, manifest_ids: Container[str]) -> None:
-        rows = self._read("SELECT path, manifest_id FROM prints", ())
-        unneeded = [row for row in rows if row[1] in manifest_ids]
-        with self._lock, self._as_os_error(), self.connection:
-            self.connection.execute("BEGIN")
-            self.connection.executemany("DELETE FROM prints WHERE path=? AND manifest_id=?", unneeded)
+    def offers(self) -> list[Offer]:
+        return [
+            msgspec.msgpack.decode(body, type=Offer) for (body,) in self.read("SELECT body FROM offers", ())
+        ]
 
     # --- pending writes (`pending_writes.py`) ---------------------------------------------------
 
     def pending(self, intent: str) -> tuple[str, bytes] | None:
-        for request_id, body in self._read("SELECT request_id, body FROM pending WHERE intent=?", (intent,)):
+        for request_id, body in self.read("SELECT request_id, body FROM pending WHERE intent=?", (intent,)):
             return request_id, body
         return None
 
     def put_pending(self, intent: str, request_id: str, body: bytes) -> None:
-        self._write("INSERT OR REPLACE INTO pending VALUES (?, ?, ?)", (intent, request_id, body))
+        self.write("INSERT OR REPLACE INTO pending VALUES (?, ?, ?)", (intent, request_id, body))
 
     def settle(self, intent: str) -> None:
-        self._write("DELETE FROM pending WHERE intent=?", (intent,))
+        self.write("DELETE FROM pending WHERE intent=?", (intent,))
 
     # --- settings -------------------------------------------------------------------------------
 
     def limits(self) -> Limits | None:
-        for (body,) in self._read("SELECT body FROM settings WHERE name='limits'", ()):
+        for (body,) in self.read("SELECT body FROM settings WHERE name='limits'", ()):
             return msgspec.msgpack.decode(body, type=Limits)
         return None
 
@@ -231,20 +158,31 @@ class StateDatabase:
         self.put_setting("limits", msgspec.msgpack.encode(limits))
 
     def setting(self, name: str) -> bytes | None:
-        for (body,) in self._read("SELECT body FROM settings WHERE name=?", (name,)):
+        for (body,) in self.read("SELECT body FROM settings WHERE name=?", (name,)):
             return bytes(body)
         return None
 
     def put_setting(self, name: str, body: bytes) -> None:
-        self._write("INSERT OR REPLACE INTO settings VALUES (?, ?)", (name, body))
+        self.write("INSERT OR REPLACE INTO settings VALUES (?, ?)", (name, body))
 
-    def _read(self, sql: str, values: tuple[object, ...]) -> list[tuple[Any, ...]]:
+    def read(self, sql: str, values: tuple[object, ...]) -> list[tuple[Any, ...]]:
         with self._lock:
             return self.connection.execute(sql, values).fetchall()
 
-    def _write(self, sql: str, values: tuple[object, ...]) -> None:
+    def write(self, sql: str, values: tuple[object, ...]) -> None:
         with self._lock, self._as_os_error():
             self.connection.execute(sql, values)
+
+    @contextmanager
+    def transaction(self) -> Iterator[sqlite3.Connection]:
+        """All writes in the block happen, or none. A transaction within another one is part of it."""
+        with self._lock, self._as_os_error():
+            if self.connection.in_transaction:
+                yield self.connection
+                return
+            with self.connection:
+                self.connection.execute("BEGIN")
+                yield self.connection
 
     @contextmanager
     def _as_os_error(self) -> Iterator[None]:
@@ -266,5 +204,5 @@ def _require_room(file: Path) -> None:
         raise OSError(error.errno, error.strerror, str(file)) from error
 
 
-def _packed(signatures: Iterable[StatSignature]) -> bytes:
-    return msgspec.msgpack.encode(list(signatures))
+def _key(offer: Offer) -> str:
+    return f"{offer.user}/{offer.group}/{offer.name}/{offer.manifest_id}"

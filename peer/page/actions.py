@@ -41,6 +41,13 @@ class FileArguments(Struct, frozen=True, forbid_unknown_fields=True):
     only: tuple[str, ...] = ()  # patterns of the wanted files of a folder; without any, all of them
 
 
+class CopyArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+    name: str
+    path: str  # of the copy that `save_copy` has made
+    replace: bool
+
+
 class ClusterArguments(Struct, frozen=True, forbid_unknown_fields=True):
     home: str
 
@@ -50,6 +57,7 @@ class Actions:
         self._board = board
         self._host = host
         self._other_clusters = other_clusters
+        self.copies: set[str] = set()  # of dropped files that are not shared yet
         self._downloads: dict[str, asyncio.Task[None]] = {}  # by GROUP/NAME
 
     async def stop(self) -> None:
@@ -60,6 +68,8 @@ class Actions:
         match action:
             case "page.get":
                 return self._start_download(_converted(arguments, FileArguments))
+            case "page.share_copy":
+                return await self._share_copy(_converted(arguments, CopyArguments))
             case "page.dismiss":
                 return self._board.remove(f"problem/{_converted(arguments, FileArguments).shared}")
             case "page.open_cluster":
@@ -86,6 +96,36 @@ class Actions:
             )
         return await perform(self._host, name, arguments, lambda callback, value: None)
 
+    async def _share_copy(self, dropped: CopyArguments) -> None:
+        """Share the copy of a dropped file. A new version takes the place of the old one in the group's folder, and a
+        copy that is refused is deleted."""
+        host, group, path = self._host, dropped.group, Path(dropped.path)
+        if dropped.path not in self.copies:
+            raise usage_error("That is no dropped file. Nothing was done.", "Drop it again.")
+        self.copies.remove(dropped.path)
+        arguments = {"path": dropped.path, "group": group, "name": dropped.name, "replace": dropped.replace}
+        try:
+            shared = await self._perform("client.share", arguments)
+        except TrimaranError as error:
+            if error.outcome == "definite":
+                await asyncio.to_thread(path.unlink, missing_ok=True)
+            raise
+        if shared.is_waiting:
+            return
+        old_path = str(path.resolve().with_name(shared.name))
+        if path.name != shared.name and any(
+            (row.group, row.path) == (group, old_path) for row in await files.ps(host)
+        ):
+            await files.get(
+                host,
+                group,
+                f"{shared.name}@@{shared.version}",
+                path.parent,
+                GetChoices(replace=True),
+                lambda _: None,
+            )
+            await files.delete_source(host, group, shared.name, path)
+
     def _start_download(self, file: FileArguments) -> None:
         if file.shared not in self._downloads:
             task = asyncio.create_task(self._download(*parse_shared_name(file.shared), file.only))
@@ -102,10 +142,13 @@ class Actions:
 
         try:
             rows = [row for row in await files.ps(self._host) if (row.group, row.name) == (group, name)]
+            rows = [row for row in rows if row.manifest_id]  # a share that waits is no earlier copy
             paths = [Path(row.path) for row in rows if Path(row.path).name == name and not row.is_removed]
             to = paths[-1].parent if paths else await asyncio.to_thread(group_folder, group)
-            # With `replace`, what the user has edited is kept beside it.
-            await files.get(self._host, group, name, to, GetChoices(only=only, replace=True), put_start)
+            # Only an earlier copy is replaced. What the user has edited in it goes to the trash.
+            await files.get(
+                self._host, group, name, to, GetChoices(only=only, replace=bool(paths)), put_start
+            )
         except (TrimaranError, OSError) as error:
             shown = user_error(error, self._host.home.folder)
             if shown.code not in _SHOWN_BY_THE_TRANSFER:

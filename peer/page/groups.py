@@ -3,7 +3,7 @@
     group/GROUP       name, owner, role, `requested`, `members`, and for admins the `requests` to join
     file/GROUP/NAME   a file of a group, as `files.list` describes it
     trackers          the nodes, and whether changes are possible; with `error` while none answers
-    account           the signed-in user
+    account           the signed-in user; with `as_of` while the groups are only those that the peer knew
 
 `server.py` runs `keep_reading` while a tab is open. The verb `groups.watch` says which group or file has changed; that one
 is then read again.
@@ -23,7 +23,7 @@ import msgspec
 
 from cluster.api.network.backoff import backoff_seconds
 from peer.page.board import Board
-from peer.verbs import accounts, files, first_steps, groups
+from peer.verbs import accounts, files, first_steps, groups, offline
 from peer.verbs.host import Host
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.reports import Change, Trackers
@@ -51,6 +51,22 @@ class GroupDocuments:
         async with asyncio.TaskGroup() as tasks:
             for work in (lambda: groups.watch(self._host, self._note), self._read_changes, self._read_status):
                 tasks.create_task(self._repeat(work))
+            with suppress(TrimaranError):
+                await self._recall()
+
+    async def _recall(self) -> None:
+        """Show what the peer knew, if no tracker answers when the page opens."""
+        if not await offline.are_trackers_away(self._host):
+            return
+        known, user = await offline.known(self._host), (await accounts.saved(self._host)).user
+        for group in known.groups():
+            listed = {f"file/{group.name}/{file.name}": file for file in known.files(group.name)}
+            self._board.put(
+                f"group/{group.name}", msgspec.to_builtins(group) | {"members": [], "requests": []}
+            )
+            self._board.replace_all(f"file/{group.name}/", listed)
+            self._board.put("account", {"user": user, "as_of": known.rights.heard_at_ms(group.name)})
+        self._note(_ANYTHING)  # to be read when a tracker answers
 
     async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
         """Do some work again and again. Wait longer after each failure in a row."""

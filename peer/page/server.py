@@ -125,6 +125,7 @@ class PageServer:
     async def _save_copy(self, request: web.Request) -> web.Response:
         group, name = request.match_info["group"], request.match_info["name"]
         path = await save_copy(group, name, request.content_length, request.content.iter_chunked(1 << 20))
+        self._actions.copies.add(str(path))
         return json_answer({"result": {"path": str(path)}})
 
     async def _send_events(self, request: web.Request) -> web.StreamResponse:
@@ -179,7 +180,7 @@ async def _listen(runner: web.AppRunner) -> int:
             continue
         return int(runner.addresses[0][1])
     raise ConflictError(
-        "No port of this machine is free for the page.",
+        "No port of this computer is free for the page.",
         code="cannot-listen",
         hint="Stop a program that listens on many ports.",
     )

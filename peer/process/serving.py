@@ -10,14 +10,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cluster.api.types import AnnounceAnswer
 from peer.background.tracker import running_tracker
 from peer.home.home import Home, HomeInUseError
 from peer.home.kept_account import sign_in_if_needed
 from peer.page.server import PageServer
 from peer.process.control_server import ControlServer
+from peer.process.copied_home import CopyCheck
 from peer.session.local import LocalSession
 from peer.settings import NO_PEER_OPTIONS, PeerOptions
-from peer.verbs.groups import waiting_requests
+from peer.verbs.groups import list_groups, waiting_requests
 from peer.verbs.host import Host
 from trimaran.connection import peer_lifetime
 from trimaran.errors import ConflictError, TrimaranError
@@ -37,6 +39,7 @@ class ServingHost(Host):
         super().__init__(options, peer_options)
         self.control = ControlServer(self)
         self.page = PageServer(self)
+        self._copy_check = CopyCheck(self)
 
     async def open_page(self) -> str:
         await self.engine()
@@ -48,7 +51,11 @@ class ServingHost(Host):
     def access_ended(self) -> None:
         self.page.end_access()
 
+    def announced(self, answer: AnnounceAnswer) -> None:
+        self._copy_check.announced(answer)
+
     async def closing(self) -> None:
+        await self._copy_check.stop()
         await self.control.stop()
         await self.page.stop()
 
@@ -70,18 +77,13 @@ async def run_peer(
     settings, requests_changed = host.settings, asyncio.Event()
     await _lock(host.home)  # until the tracker has stopped, too
     try:
-        async with running_tracker(options, map_port=settings.map_port) as (host.options, outside), host:
-            host.settings = replace(
-                settings,
-                trackers=host.options.tracker_urls,
-                tracker_report=outside.report,
-                on_join_requests=requests_changed.set,
-            )
+        async with running_tracker(options.home_folder, map_port=settings.map_port), host:
+            host.settings = replace(settings, on_join_requests=requests_changed.set)
             session = await host.session()
             if is_cluster_of_home(host.options):  # no other cluster gets the kept password
                 await sign_in_if_needed(session.login, session.register, settings.home)
             peer_id = (await session.whoami()).peer_id
-            notes = asyncio.create_task(_note_requests(host, requests_changed, on_request))
+            notes = asyncio.create_task(_follow_groups(host, requests_changed, on_request))
             try:
                 await session.serve_while(
                     lambda: _until_unneeded(host, session, lambda listen: on_ready(peer_id, listen))
@@ -115,14 +117,17 @@ async def _until_unneeded(host: ServingHost, session: LocalSession, on_ready: Ca
             return
 
 
-async def _note_requests(
+async def _follow_groups(
     host: Host, changed: asyncio.Event, on_request: Callable[[WaitingRequest], None]
 ) -> None:
+    """Let the peer watch each group of the user, and report the new requests to join them."""
     noted: list[WaitingRequest] = []
     while True:
         await changed.wait()
         changed.clear()
         try:
+            if engine := host.running_engine:
+                engine.agent.watch_groups(await list_groups(host, own=True))
             waiting = await waiting_requests(host)
         except TrimaranError:  # no tracker answers, or the user has signed out
             await asyncio.sleep(RETRY_SECONDS)

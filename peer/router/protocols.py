@@ -65,7 +65,7 @@ def _gateway() -> str:
         r"^\S+\t0{8}\t(?!0{8})(\w{8})", Path("/proc/net/route").read_text(), re.MULTILINE
     ):
         return socket.inet_ntoa(struct.pack("=I", int(found[1], 16)))
-    raise OSError("this machine has no router")
+    raise OSError("this computer has no router")
 
 
 def upnp(port: int, outside_port: int, seconds: int) -> Mapping:

@@ -11,14 +11,13 @@ import logging
 import time
 from typing import Final
 
-from msgspec.structs import replace
-
-from cluster.api.types import SessionAnswer
+from cluster.api.types import SessionAnswer, StatusAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import is_unanswered, not_signed_in, translate_tracker_error, translated_errors
 from peer.home.home import Home, HomeCluster, check_home_is_of, home_cluster, learnt_trackers
-from peer.home.identity import Identity, SignIn
+from peer.home.identity import Identity, SignIn, adopt_next_identity
+from peer.home.machine import computer_name
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings
@@ -30,6 +29,15 @@ STATUS_SECONDS_MAX: Final = 2.0  # how long a sign-in waits for the addresses of
 WHOAMI_SECONDS_MAX: Final = 2.0  # how long `whoami` waits for the trackers before it answers from the home
 
 
+def _cluster_of(user: str, trackers: list[str], status: StatusAnswer) -> HomeCluster:
+    return HomeCluster(
+        user=user,
+        trackers=tuple(trackers),
+        node_keys=tuple(node.key_fingerprint for node in status.nodes if node.role != "removed"),
+        is_in_a_home=bool(status.addresses),
+    )
+
+
 class AccountSession:
     """The home must be locked."""
 
@@ -38,6 +46,7 @@ class AccountSession:
         self._home = home
         self.database = StateDatabase(home.state_file)
         try:
+            adopt_next_identity(home)
             self.identity = Identity(home, settings.ca, insecure=settings.insecure)
         except BaseException:
             self.database.close()
@@ -57,13 +66,15 @@ class AccountSession:
                 )
         return self._client
 
-    async def _save_trackers(self, trackers: list[str]) -> None:
-        """Save the addresses of the cluster's trackers for the next command. Called when they have changed."""
+    async def _save_trackers(self, trackers: list[str], status: StatusAnswer) -> None:
+        """Save the addresses and keys of the cluster's trackers, if they have changed."""
         cluster = home_cluster(self._home.folder, trackers)
         if cluster is None:
             return  # no user of this home has signed in to this cluster yet
+        learnt = _cluster_of(cluster.user, trackers, status)
         try:
-            await asyncio.to_thread(replace(cluster, trackers=tuple(trackers)).save, self._home.folder)
+            if learnt != cluster:
+                await asyncio.to_thread(learnt.save, self._home.folder)
         except OSError as error:
             log.warning("the cluster's trackers cannot be saved: %s", error)
 
@@ -92,16 +103,19 @@ class AccountSession:
         """Get a new session, and bind this peer to it. Raises TrackerError."""
         answer = await self.tracker_client().login(user, password)
         trackers = self.tracker_client().as_session(answer.session)
-        peer = await trackers.put_peer(self.identity.peer_id, self.identity.certificate_request())
+        peer = await trackers.put_peer(
+            self.identity.peer_id, self.identity.certificate_request(), computer_name()
+        )
         await self.identity.set_certificate(peer.certificate_pem)
         return answer
 
     async def _save_cluster(self, user: str) -> None:
         """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
         trackers = self.tracker_client()
-        with contextlib.suppress(TrackerError):  # if it fails, `_save_trackers` adds the other trackers later
-            await trackers.within(STATUS_SECONDS_MAX).status()
         cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
+        with contextlib.suppress(TrackerError):  # if it fails, `_save_trackers` adds the other trackers later
+            status = await trackers.within(STATUS_SECONDS_MAX).status()
+            cluster = _cluster_of(user, trackers.trackers, status)
         await asyncio.to_thread(cluster.save, self._home.folder)
 
     async def _use_session(self, answer: SessionAnswer) -> None:

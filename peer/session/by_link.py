@@ -20,9 +20,8 @@ from peer.session.local import LocalSession, SessionEvents
 from peer.settings import PeerSettings
 from peer.swarm.connection import SwarmConnection
 from peer.tracker.trackers import Trackers
-from peer.trackerless.fallback import copy_shares
 from peer.trackerless.file_link import FileLink
-from peer.trackerless.file_link_trackers import FileLinkTrackers, KnownSwarms
+from peer.trackerless.file_link_trackers import FileLinkTrackers
 from peer.trackerless.keys import FileLinkKeys
 from peer.trackerless.meeting import MeetingPlace
 from peer.trackerless.peer_search import user_of
@@ -38,7 +37,7 @@ class Receiver(Struct, frozen=True, kw_only=True):
 
 
 class LinkSession(LocalSession):
-    """`home` is the home of the link's peer, `users_home` the one with the user's groups."""
+    """`home` is the home of the link's peer. The sender has no `link` yet."""
 
     def __init__(
         self,
@@ -47,8 +46,7 @@ class LinkSession(LocalSession):
         events: SessionEvents,
         *,
         secret: bytes,
-        known: KnownSwarms,
-        users_home: Home,
+        link: FileLink | None,
         places: Sequence[MeetingPlace],
     ) -> None:
         keys = FileLinkKeys(secret)
@@ -56,8 +54,6 @@ class LinkSession(LocalSession):
         write_durably(ca, keys.authority.pem.encode())
         super().__init__(replace(settings, ca=ca), home, events)
         self.identity.sign_in = SignIn(user_of(self.identity.peer_id), session="")
-        if known.group:
-            copy_shares(known, users_home, home, self.identity.sign_in.user)
 
         def context() -> ssl.SSLContext:
             return certificates.mutual_context(
@@ -67,7 +63,7 @@ class LinkSession(LocalSession):
         self._secret = secret
         # By peer id: the latest connection, and the pieces of its file.
         self._connections: dict[str, tuple[SwarmConnection, int]] = {}
-        self._link_trackers = FileLinkTrackers(keys, self.identity.peer_id, context, known, places)
+        self._link_trackers = FileLinkTrackers(keys, self.identity.peer_id, context, link, places)
 
     def _trackers_for_engine(self) -> Trackers:
         return self._link_trackers
@@ -103,7 +99,7 @@ class LinkSession(LocalSession):
         assert self.engine is not None
         for swarm in self.engine.swarms:
             for connection in swarm.connections.values():
-                self._connections[connection.peer_id] = connection, swarm.manifest.pieces
+                self._connections[connection.peer_id] = connection, swarm.pieces
         return [
             Receiver(
                 peer_id=connection.peer_id,

@@ -18,7 +18,7 @@ import asyncio
 import errno
 import os
 import socket
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
@@ -36,16 +36,24 @@ from peer.guests.links import GuestLinks
 from peer.guests.server import GuestServer
 from peer.home.home import Home
 from peer.home.identity import Identity
-from peer.home.state_db import ShareKey, StateDatabase
+from peer.home.records import ShareKey
+from peer.home.state_db import StateDatabase
+from peer.keep.keeper import Keeper
+from peer.keep.keepers import Keepers
 from peer.router.port_mapping import PortMapping
 from peer.settings import PeerSettings
-from peer.sharing.catalog import ShareCatalog
+from peer.sharing.catalog import Catalog
 from peer.sharing.folder_watch import FolderWatch
+from peer.sharing.format_1 import Conversion, take_over_records
+from peer.sharing.group_changes import GroupChanges
 from peer.sharing.publisher import Publisher
 from peer.sharing.server import PieceServer
 from peer.sharing.source_watch import SourceWatch
 from peer.sharing.trial_fetch import TrialFetch
-from peer.storage.content import SourceChangedError
+from peer.sharing.waiting_shares import WaitingShares
+from peer.storage.index import Index
+from peer.storage.store import Store
+from peer.storage.trash import Trash
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.authorization import Authorizer
@@ -106,20 +114,28 @@ class Engine:
             addresses=lambda: self.agent.announcer.addresses,
             tls=tls,
         )
-        self.catalog = ShareCatalog(self)
-        self.publisher = Publisher(self, self.catalog)
-        self.source_watch = SourceWatch(self, self.catalog)
-        self.folder_watch = FolderWatch(self, self.catalog, self.publisher)
-        self._trial_fetch = TrialFetch(self, self.catalog, tls)
+        self.catalog = Catalog(self)
+        soon = asyncio.get_running_loop().call_soon_threadsafe
+        self.store = Store(
+            home, Index(database), self.catalog.copies, lambda *doubt: soon(self.catalog.doubt, *doubt)
+        )
+        self.trash = Trash(self.store, lambda rows: soon(self.catalog.left_trash, rows))
+        self.publisher = Publisher(self)
+        self.waiting_shares = WaitingShares(self, self.publisher)
+        self.source_watch = SourceWatch(self, self.trash)
+        self.folder_watch = FolderWatch(self, self.publisher)
+        self.changes = GroupChanges(self, lambda *names: self.follower.file_renamed(*names))
+        self._trial_fetch = TrialFetch(self, tls)
         self.downloads = DownloadManager(self)
         self.server = PieceServer(
             peer_id=self.peer_id,
             swarms=self.swarms,
             authorizer=self.authorizer,
             executor=self.piece_threads,
+            store=self.store,
+            compress=settings.compress,
             manifest_file=home.manifest_file,
-            source_changed=self.source_changed,
-            find_damage=self.find_damage,
+            on_lack=self.catalog.lacks,
             connect=self.connections.accept,
         )
         self.guest_links = GuestLinks(self, settings.guests)
@@ -133,7 +149,9 @@ class Engine:
             events=self,
             user=self.user,
         )
-        self.follower = GroupFollower(self, self.downloads)
+        self.follower: GroupFollower = GroupFollower(self, self.downloads)
+        self.keepers = Keepers(self, self.downloads, self.publisher, self.changes.files_listed)
+        self.catalog.on_kept_changed = self._tell_keeper
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
         self.on_session_ended: Callable[[], None] = lambda: None
         self.listen_address = ""
@@ -155,16 +173,22 @@ class Engine:
         host, port = await self._listen()
         await self._find_addresses(host, port)
         await self.connections.start()
-        await self.source_watch.restore()
+        await asyncio.to_thread(take_over_records, self.home, self.database)
+        await self.catalog.restore()
+        await self.source_watch.look()
+        await self.keepers.restore()
+        self.run_in_background(Conversion(self, self.publisher).run())
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
         self.run_in_background(self._trial_fetch.run(self.listen_address))
         self.run_in_background(self.guest_links.keep_confirming())
-        await self.downloads.restore()  # first, so that they hear what was removed meanwhile
+        self.downloads.restore()  # first, so that they hear what was removed meanwhile
         await self.agent.start()
+        await self.waiting_shares.start()
         if resume:
             await self.downloads.resume_all()
             self.follower.start()
+            self.keepers.start()
 
     async def _find_addresses(self, host: str, port: int) -> None:
         """Tell the announcer under which addresses other peers reach this one."""
@@ -221,9 +245,11 @@ class Engine:
         return bound_host, bound_port
 
     async def stop(self) -> None:
-        self.catalog.stop_inspections()
+        self.catalog.stop()
         await self.follower.stop()
+        await self.keepers.stop()
         await self.downloads.stop()
+        await self.changes.settled()
         await self.peer_discovery.finish_reports()
         for task in self._tasks:
             task.cancel()
@@ -247,36 +273,11 @@ class Engine:
 
     # --- for sharing and downloads (SharingContext, DownloadContext) ----------------------------
 
-    def announce(self, swarm: Swarm) -> None:
-        """Tell the trackers how many pieces of a swarm this peer has, for each name that offers it."""
-        if swarm.withdrawn_reason:
-            return
-        for name in swarm.names:
-            self.agent.announcer.announce(
-                ShareKey(swarm.group, name, swarm.manifest_id), swarm.have_count, complete=swarm.is_complete
-            )
-
     def serving_report(self) -> str:
         """Return what is known of whether other peers can download from this one, as sentences for the user."""
         if self.identity.sign_in is not None and self.identity.sign_in.is_refused:
             return "This peer serves nobody, because its session has ended."
         return f"{self.agent.reachability.report} {self._trial_fetch.report}".strip()
-
-    # --- for the piece server -------------------------------------------------------------------
-
-    def source_changed(self, swarm: Swarm, change: SourceChangedError) -> None:
-        """Withdraw the pieces of a file that changed since it was hashed."""
-        if swarm.driver is None:
-            self.catalog.source_changed(swarm, change)
-        else:
-            self.downloads.verify_part(swarm)
-
-    async def find_damage(self, swarm: Swarm, index: int) -> bool:
-        """Hash a piece that another peer received wrong. If it is wrong on this disk, withdraw it, and return True."""
-        is_wrong = await self.catalog.find_damage(swarm, index)
-        if is_wrong and swarm.driver is not None:
-            self.downloads.verify_part(swarm)
-        return is_wrong
 
     # --- limits ---------------------------------------------------------------------------------
 
@@ -320,6 +321,8 @@ class Engine:
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
         self.follower.peer_joined(group, manifest_id, peer)
+        if peer.complete:
+            self.keepers.tell(group, lambda keeper: keeper.peer_has(manifest_id))
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
@@ -344,11 +347,11 @@ class Engine:
         self.guest_links.set_allowed(group, allowed)
 
     def group_identified(self, group: str, group_id: int) -> None:
-        for part in (self.swarms, self.catalog, self.downloads, self.follower):
-            part.group_identified(group, group_id)
+        self.changes.group_identified(group, group_id)
+        self.follower.group_identified(group, group_id)
 
     def token_renewed(self, group: str) -> None:
-        self.catalog.stop_earlier_group(group)
+        self.catalog.show_group(group)
         self.downloads.stop_earlier_group(group)
         self.connections.push_token(group)
         for driver in self._drivers(group):
@@ -359,25 +362,47 @@ class Engine:
             driver.feed(ev.TokenExpired())
 
     def file_published(self, file: t.FileView) -> None:
-        self.catalog.file_published(file)
-        self.downloads.files_seen(file.group, {file.name: file.file_id})
+        self.changes.file_published(file)
+        self.downloads.stop_removed(file.group)
         self.follower.file_published(file.group, file.name)
+        self._tell_keeper(file.group, file.name)
 
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
-        self.catalog.files_listed(group, listed)
-        self.downloads.files_seen(group, {file.name: file.file_id for file in listed.files})
+        self.changes.files_listed(group, listed)
+        self.downloads.stop_removed(group)
         self.follower.files_listed(group, listed.files)
+        self.keepers_changed(group)
 
     def file_removed(self, group: str, name: str) -> None:
-        self.catalog.file_removed(group, name)
-        self.downloads.file_removed(group, name)
+        self.changes.file_removed(group, name)
+        self.downloads.stop_removed(group)
         self.follower.file_removed(group, name)
+        self.keepers_changed(group)
         self.guest_links.check()
+
+    def file_renamed(self, file: t.FileView, old_name: str) -> None:
+        self.changes.file_renamed(file, old_name)
+        self._tell_keeper(file.group, file.name)
+        self.guest_links.check()
+
+    def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
+        self.changes.versions_unlisted(group, name, manifest_ids)
+        self._tell_keeper(group, name)
+        for download in self.downloads.find(group, name):
+            if download.update.is_pinned and download.update.version.manifest_id in manifest_ids:
+                self.downloads.stop_where(group, download.__eq__, "this version has left the history")
+        self.guest_links.check()
+
+    def keepers_changed(self, group: str) -> None:
+        self.keepers.tell(group, Keeper.look_at_all)
+
+    def _tell_keeper(self, group: str, name: str) -> None:
+        self.keepers.tell(group, lambda keeper: keeper.look_at(name))
 
     def group_lost(self, group: str, reason: str) -> None:
         self.agent.leave_group(group)
-        self.catalog.group_lost(group, reason)
-        self.downloads.group_lost(group, reason)
+        self.changes.group_lost(group, reason)
+        self.downloads.stop_where(group, lambda _: True, reason)
         self.follower.group_lost(group, reason)
         self.rights_changed()
 
@@ -386,27 +411,24 @@ class Engine:
 
     async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:
         """Remove the shares, downloads and following of the groups with this name whose id `is_lost`. Complete files
-        stay. Return how many were removed. Raises OSError or TrimaranError on a full disk."""
-        downloads = [
+        stay, and so does all that a keeper holds. Return how many were removed. Raises OSError or TrimaranError on a full disk."""
+        copies = [
             each
-            for each in self.downloads.unfinished.values()
-            if each.record.group == group and is_lost(each.record.group_id)
+            for each in self.catalog.copies.values()
+            if each.group.name == group and is_lost(each.group.id) and each.kept is None
         ]
-        for download in downloads:
-            await download.cancel()
-        count = len(downloads) + await self.follower.forget(group, is_lost)
-        for key in list(self.catalog.records):
-            record = self.catalog.records.get(key)
-            if record is not None and record.group == group and is_lost(record.group_id):
-                await self.catalog.delete(record)
-                count += 1
+        count = len(copies) + await self.follower.forget(group, is_lost)
+        for copy in copies:
+            if (download := self.downloads.unfinished.get(copy.id)) is not None:
+                await download.cancel()
+            await self.catalog.delete(copy)
         return count
 
     def group_regained(self, group: str) -> None:
-        self.run_in_background(self.catalog.offer_again(group))
+        self.changes.group_regained(group)
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
-        self.catalog.share_rejected(key, reason)
+        self.changes.share_rejected(key, reason)
 
     def relayed(self, opened: socket.socket, caller: str) -> None:
         self.server.serve_relayed(opened, caller)

@@ -7,33 +7,42 @@ verbs call.
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import gc
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cluster.api.types import AnnounceAnswer
 from cluster.client.client import TrackerClient
+from cluster.client.moves import TRACKERS_PATH
 from peer.download.status import saved_rows
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
 from peer.home.home import Home
-from peer.home.identity import SignIn
+from peer.home.identity import Identity, SignIn, adopt_next_identity
+from peer.keep.keepers import saved_keep_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
+from peer.sharing.format_1 import take_over_records
 from peer.sharing.listener import raise_descriptor_limit
+from peer.sharing.waiting_shares import waiting_rows
 from peer.tracker.saved_rights import forget_saved_rights
+from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
 from trimaran.reports import (
     FollowReport,
     GuestLinkReport,
+    KeepReport,
     Limits,
     PsRow,
 )
 
 GC_THRESHOLD: Final = 20_000  # new objects between garbage collections; Python's default is 700
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # of mallopt(3)
 
 
 class SessionEvents:
@@ -43,6 +52,9 @@ class SessionEvents:
 
     def access_ended(self) -> None:
         """The sign-in has ended or was replaced."""
+
+    def announced(self, answer: AnnounceAnswer) -> None:
+        """A tracker has answered an announcement."""
 
     async def closing(self) -> None:
         """The engine stops next."""
@@ -93,12 +105,14 @@ class LocalSession(AccountSession):
                 trackers = self._trackers_for_engine()
                 engine = Engine(self._settings, self._home, self.database, self.identity, trackers)
                 engine.on_session_ended = self.events.access_ended
+                engine.agent.announcer.on_announced = self.events.announced
                 try:
                     await engine.start(resume=resume)
                 except BaseException:
                     await engine.stop()
                     raise
                 self.engine = engine
+                self._search_for_trackers(engine)
                 await self.events.engine_started()
             return self.engine
 
@@ -119,6 +133,17 @@ class LocalSession(AccountSession):
         elif was_running:
             await self.start_engine(resume=True)
 
+    async def use_next_identity(self) -> None:
+        """Go on as the peer whose key waits in the home. The goodbye makes the home with the old key announce all again."""
+        async with self._engine_lock:
+            engine, self.engine = self.engine, None
+            if engine is not None:
+                await engine.stop()
+            await asyncio.to_thread(forget_saved_rights, self.database)  # the tokens name the old key
+            await asyncio.to_thread(adopt_next_identity, self._home)
+            self.identity = Identity(self._home, self._settings.ca, insecure=self._settings.insecure)
+        await self.start_engine(resume=True)
+
     # --- trackers -------------------------------------------------------------------------------
 
     def _trackers_for_engine(self) -> Trackers:
@@ -126,6 +151,17 @@ class LocalSession(AccountSession):
         session = self._require_sign_in().session
         self._user_client = self.tracker_client().as_session(session)
         return self._user_client
+
+    def _search_for_trackers(self, engine: Engine) -> None:
+        """Find the trackers again when they move. That needs their certificates."""
+        if self._user_client is None or self._settings.ca is None or self._settings.insecure:
+            return
+        search = TrackerSearch(
+            self._user_client, engine.agent, self.identity, self._home.folder, self._settings.ca
+        )
+        engine.server.routes_without_token["GET", TRACKERS_PATH] = search.show
+        engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.take_news
+        engine.run_in_background(search.keep_asking())
 
     async def account(self) -> Account:
         """Return the signed-in user, with the client of the running engine. Raises TrimaranError."""
@@ -136,19 +172,17 @@ class LocalSession(AccountSession):
     # --- what is known also while the engine does not run ----------------------------------------
 
     async def ps(self) -> list[PsRow]:
+        waiting = await asyncio.to_thread(waiting_rows, self.database)
         if self.engine is not None:
-            return self.engine.downloads.rows()
-        return await asyncio.to_thread(saved_rows, self._home, self.database)
+            return self.engine.downloads.rows() + waiting
+        await asyncio.to_thread(take_over_records, self._home, self.database)
+        return await asyncio.to_thread(saved_rows, self.database) + waiting
 
     async def status(self) -> PeerStatus:
         if self.engine is None:
             return PeerStatus(peer_id=self.identity.peer_id)
         mapping = self.engine.port_mapping
-        reports = (
-            self.engine.serving_report(),
-            mapping.report if mapping else "",
-            self.engine.settings.tracker_report(),
-        )
+        reports = (self.engine.serving_report(), mapping.report if mapping else "")
         return PeerStatus(
             peer_id=self.identity.peer_id,
             listen=self.listen_address,
@@ -173,6 +207,11 @@ class LocalSession(AccountSession):
             return await self.engine.follower.reports()
         return await asyncio.to_thread(saved_reports, self.database, self._require_sign_in().user)
 
+    async def kept(self) -> list[KeepReport]:
+        if self.engine is not None:
+            return await self.engine.keepers.reports()
+        return await asyncio.to_thread(saved_keep_reports, self.database, self._require_sign_in().user)
+
     async def guest_links(self) -> list[GuestLinkReport]:
         if self.engine is None:
             return await asyncio.to_thread(saved_guest_links, self.database)
@@ -188,30 +227,34 @@ class LocalSession(AccountSession):
         raise_descriptor_limit()
         engine = await self.start_engine(resume=True)
         self.is_serving = True
-        _collect_garbage_rarely()
+        _tune_memory()
         await engine.downloads.resume_all()
         engine.follower.start()
+        engine.keepers.start()
         engine.run_in_background(engine.guest_server.keep_open())
         await work()
 
     def has_work(self) -> bool:
-        """Whether the user shares or follows something, has a guest link, or a download that advances."""
+        """Whether the user shares, follows or keeps something, has a guest link, or a download that advances."""
         if (engine := self.engine) is None:
             return False
         return (
-            any(
-                record.origin == "share" and not record.is_removed
-                for record in engine.catalog.records.values()
-            )
+            any(copy.is_source and not copy.is_removed for copy in engine.catalog.copies.values())
             or any(driver.waiting is None for driver in engine.downloads.drivers())
             or any(True for _ in engine.guest_links)
+            or bool(engine.waiting_shares.tasks)
             or engine.follower.is_following
+            or bool(engine.keepers.by_group)
         )
 
 
-def _collect_garbage_rarely() -> None:
+def _tune_memory() -> None:
     """Exclude all present objects from garbage collection, because most of them stay until the process ends. Otherwise
     a busy peer spends a fifteenth of its time on examining them, in pauses of tens of milliseconds."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)
+    # glibc gives large buffers back to the system at once, and new memory costs a page fault for each page (decision 501).
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(M_MMAP_THRESHOLD, 6 << 20)
+        mallopt(M_TRIM_THRESHOLD, 24 << 20)

@@ -1,50 +1,53 @@
-"""The share catalog: the records of all complete files and folders of this peer, and which of them it offers.
+"""The catalog: the copies on this machine, the versions that this peer offers, and their swarms. Nobody else adds or
+removes a swarm.
 
-`publisher.py` adds the files that the user shares, and `download/` adds complete downloads. `source_watch.py` reports
-changed files. When a share is offered or not offered any more, the catalog informs the piece server, the connections and the
-trackers.
+A version is offered for what the store has of its files, in any copy or trash of its group. Each offer is in one `Holding`,
+which follows from that and from the group's rights. After any change, `_show` tells the connected peers and the trackers.
+
+The publisher and the downloads add copies and offers, `source_watch.py` has copies inspected, and `group_changes.py`
+reports what the trackers say.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import threading
-from collections.abc import AsyncIterator, Coroutine, Sequence
+import secrets
+from collections.abc import AsyncIterator, Callable, Container, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
-import msgspec
+from msgspec.structs import replace
 
-from cluster.api.types import FilesAnswer, FileView
-from peer.bitfield import PieceSet, full_mask, without
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.home.home import Home
-from peer.home.state_db import ShareKey, ShareRecord, StateDatabase
-from peer.manifest import Manifest, StatSignature
-from peer.sharing.inspection import Inspection, inspect, signatures_for
+from peer.home.records import Copy, GroupKey, Offer, ShareKey, Version
+from peer.home.state_db import StateDatabase
+from peer.manifest import Manifest
+from peer.sharing.inspection import inspect
 from peer.sharing.server import PieceServer
-from peer.storage.content import Content, SourceChangedError
-from peer.storage.verification import is_piece_wrong
+from peer.storage.index import Listing, Signature, TrashRow
+from peer.storage.store import Store
+from peer.swarm.authorization import Authorizer
+from peer.swarm.client import PeerClient
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.swarm import Swarm, SwarmKey, Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
-from trimaran.errors import TrimaranError
-from trimaran.hints import command_line
 from trimaran.reports import State
-
-EARLIER_GROUP: Final = (
-    "the group was deleted, and another group has its name; share it again to offer it there"
-)
-TAKEN_OFF: Final = "it was taken off the group"
 
 T = TypeVar("T")
 log = logging.getLogger("trimaran.peer.sharing")
 
+EARLIER_GROUP: Final = (
+    "the group was deleted, and another group has its name; share it again to offer it there"
+)
 RETRY_SECONDS: Final = 10.0  # before files are read again that could not be opened
 
 
@@ -56,8 +59,12 @@ class SharingContext(Protocol):
     cores: int
     home: Home
     database: StateDatabase
+    store: Store
+    catalog: Catalog
     client: Trackers
     agent: TrackerAgent
+    authorizer: Authorizer
+    peer_client: PeerClient
     swarms: Swarms
     connections: SwarmConnections
     server: PieceServer
@@ -65,427 +72,577 @@ class SharingContext(Protocol):
     piece_threads: ThreadPoolExecutor
 
     def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
-    def announce(self, swarm: Swarm) -> None: ...
 
 
-class ShareCatalog:
-    """The records of complete shares, in memory (`records`) and in the state database. A file may have records of
-    several versions, if they are stored at different paths."""
+class Holding(Enum):
+    """The state of an offer. It has a swarm in the first three."""
+
+    WHOLE = auto()
+    PART = auto()
+    FETCHING = auto()  # a download adds pieces
+    NOTHING = auto()  # this peer has only the manifest
+    REFUSED = auto()  # the group is lost, or the trackers do not take the offer
+
+
+class _StoppedError(Exception):
+    """The peer stops while a thread reads."""
+
+
+class Catalog:
+    """For the event loop only. Methods that save raise OSError on a full disk."""
 
     def __init__(self, context: SharingContext) -> None:
         self._context = context
-        self.records: dict[ShareKey, ShareRecord] = {}
-        self._being_replaced: dict[ShareKey, ShareRecord] = {}  # taken out of `records` by `replacing`
-        # One inspection of a share at a time. Weak: a lock exists only while an inspection holds it or waits for it.
-        self._locks: WeakValueDictionary[ShareKey, asyncio.Lock] = WeakValueDictionary()
-        self._is_stopped = threading.Event()
+        self.copies: dict[int, Copy] = {}  # by id; the store's threads read this
+        self.notes: dict[int, str] = {}  # by the id of a copy: what the user should know of its folder
+        self.lost_groups: dict[str, str] = {}  # by name: why
+        self.refusals: dict[ShareKey, str] = {}  # why the trackers do not take an offer
+        self.keeping: set[GroupKey] = set()  # the groups whose keeper has its folder
+        self.on_kept_changed: Callable[[str, str], None] = lambda group, name: None
+        self._named: dict[tuple[str, str], list[Copy]] = {}  # by the names of group and file
+        self._offers: dict[
+            tuple[GroupKey, str], dict[str, Offer]
+        ] = {}  # by group and name, then by manifest id
+        self._names: dict[SwarmKey, set[str]] = {}  # of the offers of a version
+        self._fetching: set[SwarmKey] = set()
+        self._doubted: dict[int, set[str]] = {}  # by the id of a copy: paths that wait for an inspection
+        self._different: dict[int, dict[str, Signature]] = {}  # see `inspect`
+        self._lacking: set[SwarmKey] = set()
+        # Weak: a lock exists only while somebody holds it or waits for it.
+        self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+        self._is_stopped = False
 
-    def listed(self) -> list[ShareRecord]:
-        """Return the shares that users see. A version that is being replaced is listed until the new one is saved."""
-        return list((self._being_replaced | self.records).values())
+    async def restore(self) -> None:
+        """Load the home's records, and offer what they say."""
+        context = self._context
+        for copy in await asyncio.to_thread(context.database.copies):
+            if copy.user == context.user:
+                self.add(copy)
+        for offer in await asyncio.to_thread(context.database.offers):
+            if offer.user == context.user:
+                self._add_offer(offer)
+                self._show(offer)
 
-    def find(self, group: str, name: str) -> list[ShareRecord]:
-        """Return all versions of a shared file."""
-        return [record for record in self.records.values() if (record.group, record.name) == (group, name)]
+    def stop(self) -> None:
+        """End the inspections that run in threads."""
+        self._is_stopped = True
 
-    def has_version(self, key: SwarmKey) -> bool:
-        """Whether the user has shared this content in this group, or has downloaded all of it from there."""
-        return any(record.swarm_key == key and not record.is_removed for record in self.records.values())
+    def lock(self, key: object) -> asyncio.Lock:
+        """Return the lock for a key. That of a copy's id is held while its rows change."""
+        return self._locks.setdefault(key, asyncio.Lock())
 
-    async def save_complete(
-        self, record: ShareRecord, signatures: Sequence[StatSignature], replaced: Sequence[ShareRecord] = ()
-    ) -> None:
-        """Save the record of a complete share and the signatures of its files. Delete the `replaced` records in the
-        same transaction. Raises OSError.
+    # --- copies ---------------------------------------------------------------------------------
 
-        A version has one record. A downloaded copy does not take it from a share with choices, whose watch would end.
-        """
-        own = self.records.get(record.key)
-        if (
-            own is not None
-            and not own.is_removed
-            and (own.watch or own.exclude)
-            and (record.origin, record.group_id) == ("get", own.group_id)
-            and await asyncio.to_thread(os.path.lexists, own.path)
-        ):
-            if own.path != record.path:
-                for each in replaced:
-                    await asyncio.to_thread(self._context.database.delete, each)
-                return
-            record = msgspec.structs.replace(own, state=State.COMPLETE, reason="", damaged=False)
-        await asyncio.to_thread(self._context.database.put_complete, record, signatures, replaced)
-        self.records[record.key] = record
+    def find(self, group: str, name: str) -> list[Copy]:
+        """Return the copies of a file, also those of earlier groups with that name."""
+        return list(self._named.get((group, name), ()))
 
-    async def delete(self, record: ShareRecord) -> None:
-        """Delete a record and stop offering the share; its files stay. On a full disk, raise OSError instead."""
-        del self.records[record.key]
+    def copy_at(self, group: GroupKey, name: str, path: Path) -> Copy:
+        """Return the copy of a file at a path; a new one, which is not added yet, if there is none."""
+        for copy in self.find(group.name, name):
+            if copy.group == group and is_same_path(Path(copy.path), path):
+                return copy
+        return Copy(id=secrets.randbits(62), user=self._context.user, group=group, name=name, path=str(path))
+
+    def copy_in(self, group: GroupKey, name: str, folder: Path) -> Copy | None:
+        """Return the copy of a file in a folder. After a rename, a downloaded one still has its old name there."""
+        copies = [
+            copy
+            for copy in self._in_group(group, name)
+            if copy.path.rpartition("/")[0] == str(folder).rstrip("/") and copy.kept is None
+        ]
+        renamed = (copy for copy in copies if not copy.is_source)
+        return next((copy for copy in copies if copy.top == name), next(renamed, None))
+
+    def others_at(self, copy: Copy) -> list[Copy]:
+        """Return the other copies, of any group, that have the path of this one or are inside it."""
+        alike = [each for each in self.copies.values() if each.path.startswith(copy.path)]
+        return [each for each in alike if each is not copy and Path(each.path).is_relative_to(copy.path)]
+
+    def add(self, copy: Copy) -> None:
+        """Add a copy, unless it is here. The caller saves it."""
+        if copy.id not in self.copies:
+            self.copies[copy.id] = copy
+            self._named.setdefault((copy.group.name, copy.name), []).append(copy)
+            self._context.agent.join_group(copy.group.name)
+
+    async def save(self, copy: Copy) -> None:
+        def put() -> None:
+            with self._context.database.transaction():
+                if copy.id in self.copies:  # else it was deleted meanwhile
+                    self._context.database.put_copy(copy)
+
+        await asyncio.to_thread(put)
+
+    async def save_if_possible(self, copy: Copy) -> None:
+        """Only log a full disk. The next start of the peer then uses what was saved before."""
         try:
-            await asyncio.to_thread(self._context.database.delete, record)
-        except OSError:
-            self.records[record.key] = record
-            raise
-        self.stop_offering(record, "no longer shared")
-
-    # --- states ---------------------------------------------------------------------------------
-
-    def set_state(self, record: ShareRecord, state: State, reason: str) -> asyncio.Task[None]:
-        """Change the state of a record, and save it in the background; the returned task ends when it is saved. A share
-        that waits for a right is not offered any more; `offer` undoes that."""
-        changed = msgspec.structs.replace(record, state=state, reason=reason, damaged=False)
-        self.records[record.key] = changed
-        if state is State.WAITING:
-            self.stop_offering(record, reason)
-        elif state is not State.COMPLETE:
-            log.warning("%s/%s: %s", record.group, record.name, reason)
-        return self._context.run_in_background(self._save(changed))
-
-    async def _save(self, record: ShareRecord) -> None:
-        """Save a record, unless it was changed or deleted meanwhile. Only log a full disk, because the next inspection
-        finds the same state again."""
-        if self.records.get(record.key) is not record:
-            return
-        try:
-            await asyncio.to_thread(self._context.database.put, record)
-            if (present := self.records.get(record.key, record)) is not record:
-                await self._save(present)  # this write may have come after that of the newer record
+            await self.save(copy)
         except OSError as error:
-            log.warning("not saved: %s/%s: %s", record.group, record.name, error.strerror or error)
+            log.warning("not saved: %s/%s: %s", copy.group.name, copy.name, error.strerror)
 
-    async def check(self, record: ShareRecord, doubted: PieceSet = 0) -> ShareRecord:
-        """Hash the pieces of the files that look different, and the `doubted` pieces. Offer those that are right. Return
-        the new record of the share."""
-        context = self._context
-        async with self._locks.setdefault(record.key, asyncio.Lock()):
-            current = self.records.get(record.key, record)
+    async def delete(self, copy: Copy) -> None:
+        """Forget a copy; its files stay. With the last one of a name, no version of that name is offered any more."""
+        async with self.lock(copy.id):
+            if copy.id not in self.copies:
+                return
+            self._forget(copy)
+            is_last = not self._in_group(copy.group, copy.name)
+
+            def delete() -> None:
+                with self._context.database.transaction():
+                    self._context.database.delete_copy(copy)
+                    if is_last:  # this peer would not hear that a version is withdrawn
+                        self._context.store.index.unlist_trash(copy.group, copy.name)
+
             try:
-                inspection = await asyncio.get_running_loop().run_in_executor(
-                    context.file_threads,
-                    lambda: inspect(
-                        context.home, context.database, current, doubted, is_stopped=self._is_stopped.is_set
-                    ),
-                )
-            except OSError as error:  # this process has too many open files
-                log.warning("%s cannot be read now: %s", record.path, error.strerror)
-                context.run_in_background(self._check_later(record, doubted))
-                return current
-            return await self.update(inspection)
-
-    async def check_copies(self, key: SwarmKey, doubted: PieceSet = 0) -> None:
-        """Check all shares of a version, for example before a download copies from them."""
-        for record in list(self.records.values()):
-            if record.swarm_key == key and record.state is not State.WAITING:
-                await self.check(record, doubted)
-
-    async def add_verified(
-        self, record: ShareRecord, manifest: Manifest, signatures: Sequence[StatSignature]
-    ) -> ShareRecord:
-        """Save and offer a share whose files were just hashed and are right. Return its record. Raises OSError."""
-        known = self.records.get(record.key)
-        if known and not known.is_removed and (known.path, known.group_id) == (record.path, record.group_id):
-            record = msgspec.structs.replace(known, state=State.COMPLETE, reason="", damaged=False)
-        stored = await asyncio.to_thread(signatures_for, self._context.database, record)
-        if record != known or stored != signatures:
-            async with self.replacing(record) as replaced:
-                await self.save_complete(record, signatures, replaced)
-        self.offer(record, manifest, Content(Path(record.path), manifest.layout, signatures))
-        return record
-
-    async def _check_later(self, record: ShareRecord, doubted: PieceSet) -> None:
-        await asyncio.sleep(RETRY_SECONDS)
-        await self.check(record, doubted)
-
-    def stop_inspections(self) -> None:
-        """End the inspections that run in threads, because the peer stops."""
-        self._is_stopped.set()
-
-    async def update(self, inspection: Inspection) -> ShareRecord:
-        """Give a share the state that an inspection found, and offer the pieces that it has. Return its new record."""
-        record = inspection.record
-        present = self.records.get(record.key)
-        if present is None:
-            return msgspec.structs.replace(record, state=State.MISSING, reason="it is no longer shared")
-        if present is not record or self._is_stopped.is_set():  # it changed during the inspection
-            return present
-        if record.is_removed:
-            return record
-        if self._is_of_earlier_group(record):
-            await self.set_state(record, State.WAITING, EARLIER_GROUP)
-            return self.records.get(record.key, record)
-        saved = None
-        if (inspection.state, inspection.reason) != (record.state, record.reason) or record.damaged:
-            saved = self.set_state(record, inspection.state, inspection.reason)
-        if inspection.manifest is not None:
-            content = Content(Path(record.path), inspection.manifest.layout, inspection.signatures)
-            self.offer(record, inspection.manifest, content, inspection.have)
+                await asyncio.to_thread(delete)
+            except OSError:
+                self.add(copy)
+                raise
+        await self._refresh_damaged(copy)
+        if self._in_group(copy.group, copy.name):
+            await self.refresh(copy.group, copy.name)
         else:
-            self._withdraw(record, inspection)
-        if saved is not None:
-            await saved
-        if inspection.unread:
-            self._context.run_in_background(self.check(record, inspection.unread))
-        return self.records.get(record.key, record)
+            await self.end_offers(self.offers(copy.group, copy.name))
 
-    # --- offering -------------------------------------------------------------------------------
+    def _forget(self, copy: Copy) -> None:
+        del self.copies[copy.id]
+        self.notes.pop(copy.id, None)
+        self._different.pop(copy.id, None)
+        (named := self._named[copy.group.name, copy.name]).remove(copy)
+        if not named:
+            del self._named[copy.group.name, copy.name]
 
-    def offer(
-        self, record: ShareRecord, manifest: Manifest, content: Content, have: PieceSet | None = None
-    ) -> None:
-        """Serve a share to its group, and announce it. `have` are the pieces that its files have; None: all."""
-        context = self._context
-        swarm = context.swarms.get(record.swarm_key)
-        have = full_mask(manifest.pieces) if have is None else have
-        if swarm is None:
-            swarm = Swarm(context.peer_id, record.group, record.group_id, manifest, content, have)
-            context.swarms.add(swarm)
-        elif swarm.withdrawn_reason:
-            swarm.content, swarm.withdrawn_reason = content, None
-            swarm.names.clear()  # these offers were for the changed files
-            self._set_pieces(swarm, have)
-        elif swarm.content.path == content.path or (have == swarm.all_pieces and not swarm.is_complete):
-            swarm.content = content
-            self._set_pieces(swarm, have)
-        swarm.names.add(record.name)
-        context.agent.join_group(record.group)
-        context.announce(swarm)
+    def _in_group(self, group: GroupKey, name: str) -> list[Copy]:
+        return [copy for copy in self.find(group.name, name) if copy.group == group and not copy.is_removed]
 
-    def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
-        """Tell the connected peers which pieces this peer has now."""
-        connections = self._context.connections
-        new, lost = swarm.add_pieces(have), without(swarm.have, have)
-        if lost:
-            swarm.remove_pieces(lost)
-            connections.reopen(swarm)
-        elif new:
-            connections.push_have(swarm)
+    async def take_over(self, copy: Copy, file_id: int) -> None:
+        """Let a copy belong to the file with this id. What it has of an earlier file with its name is the user's own."""
+        if copy.is_removed or copy.is_before(file_id):
+            if not copy.is_removed:
+                await self.end_offers(self.offers(copy.group, copy.name))
+            copy.is_removed, copy.file_id, copy.version, copy.reason = False, file_id, None, ""
+            await asyncio.to_thread(self._context.store.index.unlist_copy, copy, Listing.OWN)
+        copy.file_id = file_id
+        self.add(copy)
 
-    def stop_offering(self, record: ShareRecord, reason: str) -> None:
-        """Stop offering a share to its group under its name. The same content may still be offered to other groups, or
-        under other names."""
-        context = self._context
-        context.agent.announcer.withdraw(record.key)
-        swarm = context.swarms.get(record.swarm_key)
-        if swarm is None:
-            return
-        swarm.names.discard(record.name)
-        if not swarm.names:
-            context.connections.leave_swarm(swarm, reason)
-            context.swarms.remove(swarm)
-        context.server.recheck()
+    def bring_back(self, copy: Copy, name: str) -> None:
+        """Let a kept copy belong to its file again, which the group has restored. The caller saves it."""
+        self._forget(copy)
+        copy.name, copy.is_removed = name, False
+        self.add(copy)
+
+    def move(
+        self, group: GroupKey, name: str, new_group: GroupKey, new_name: str
+    ) -> Coroutine[Any, Any, None]:
+        """File the copies and offers of a name under another name, or group id. The result saves that."""
+        context, copies, offers = self._context, self._in_group(group, name), self.offers(group, name)
+        for copy in copies:
+            self._forget(copy)
+            copy.group, copy.name = new_group, new_name
+            self.add(copy)
+        moved = [replace(offer, group=new_group, name=new_name) for offer in offers]
+        for offer in moved:
+            self._add_offer(offer)
+        for offer in offers:
+            if group == new_group:  # first, so that the swarm and its downloads stay
+                self._show(self._offers[new_group, new_name][offer.manifest_id])
+            self._remove_offer(offer)
+        for offer in moved:
+            self._show(offer)
+
+        def save() -> None:
+            with context.database.transaction():
+                context.store.index.move_trash(group, name, new_group, new_name)
+                for copy in copies:
+                    context.database.put_copy(copy)
+                for offer, new in zip(offers, moved, strict=True):
+                    context.database.delete_offer(offer)
+                    context.database.put_offer(new)
+
+        return asyncio.to_thread(save)
 
     # --- changed files --------------------------------------------------------------------------
 
-    def source_changed(self, swarm: Swarm, change: SourceChangedError) -> None:
-        """Stop serving the pieces of a changed file at once, and find out in the background which are still right."""
-        layout = swarm.manifest.layout
-        touched = layout.pieces_of_file(change.file_index) if change.file_index >= 0 else range(layout.pieces)
-        self._doubt(swarm, (1 << touched.stop) - (1 << touched.start))
-
-    async def find_damage(self, swarm: Swarm, index: int) -> bool:
-        """Hash a piece that another peer received wrong. Return whether it is wrong on this peer's disk. If so, stop
-        serving it, and hash all pieces of its files in the background."""
-        is_wrong = await asyncio.get_running_loop().run_in_executor(
-            self._context.piece_threads, is_piece_wrong, swarm.content, swarm.manifest, index
-        )
-        if is_wrong and swarm.driver is None:
-            layout = swarm.manifest.layout
-            doubted = 0
-            for file_index, _, _ in layout.spans(index):
-                touched = layout.pieces_of_file(file_index)
-                doubted |= (1 << touched.stop) - (1 << touched.start)
-            log.warning("piece %d of %s is wrong on this disk", index, swarm.content.path)
-            self._doubt(swarm, 1 << index, doubted)
-        return is_wrong
-
-    def _doubt(self, swarm: Swarm, withdrawn: PieceSet, doubted: PieceSet = 0) -> None:
-        """Stop serving the `withdrawn` pieces, and inspect the shares with this content. The inspection hashes the pieces
-        of files that look different, and the `doubted` pieces."""
-        if swarm.withdrawn_reason or not withdrawn & swarm.have:
-            return  # an inspection was started already
-        self._set_pieces(swarm, without(swarm.have, withdrawn))
-        self._context.announce(swarm)
-        for record in self._records_of(swarm):
-            is_served = Path(record.path) == swarm.content.path
-            self._context.run_in_background(self.check(record, doubted if is_served else 0))
-
-    def _withdraw(self, record: ShareRecord, inspection: Inspection) -> None:
-        """Stop serving a share of which no piece is left, and answer later requests with that reason. If the same content
-        is also shared from another path, serve it from there."""
+    async def inspect(self, copy: Copy, doubted: Container[str] = (), *, reads: bool = True) -> None:
+        """Find out which files of a copy have changed, and offer what is left. The `doubted` paths are hashed anyway."""
         context = self._context
-        context.agent.announcer.withdraw(record.key)
-        swarm = context.swarms.get(record.swarm_key)
-        if swarm is None:
-            return
-        if swarm.content.path != Path(record.path):
-            if swarm.driver is None:  # a download of this version may offer it under the same name
-                self.stop_offering(record, inspection.reason)
-            return
-        if inspection.signatures:  # the source watch compares the files with these
-            swarm.content = Content(swarm.content.path, swarm.manifest.layout, inspection.signatures)
-        if swarm.withdrawn_reason:
-            return
-        swarm.withdrawn_reason = inspection.reason or "its files are gone"
-        context.connections.leave_swarm(swarm, "its source changed")
-        for other in self._records_of(swarm):
-            if other.key != record.key:
-                context.run_in_background(self.check(other))
 
-    def offer_remains(self, key: SwarmKey) -> None:
-        """Offer what damaged shares of a version still have, after a download of that version has left the swarm."""
-        for record in list(self.records.values()):
-            if record.swarm_key == key and record.state is State.CHANGED:
-                self._context.run_in_background(self.check(record))
+        def on_read(_: int) -> None:
+            if self._is_stopped:
+                raise _StoppedError
 
-    def _records_of(self, swarm: Swarm) -> list[ShareRecord]:
-        """Return the shares with the content of a swarm, without those that wait for a right."""
-        return [
-            record
-            for record in self.records.values()
-            if record.swarm_key == swarm.key and record.state is not State.WAITING
-        ]
-
-    # --- replacing a version --------------------------------------------------------------------
-
-    async def previous_version(self, new: ShareRecord) -> Manifest | None:
-        """Return the manifest of the version that this peer last downloaded to the path of `new`; None if there is none.
-
-        That copy may be deleted. A version that the user shared from there may be the only one, so it does not count.
-        """
-        for record in self._other_versions_at(new):
-            if record.origin == "share" or record.group_id != new.group_id:
-                return None
-            manifest = await asyncio.to_thread(self._context.home.load_manifest, record.manifest_id)
-            if manifest is not None:
-                return manifest
-        return None
-
-    @asynccontextmanager
-    async def replacing(self, new: ShareRecord) -> AsyncIterator[list[ShareRecord]]:
-        """Context manager for replacing the files at `new.path`. Stops offering other versions stored there, and yields
-        their records for `save_complete`; if the body raises, offers them again."""
-        replaced = self._other_versions_at(new)
-        for record in replaced:
-            self._being_replaced[record.key] = self.records.pop(record.key)
-            self.stop_offering(record, "another version replaces it")
-        try:
-            for record in replaced:
-                swarm = self._context.swarms.get(record.swarm_key)
-                if swarm is not None and swarm.content.path == Path(record.path):
-                    await self._serve_from_another_path(swarm)
-            yield replaced
-        except (OSError, TrimaranError):
-            for record in replaced:
-                self.records[record.key] = record
-                await self.check(record)
-            raise
-        finally:
-            for record in replaced:
-                self._being_replaced.pop(record.key, None)
-
-    def _other_versions_at(self, new: ShareRecord) -> list[ShareRecord]:
-        """Return the other versions of the same shared file that are stored at the path of `new`."""
-        path = _real_path(new)
-        return [
-            record
-            for record in self.find(new.group, new.name)
-            if record.manifest_id != new.manifest_id and _real_path(record) == path
-        ]
-
-    async def _serve_from_another_path(self, swarm: Swarm) -> None:
-        """Serve a swarm from another complete share of the same content, before its present files are replaced."""
-        for record in list(self.records.values()):
-            if record.swarm_key == swarm.key and record.state is State.COMPLETE:
-                signatures = await asyncio.to_thread(signatures_for, self._context.database, record)
-                if signatures is not None:
-                    swarm.content = Content(Path(record.path), swarm.manifest.layout, signatures)
+        async with self.lock(copy.id):
+            if copy.id not in self.copies or copy.is_format_1:
+                return
+            different = self._different.pop(copy.id, {})
+            try:
+                found = await asyncio.get_running_loop().run_in_executor(
+                    context.file_threads,
+                    inspect,
+                    copy,
+                    context.store,
+                    doubted,
+                    different,
+                    on_read if reads else None,
+                )
+                if found.different:
+                    self._different[copy.id] = found.different
+                if not found.rows and (found.state, found.reason) == (copy.state, copy.reason):
+                    if found.has_unread:
+                        context.run_in_background(self.inspect(copy))
                     return
+                if found.state is not State.COMPLETE and copy.version is not None and not copy.is_watched:
+                    log.warning("%s/%s: %s", copy.group.name, copy.name, found.reason)
+                copy.state, copy.reason, copy.lost_bytes = found.state, found.reason, found.lost_bytes
+                await asyncio.to_thread(context.store.index.note, copy, found.rows)
+                if copy.kept is not None:
+                    self.on_kept_changed(copy.group.name, copy.name)
+            except _StoppedError:
+                return
+            except OSError as error:  # too many open files, or a full home
+                log.warning("%s cannot be inspected now: %s", copy.path, error.strerror)
+                context.run_in_background(self._inspect_later(copy, doubted))
+                return
+        await self.refresh(copy.group, copy.name)
+        if found.has_unread:
+            context.run_in_background(self.inspect(copy))
+
+    async def _inspect_later(self, copy: Copy, doubted: Container[str]) -> None:
+        await asyncio.sleep(RETRY_SECONDS)
+        await self.inspect(copy, doubted)
+
+    def doubt(self, copy_id: int, path: str) -> None:
+        """Have a file hashed that lacked a chunk."""
+        if copy_id in self.copies and copy_id not in self._doubted:
+            self._doubted[copy_id] = set()
+            self._context.run_in_background(self._inspect_doubted(self.copies[copy_id]))
+        self._doubted.get(copy_id, set()).add(path)
+
+    async def _inspect_doubted(self, copy: Copy) -> None:
+        inspected: set[str] = set()
+        try:
+            while paths := self._doubted[copy.id] - inspected:
+                await self.inspect(copy, paths)
+                inspected |= paths
+        finally:
+            del self._doubted[copy.id]
+
+    def lacks(self, swarm: Swarm) -> None:
+        """Look again what this peer has of a version, because a chunk of it was not found."""
+
+        async def look() -> None:
+            try:
+                for name in list(swarm.names):
+                    for kept in filter(None, (each.kept for each in self._in_group(swarm.group, name))):
+                        kept.read_at = 0.0  # the chunk may be missing in its history
+                    await self.refresh(swarm.group, name)
+                await asyncio.sleep(RETRY_SECONDS)
+            finally:
+                self._lacking.discard(swarm.key)
+
+        if swarm.key not in self._lacking:
+            self._lacking.add(swarm.key)
+            self._context.run_in_background(look())
+
+    def left_trash(self, rows: Sequence[TrashRow]) -> None:
+        histories = {copy.history_name: copy for copy in self.copies.values() if copy.kept} if rows else {}
+        for key, name in {(row.group_key, row.name) for row in rows}:
+            group, _, group_id = key.rpartition("/")
+            file_name = histories[name].name if name in histories else name
+            self._context.run_in_background(self.refresh(GroupKey(group, int(group_id)), file_name))
+
+    # --- offers ---------------------------------------------------------------------------------
+
+    def knows(self, key: SwarmKey) -> bool:
+        """Whether the manifest of a version has come from this group, or was shared in it."""
+        return key in self._names
+
+    def offers(self, group: GroupKey, name: str) -> list[Offer]:
+        return list(self._offers.get((group, name), {}).values())
+
+    def all_offers(self, group: str | None = None) -> Iterator[Offer]:
+        for (key, _), offers in list(self._offers.items()):
+            if group in (None, key.name):
+                yield from list(offers.values())
+
+    async def offer(self, group: GroupKey, name: str, manifest: Manifest) -> None:
+        """Offer a version that the trackers list under this name, for what this peer has of it. Its manifest is saved."""
+        index, copies = self._context.store.index, self._in_group(group, name)
+
+        def list_again() -> None:
+            if unlisted := index.unlisted(group, name, copies):
+                listed = unlisted & {entry.file_hash for entry in manifest.files}
+                index.set_listing(group, name, copies, listed, Listing.LISTED)
+
+        await asyncio.to_thread(list_again)
+        offer = self._offers.get((group, name), {}).get(manifest.id)
+        if offer is None:
+            offer = Offer(
+                user=self._context.user,
+                group=group,
+                name=name,
+                manifest_id=manifest.id,
+                pieces=manifest.pieces,
+            )
+            self._add_offer(offer)
+        self.refusals.pop(offer.key, None)
+        await self._measure(offer)
+
+    async def refresh(self, group: GroupKey, name: str, *, but: str = "", is_thorough: bool = False) -> None:
+        """Find out again what this peer has of the versions of a file, `but` one.
+
+        An old version that has lost a file is looked at again only if this `is_thorough`. That keeps a long history cheap.
+        """
+        for offer in self.offers(group, name):
+            was_old, offer.is_old = offer.is_old, not self._is_in_use(offer)
+            if offer.manifest_id != but and (is_thorough or offer.is_whole or not (was_old and offer.is_old)):
+                try:
+                    await self._measure(offer)
+                except OSError as error:
+                    log.warning("not saved: %s/%s: %s", group.name, name, error.strerror)
+            # Asked again, because a download of this version may have begun meanwhile.
+            if self.holding(offer) is Holding.NOTHING and not self._is_in_use(offer):
+                await self.end_offers([offer])
+
+    def _is_in_use(self, offer: Offer) -> bool:
+        """Whether a copy has this version, or is being brought to it."""
+        return any(
+            version and version.manifest_id == offer.manifest_id
+            for copy in self._in_group(offer.group, offer.name)
+            for version in (copy.version, copy.update and copy.update.version)
+        )
+
+    async def _refresh_damaged(self, copy: Copy) -> None:
+        """Refresh the other names whose copies lack files: they may have been offered for the files of this one."""
+        damaged = (each for each in self.copies.values() if each.state is not State.COMPLETE)
+        for name in {each.name for each in damaged if each.group == copy.group} - {copy.name}:
+            if any(offer.is_whole for offer in self.offers(copy.group, name)):
+                await self.refresh(copy.group, name)
+
+    async def _measure(self, offer: Offer) -> None:
+        context, copies = self._context, self._in_group(offer.group, offer.name)
+
+        def measure() -> tuple[bytes, bool, bool]:
+            if (manifest := context.store.manifest(offer.manifest_id)) is None:
+                return to_wire(0, offer.pieces), False, False
+            if any(context.store.is_kept(manifest, copy) for copy in copies if copy.kept is not None):
+                return to_wire(full_mask(offer.pieces), offer.pieces), True, True
+            have, is_whole = context.store.holding(offer.group, manifest, copies)
+            return to_wire(have, offer.pieces), is_whole, False
+
+        def save() -> None:
+            with context.database.transaction():
+                if self._is_current(offer):
+                    context.database.put_offer(offer)
+
+        async with self.lock(offer.key):
+            before = offer.have, offer.is_whole, offer.is_kept
+            offer.have, offer.is_whole, offer.is_kept = now = await asyncio.to_thread(measure)
+            self._show(offer)
+            if before[2] and not offer.is_kept:
+                self.on_kept_changed(offer.group.name, offer.name)
+            if before != now or not offer.is_whole:
+                await asyncio.to_thread(save)
+
+    async def unlist(self, group: GroupKey, name: str, manifest_ids: Container[str]) -> None:
+        """End the offers of versions that have left the history. Their files are not served or reused any more, unless
+        another version has them, too."""
+        store, copies = self._context.store, self._in_group(group, name)
+        ended = [offer for offer in self.offers(group, name) if offer.manifest_id in manifest_ids]
+        for offer in ended:
+            self.refuse(offer.key, "this version has left the history")
+        kept = [offer for offer in self.offers(group, name) if offer.manifest_id not in manifest_ids]
+
+        def hashes_of(offer: Offer) -> Iterator[bytes]:
+            manifest = store.manifest(offer.manifest_id)
+            return (entry.file_hash for entry in (manifest.files if manifest else ()))
+
+        def unlist() -> None:
+            file_hashes = {file_hash for offer in ended for file_hash in hashes_of(offer)}
+            for offer in reversed(kept):
+                if file_hashes:
+                    file_hashes.difference_update(hashes_of(offer))
+            store.index.set_listing(group, name, copies, file_hashes, Listing.UNLISTED)
+
+        if ended:
+            await asyncio.to_thread(unlist)
+            await self.end_offers(ended)
+            for offer in self.offers(group, name):  # one may have been added meanwhile
+                if offer not in kept and (
+                    manifest := await asyncio.to_thread(store.manifest, offer.manifest_id)
+                ):
+                    await self.offer(group, name, manifest)
+
+    async def end_offers(self, offers: Iterable[Offer]) -> None:
+        offers = [offer for offer in offers if self._is_current(offer)]
+        for offer in offers:
+            self._remove_offer(offer)
+
+        def delete() -> None:
+            with self._context.database.transaction():
+                for offer in offers:
+                    if offer.manifest_id not in self._offers.get((offer.group, offer.name), ()):
+                        self._context.database.delete_offer(offer)
+
+        if offers:
+            await finish_even_if_cancelled(asyncio.to_thread(delete))
+
+    def _is_current(self, offer: Offer) -> bool:
+        return self._offers.get((offer.group, offer.name), {}).get(offer.manifest_id) is offer
+
+    def _add_offer(self, offer: Offer) -> None:
+        self._offers.setdefault((offer.group, offer.name), {})[offer.manifest_id] = offer
+        self._names.setdefault((offer.group, offer.manifest_id), set()).add(offer.name)
+
+    def _remove_offer(self, offer: Offer) -> None:
+        self._hide(offer)
+        self.refusals.pop(offer.key, None)
+        name, version = (offer.group, offer.name), (offer.group, offer.manifest_id)
+        del self._offers[name][offer.manifest_id]
+        self._names[version].discard(offer.name)
+        if not self._offers[name]:
+            del self._offers[name]
+        if not self._names[version]:
+            del self._names[version]
 
     # --- rights ---------------------------------------------------------------------------------
 
-    def group_lost(self, group: str, reason: str) -> None:
-        """Stop offering all shares of a group that this user is no longer a member of."""
-        reason += f"; to remove its rows: {command_line('unshare', group)}"
-        for record in list(self.records.values()):
-            if record.group == group and not record.is_removed:
-                self.set_state(record, State.WAITING, reason)
+    def why_refused(self, group: GroupKey, key: ShareKey) -> str:
+        """Return why a version may not be offered now; "" if it may."""
+        if self._context.agent.credentials.is_earlier_group(*group):
+            return EARLIER_GROUP
+        return self.lost_groups.get(group.name) or self.refusals.get(key, "")
 
-    def group_identified(self, group: str, group_id: int) -> None:
-        """See `TrackerEvents.group_identified`."""
-        for record in list(self.records.values()):
-            if record.is_of(group, 0):
-                self._identified(msgspec.structs.replace(record, group_id=group_id))
+    def refuse(self, key: ShareKey, reason: str) -> None:
+        """Stop offering a version until `show_group` or `offer` is called."""
+        for group in {copy.group for copy in self.find(key.group, key.name)}:
+            if (offer := self._offers.get((group, key.name), {}).get(key.manifest_id)) is not None:
+                self.refusals[key] = f"not offered: {reason}"
+                self._show(offer)
 
-    def _identified(self, record: ShareRecord) -> None:
-        """Save a record that has got a new id, and inspect it again. A running inspection of the old record is void."""
-        self.records[record.key] = record
-        self._context.run_in_background(self._save(record))
-        self._context.run_in_background(self._check_unless_waiting(record.key))
+    def show_group(self, group: str, *, tries_again: bool = False) -> None:
+        """Apply a change of the rights in a group. With `tries_again`, announce also what the trackers have refused."""
+        for offer in self.all_offers(group):
+            if tries_again:
+                self.refusals.pop(offer.key, None)
+            self._show(offer)
 
-    async def _check_unless_waiting(self, key: ShareKey) -> None:
-        if (record := self.records.get(key)) is not None and record.state is not State.WAITING:
-            await self.check(record)
+    def set_keeping(self, group: GroupKey, *, is_keeping: bool) -> None:
+        if is_keeping != (group in self.keeping):
+            self.keeping ^= {group}
+            self.show_group(group.name)
 
-    def stop_earlier_group(self, group: str) -> None:
-        """Stop offering shares that belong to an earlier group of the same name. Its members had a right to them; the
-        members of the new group have none."""
-        for record in list(self.records.values()):
-            if record.group == group and record.reason != EARLIER_GROUP and self._is_of_earlier_group(record):
-                self.set_state(record, State.WAITING, EARLIER_GROUP)
+    # --- swarms ---------------------------------------------------------------------------------
 
-    def _is_of_earlier_group(self, record: ShareRecord) -> bool:
-        return self._context.agent.credentials.is_earlier_group(record.group, record.group_id)
+    def holding(self, offer: Offer) -> Holding:
+        if self.why_refused(offer.group, offer.key):
+            return Holding.REFUSED
+        if (offer.group, offer.manifest_id) in self._fetching:
+            return Holding.FETCHING
+        if offer.is_whole:
+            return Holding.WHOLE
+        return Holding.PART if any(offer.have) else Holding.NOTHING
 
-    def files_listed(self, group: str, listed: FilesAnswer) -> None:
-        """Stop offering the files that were removed while this peer did not watch."""
-        files = {file.name: file for file in listed.files}
-        for record in list(self.records.values()):
-            if record.group != group:
-                continue
-            file = files.get(record.name)
-            if record.file_id is None:
-                record = msgspec.structs.replace(record, file_id=file.file_id if file else 0)
-                self._identified(record)
-            if file is not None:
-                self._compare(record, file)
-            elif record.is_before(listed.revision) and record.state is not State.WAITING:
-                self.share_rejected(record.key, TAKEN_OFF)
+    @asynccontextmanager
+    async def fetching(self, copy: Copy, manifest: Manifest, have: PieceSet) -> AsyncIterator[Swarm]:
+        """Context manager for the one download of a version, which adds its pieces to the swarm. It begins with `have`."""
+        context, key = self._context, (copy.group, manifest.id)
+        assert key not in self._fetching
+        self._fetching.add(key)
+        swarm = self._swarm(key, manifest.pieces)
+        swarm.is_whole = False
+        self._set_pieces(swarm, have)
+        try:
+            self._show_version(key)
+            yield swarm
+        finally:
+            self._fetching.remove(key)
+            swarm.driver = None
+            self._show_version(key)
+            if not swarm.names:
+                context.connections.leave_swarm(swarm, "paused")
+                context.swarms.remove(swarm)
 
-    def file_published(self, file: FileView) -> None:
-        for record in self.find(file.group, file.name):
-            self._compare(record, file)
-        self._context.run_in_background(self.offer_again(file.group, file.name, file.manifest_id))
+    def keep_pieces(self, swarm: Swarm) -> None:
+        """Go on offering the pieces of a complete download while its files are put in place."""
+        for name in self._names.get(swarm.key, ()):
+            self._offers[swarm.group, name][swarm.manifest_id].have = to_wire(swarm.have, swarm.pieces)
 
-    def _compare(self, record: ShareRecord, file: FileView) -> None:
-        """Any member can publish the name and the hash of a removed file. That brings its bytes back only if they had
-        come from this member."""
-        if record.is_removed or not record.is_before(file.file_id):
+    def _show_version(self, key: SwarmKey) -> None:
+        for name in list(self._names.get(key, ())):
+            self._show(self._offers[key[0], name][key[1]])
+
+    def _swarm(self, key: SwarmKey, pieces: int) -> Swarm:
+        if (swarm := self._context.swarms.get(key)) is None:
+            self._context.swarms.add(swarm := Swarm(self._context.peer_id, *key, pieces))
+        return swarm
+
+    def _show(self, offer: Offer) -> None:
+        """Make the swarm of an offer, and what the trackers know, agree with its holding."""
+        holding = self.holding(offer)
+        if not self._is_current(offer):
             return
-        if (record.manifest_id, record.shared_by) == (file.manifest_id, file.shared_by):
-            self._identified(
-                msgspec.structs.replace(record, file_id=file.file_id, state=State.COMPLETE, reason="")
+        if holding in (Holding.NOTHING, Holding.REFUSED):
+            self._hide(offer)
+            return
+        swarm = self._swarm((offer.group, offer.manifest_id), offer.pieces)
+        swarm.names.add(offer.name)
+        if holding is not Holding.FETCHING:
+            swarm.is_whole = offer.is_whole
+            self._set_pieces(swarm, from_wire(offer.have, offer.pieces))
+        self.announce(swarm)
+
+    def _hide(self, offer: Offer) -> None:
+        context = self._context
+        swarm = context.swarms.get((offer.group, offer.manifest_id))
+        if swarm is None or offer.name not in swarm.names:
+            return
+        context.agent.announcer.withdraw(offer.key)
+        swarm.names.discard(offer.name)
+        if not swarm.names:
+            context.connections.leave_swarm(swarm, "it is not offered any more")
+            if swarm.key not in self._fetching:
+                context.swarms.remove(swarm)
+        context.server.recheck()
+
+    def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
+        """Tell the connected peers which pieces this peer has now."""
+        new, lost = swarm.add_pieces(have), without(swarm.have, have)
+        if lost:
+            swarm.remove_pieces(lost)
+            self._context.connections.reopen(swarm)
+        elif new:
+            self._context.connections.push_have(swarm)
+
+    def announce(self, swarm: Swarm) -> None:
+        """Tell the trackers how many pieces of a swarm this peer has, for each name that offers it."""
+        for name in swarm.names:
+            key = ShareKey(swarm.group.name, name, swarm.manifest_id)
+            offer = self._offers.get((swarm.group, name), {}).get(swarm.manifest_id)
+            is_kept = offer is not None and offer.is_kept and swarm.group in self.keeping
+            # A keeper's copy goes on counting while another download of its version runs.
+            self._context.agent.announcer.announce(
+                key, swarm.have_count, complete=swarm.is_whole or is_kept, kept=is_kept
             )
-        else:
-            reason = f"not offered: {TAKEN_OFF}, and {file.shared_by} has shared another file under its name"
-            self.set_state(msgspec.structs.replace(record, is_removed=True), State.WAITING, reason)
-
-    def file_removed(self, group: str, name: str) -> None:
-        """Stop offering a file that was removed from its group."""
-        for record in self.find(group, name):
-            self.share_rejected(record.key, TAKEN_OFF)
-
-    def share_rejected(self, key: ShareKey, reason: str) -> None:
-        """Stop offering a share that the trackers do not accept: the file was removed, or the user is no member."""
-        record = self.records.get(key)
-        if record is not None:
-            self.set_state(record, State.WAITING, f"not offered: {reason}")
-
-    async def offer_again(self, *key_prefix: str) -> None:
-        """Offer shares that waited for a right, or for their file to be in the group again."""
-        for record in list(self.records.values()):
-            if record.state is State.WAITING and record.key[: len(key_prefix)] == key_prefix:
-                await self.check(record)
 
 
-def _real_path(record: ShareRecord) -> Path:
-    """Return the path of a share, without links in the folders above it."""
-    path = Path(record.path)
-    return path.parent.resolve() / path.name
+def version_of(file: t.FileView) -> Version:
+    return Version(
+        manifest_id=file.manifest_id,
+        number=file.version,
+        kind=file.kind,
+        size_bytes=file.size_bytes,
+        shared_by=file.shared_by,
+    )
+
+
+def is_same_path(one: Path, other: Path) -> bool:
+    """Whether both paths name the same file, though links may lead to its folder. The file need not exist."""
+    if one == other:
+        return True
+    try:
+        return one.name == other.name and one.parent.samefile(other.parent)
+    except OSError:
+        return False

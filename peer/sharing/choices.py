@@ -1,7 +1,6 @@
 """What the user chose for a share. A new version keeps it, so that nothing excluded is published by an oversight.
 
-`publisher.py` saves the choices under the share's name and under its path. They are not only in the share's record,
-because a download of another version takes the place of that.
+`publisher.py` saves the choices under the share's name and under its path. So they outlive every version and copy.
 """
 
 from __future__ import annotations
@@ -12,7 +11,8 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from peer.home.state_db import ShareRecord, StateDatabase
+from peer.home.records import Copy
+from peer.home.state_db import StateDatabase
 
 
 class Choices(Struct, frozen=True, kw_only=True):
@@ -23,36 +23,47 @@ class Choices(Struct, frozen=True, kw_only=True):
     group_id: int
     exclude: tuple[str, ...] = ()
     takes_secrets: bool = False
-    watch: bool = False
-    algorithm: str | None = None  # None: that of the peer's settings
+    dereference: bool = False
+
+
+class Given(Struct, frozen=True, kw_only=True):
+    """The options of one command. None changes nothing."""
+
+    exclude: Sequence[str] = ()
+    takes_secrets: bool | None = None
+    dereference: bool | None = None
+    watch: bool | None = None  # belongs to the copy
 
 
 class SavedChoices:
-    """The choices for the shares of a group. `records` are its shares in the catalog. All methods block."""
+    """The choices for the shares of a group. All methods block."""
 
-    def __init__(self, database: StateDatabase, group: str, records: Sequence[ShareRecord]) -> None:
+    def __init__(self, database: StateDatabase, group: str) -> None:
         self._database = database
         self._prefix = f"choices/{group}/"
-        self._records = records
 
-    def earlier(self, path: str, name: str | None, own_name: str, group_id: int, *, replace: bool) -> Choices:
-        """Return the choices with which a new version begins. `name` is the one that the user gave, if any."""
+    def of(self, copy: Copy) -> Choices:
+        return self.earlier(copy.path, copy.name, copy.group.id)
+
+    def rename(self, name: str, new_name: str) -> None:
+        """Raises OSError."""
+        if (choices := self._load(name)) is not None:
+            self.save(msgspec.structs.replace(choices, name=new_name))
+            self._database.write("DELETE FROM settings WHERE name=?", (self._prefix + name,))
+
+    def earlier(self, path: str, name: str, group_id: int) -> Choices:
+        """Return the choices with which a new version begins."""
         by_path = self._load(path)
-        if name is None:
-            by_own_name = self._load(own_name)
-            has_own_name = by_own_name is not None and by_own_name.path == path
-            name = by_path.name if replace and by_path is not None and not has_own_name else own_name
         by_name = self._load(name)
-        if by_name is not None and (by_name.path, by_name.group_id) == (path, group_id):
-            return by_name
-        # Exclusions always stay. The permission to share secrets was given for one folder and one group.
+        for own in (by_name, by_path):
+            if own is not None and (own.name, own.path, own.group_id) == (name, path, group_id):
+                return own
+        # Exclusions always stay. The permissions to share secrets and to follow links were given for one folder and one group.
         return Choices(
             name=name,
             path=path,
             group_id=group_id,
             exclude=joined(by_name.exclude if by_name else (), by_path.exclude if by_path else ()),
-            watch=by_name is not None and by_name.watch and by_name.group_id == group_id,
-            algorithm=by_name.algorithm if by_name else None,
         )
 
     def save(self, choices: Choices) -> None:
@@ -65,36 +76,24 @@ class SavedChoices:
     def end(self, name: str) -> None:
         """After `unshare`, only the exclusions stay. Raises OSError."""
         if (choices := self._load(name)) is not None:
-            self.save(msgspec.structs.replace(choices, takes_secrets=False, watch=False, algorithm=None))
+            self.save(msgspec.structs.replace(choices, takes_secrets=False, dereference=False))
 
     def _load(self, key: str) -> Choices | None:
         if (body := self._database.setting(self._prefix + key)) is not None:
             return msgspec.msgpack.decode(body, type=Choices)
-        for record in reversed(self._records):  # earlier builds saved the choices only there
-            if record.origin == "share" and key in (record.name, record.path):
-                return msgspec.convert(record, Choices, from_attributes=True)
         return None
 
 
-def changed(
-    earlier: Choices,
-    exclude: Sequence[str],
-    algorithm: str | None,
-    *,
-    takes_secrets: bool | None,
-    watch: bool | None,
-) -> tuple[Choices, list[str]]:
-    """Apply the options of a command; None changes nothing. Also return what was kept, as options of `share`."""
-    kept = [f"--exclude={pattern}" for pattern in earlier.exclude if pattern not in exclude]
-    kept += ["--all"] if earlier.takes_secrets and takes_secrets is None else []
-    kept += ["--watch"] if earlier.watch and watch is None else []
-    kept += [f"--algorithm={earlier.algorithm}"] if earlier.algorithm and algorithm is None else []
+def changed(earlier: Choices, given: Given) -> tuple[Choices, list[str]]:
+    """Apply the options of a command. Also return what was kept, as options of `share`."""
+    kept = [f"--exclude={pattern}" for pattern in earlier.exclude if pattern not in given.exclude]
+    kept += ["--all"] if earlier.takes_secrets and given.takes_secrets is None else []
+    kept += ["--dereference"] if earlier.dereference and given.dereference is None else []
     choices = msgspec.structs.replace(
         earlier,
-        exclude=joined(earlier.exclude, exclude),
-        takes_secrets=earlier.takes_secrets if takes_secrets is None else takes_secrets,
-        watch=earlier.watch if watch is None else watch,
-        algorithm=algorithm or earlier.algorithm,
+        exclude=joined(earlier.exclude, given.exclude),
+        takes_secrets=earlier.takes_secrets if given.takes_secrets is None else given.takes_secrets,
+        dereference=earlier.dereference if given.dereference is None else given.dereference,
     )
     return choices, kept
 

@@ -1,146 +1,365 @@
-"""The folder watch: notices files that were added to shared folders, and shares watched folders again.
+"""The watch: publishes what changes in a copy that was shared with `--watch`. In other shared folders it names added files.
 
-The engine (`session/engine.py`) runs it. `ps` names the added files. A folder that was shared with `--watch` is shared
-again when nothing in it has changed for a while. `source_watch.py` looks after the files that are shared already.
+The system tells of changes (watchfiles), and a slow scan finds those that it misses, as on network disks. Only files that
+look different are hashed. A file is published when it has been quiet for a while; a busy one keeps its last content in
+the version, and does not hold back the others. A missing disk, or the loss of most of the content, waits for the user.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import math
+import os
+import time
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 from typing import Final
 
-import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
+from watchfiles import awatch
 
-from peer.home.state_db import ShareRecord
-from peer.manifest import Layout, StatSignature
-from peer.sharing.catalog import ShareCatalog, SharingContext
-from peer.sharing.inspection import signatures_for
-from peer.sharing.publisher import Publisher
-from peer.storage.scanner import Scan, scan
-from trimaran.errors import TrimaranError
+from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
+from peer.home.records import Copy
+from peer.paths import with_folders
+from peer.sharing.catalog import SharingContext
+from peer.sharing.choices import Choices, SavedChoices
+from peer.sharing.publisher import Publisher, other_version
+from peer.storage.hasher import with_folder_rows
+from peer.storage.index import FOLDER, Row, is_file
+from peer.storage.scanner import Scan, Seen
+from trimaran.errors import ConflictError, TrimaranError
+from trimaran.formatting import format_count, format_names, format_time
+from trimaran.hints import command_line
 from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.sharing")
+logging.getLogger("watchfiles").setLevel(logging.WARNING)
 
-PAUSE_SECONDS_MIN: Final = 5.0
-PAUSE_FACTOR: Final = 50  # a pause is at least so many times as long as the listing of all folders before it
-QUIET_SECONDS: Final = 10.0  # without a change, before a watched folder is shared again
-_NAMED_FILES_MAX: Final = 3
+QUIET_SECONDS: Final = 10.0  # without a change, before a file is published
+BUSY_SECONDS: Final = (
+    20.0  # of changes without a pause; then the quiet files are published without the busy ones
+)
+PAUSE_SECONDS_MIN: Final = 5.0  # between scans of a copy of which the system tells nothing
+TOLD_PAUSE_SECONDS: Final = 60.0  # and of one of which it does
+PAUSE_FACTOR: Final = 50  # a pause is at least so many times as long as the scan before it
+_STEP_SECONDS: Final = 0.2
 
 
-class _Change(Struct):
-    """How a watched folder looked when it was found to have changed, and since when it has looked like that."""
+class _Watched(Struct):
+    """What is known of a shared copy. Times are those of the event loop."""
 
-    signatures: list[StatSignature]
-    since: float
+    scan_at: float
+    first_news_at: float = math.inf  # since the last scan
+    last_news_at: float = math.inf
+    changes: dict[str, tuple[Seen | None, float]] = {}  # by path: how it looks, and since when
+    hashed: dict[str, Row] = {}  # of those changes, while the trackers or the user are waited for
+    since: float | None = None  # Unix time of the oldest change that is not published
+    warning: str = ""
+    task: asyncio.Task[None] | None = None
+
+    @property
+    def due_at(self) -> float:
+        if self.first_news_at == math.inf:
+            return self.scan_at
+        return min(self.last_news_at + QUIET_SECONDS, self.first_news_at + BUSY_SECONDS)
 
 
 class FolderWatch:
-    def __init__(self, context: SharingContext, catalog: ShareCatalog, publisher: Publisher) -> None:
+    def __init__(self, context: SharingContext, publisher: Publisher) -> None:
         self._context = context
-        self._catalog = catalog
+        self._catalog = context.catalog
         self._publisher = publisher
-        self._listing_seconds = 0.0  # in the last round
-        self._changes: dict[tuple[str, str], _Change] = {}  # by group and name
+        self._loop = asyncio.get_running_loop()
+        self._watched: dict[int, _Watched] = {}  # by the id of the copy
+        self._listeners: list[asyncio.Task[None]] = []
+        self._listened: dict[str, tuple[int, bool]] = {}  # by path: its inode, and whether it is a folder
+        self._turns = asyncio.Semaphore(2)
 
     async def run(self) -> None:
-        """Look until cancelled. The longer it takes to list the folders, the longer is the pause after it."""
-        while True:
-            await asyncio.sleep(max(PAUSE_SECONDS_MIN, PAUSE_FACTOR * self._listing_seconds))
-            self._listing_seconds = 0.0
-            for record in list(self._catalog.records.values()):
-                is_wanted = record.watch or (record.kind == "folder" and record.state is State.COMPLETE)
-                if is_wanted and record.origin == "share" and record.state is not State.WAITING:
-                    await self._look(record)
-
-    async def _look(self, record: ShareRecord) -> None:
-        """Compare a folder with what is shared of it."""
-        context = self._context
-        swarm = context.swarms.get(record.swarm_key)
-        manifest = swarm.manifest if swarm is not None else None
-        if manifest is None and record.watch:  # no piece of it is left
-            manifest = await asyncio.to_thread(context.home.load_manifest, record.manifest_id)
-        if manifest is None:
-            return
-        layout, loop = manifest.layout, asyncio.get_running_loop()
-        started_at = loop.time()
+        """Watch until cancelled."""
         try:
-            found = await loop.run_in_executor(
-                self._context.file_threads,
-                lambda: scan(Path(record.path), layout.algorithm, record.exclude, takes_secrets=True),
-            )
-        except TrimaranError as error:  # the disk may be away, or a new name cannot be shared
-            if record.watch and Path(record.path).exists():
-                self._note(record, f"it cannot be shared again: {_explained(error)}")
-            return
+            while True:
+                copies = [copy for copy in self._catalog.copies.values() if _is_looked_at(copy)]
+                first_at = self._loop.time() + PAUSE_SECONDS_MIN
+                self._watched = {copy.id: self._watched.get(copy.id) or _Watched(first_at) for copy in copies}
+                await self._listen([copy for copy in copies if copy.is_watched])
+                for _ in range(max(5, len(copies) // 100)):
+                    for copy in copies:
+                        state = self._watched[copy.id]
+                        if state.due_at <= self._loop.time() and (state.task is None or state.task.done()):
+                            state.task = self._context.run_in_background(self._look(copy, state))
+                    await asyncio.sleep(_STEP_SECONDS)
         finally:
-            self._listing_seconds += loop.time() - started_at
-        if record.watch:
-            await self._share_when_quiet(record, found, layout)
-        elif added := _added(found.layout, layout):
-            self._note(
-                record,
-                f"{added} since it was shared; to share the new version, share it again with --replace",
-            )
-        elif record.reason:
-            self._note(record, "")
+            await cancel_and_wait(*self._listeners)
 
-    async def _share_when_quiet(self, record: ShareRecord, found: Scan, shared: Layout) -> None:
-        key, now = (record.group, record.name), asyncio.get_running_loop().time()
-        known = await asyncio.to_thread(signatures_for, self._context.database, record) or []
-        # A file that looks as before but has wrong bytes was not changed by the user. It must not become a new version.
-        known = [msgspec.structs.replace(each, is_damaged=False) for each in known]
-        if found.layout.is_equal(shared) and found.signatures == known:
-            self._changes.pop(key, None)
-            return
-        if shared.files and not found.layout.files:  # an empty mount point, without its disk
-            self._note(record, f"{record.path} is empty now. If that is right, share it again with --replace")
-            return
-        change = self._changes.get(key)
-        if change is None or change.signatures != found.signatures:
-            self._changes[key] = _Change(found.signatures, now)
-            return
-        if now - change.since < QUIET_SECONDS:
-            return
-        del self._changes[key]
+    # --- news from the system -------------------------------------------------------------------
+
+    async def _listen(self, copies: Sequence[Copy]) -> None:
+        """Listen for exactly these copies. One that was deleted and made again is another one to the system."""
+        paths = await asyncio.to_thread(_identify, copies) if copies else {}
+        if paths != self._listened:
+            await cancel_and_wait(*self._listeners)
+            for copy in copies:
+                if paths.get(copy.path) != self._listened.get(copy.path):  # it may have changed before
+                    self._watched[copy.id].scan_at = self._loop.time() + 1
+            self._listened = paths
+            folders = [path for path, (_, is_folder) in paths.items() if is_folder]
+            # Editors save a file by replacing it, which only its folder hears of.
+            parents = list(
+                {str(Path(path).parent) for path, (_, is_folder) in paths.items() if not is_folder}
+            )
+            self._listeners = [
+                asyncio.create_task(self._hear(roots, recursive=roots is folders))
+                for roots in (folders, parents)
+                if roots
+            ]
+
+    async def _hear(self, roots: list[str], *, recursive: bool) -> None:
         try:
-            await self._publisher.share(
-                Path(record.path),
-                record.group,
-                record.name,
-                replace=True,
-                algorithm=shared.algorithm,
-                exclude=record.exclude,
-                takes_secrets=record.takes_secrets,
-                watch=True,
-                renews=record,
-                on_progress=lambda _: None,
+            async for changes in awatch(
+                *roots, watch_filter=None, recursive=recursive, debounce=200, ignore_permission_denied=True
+            ):
+                touched: set[str] = set()
+                for _, path in changes:
+                    while path and path not in touched:
+                        touched.add(path)
+                        path = path.rpartition("/")[0]
+                for copy_id, state in self._watched.items():
+                    copy = self._catalog.copies.get(copy_id)
+                    if copy is not None and copy.is_watched and copy.path in touched:
+                        state.last_news_at = self._loop.time()
+                        state.first_news_at = min(state.first_news_at, state.last_news_at)
+        except (
+            OSError,
+            RuntimeError,
+        ) as error:  # too many folders for the system, or a name that is not UTF-8
+            log.warning("the system tells of no changes, so watched folders are scanned often: %s", error)
+
+    # --- looking --------------------------------------------------------------------------------
+
+    async def _look(self, copy: Copy, state: _Watched) -> None:
+        async with self._turns:
+            started_at = self._loop.time()
+            news_at, state.first_news_at, state.last_news_at = (
+                min(started_at, state.last_news_at),
+                math.inf,
+                math.inf,
             )
-            log.info("shared again: %s/%s", record.group, record.name)
-        except TrimaranError as error:
-            self._note(record, f"it could not be shared again: {_explained(error)}")
+            note, state.scan_at = "", math.inf
+            try:
+                if copy.update is None:
+                    note = await self._compare(copy, state, news_at)
+            except TrimaranError as error:
+                named = f" ({format_names(error.details)})" if error.details else ""
+                note = f"{error.message}{named} {error.hint}".strip() if copy.is_watched else ""
+                if note and error.code in ("not-shareable", "secrets"):
+                    again = command_line("share", copy.path, group=copy.group.name, replace=True)
+                    note += f" The command for such an option is: {again}"
+                state.scan_at = self._loop.time() + QUIET_SECONDS
+            except OSError as error:
+                note = f"this peer's home cannot be written: {error.strerror}"
+            except Exception as error:  # a defect, which must not end the watch in silence
+                log.exception("the watch of %s failed", copy.path)
+                note = f"something unexpected happened: {error!r}"
+            if copy.is_watched and note:
+                ages = (self._loop.time() - since for _, since in state.changes.values())
+                state.since = state.since or time.time() - max(ages, default=0.0)
+                note = f"unpublished since {format_time(datetime.fromtimestamp(state.since, UTC))}: {note}"
+            else:
+                state.since = None
+            self._catalog.notes[copy.id] = note or state.warning
+            is_told = copy.path in self._listened and not any(task.done() for task in self._listeners)
+            now, pause_seconds = self._loop.time(), TOLD_PAUSE_SECONDS if is_told else PAUSE_SECONDS_MIN
+            state.scan_at = min(
+                state.scan_at, now + max(pause_seconds, PAUSE_FACTOR * min(now - started_at, 10))
+            )
 
-    def _note(self, record: ShareRecord, reason: str) -> None:
-        """Let `ps` say something about a share, whose state stays."""
-        current = self._catalog.records.get(record.key)
-        if current is record and record.reason != reason:
-            self._catalog.set_state(record, record.state, reason)
+    async def _compare(self, copy: Copy, state: _Watched, news_at: float) -> str:
+        """Compare a copy with its rows, and publish what is quiet. Return what the user should know."""
+        context, version = self._context, copy.version
+        if not await asyncio.to_thread(os.path.exists, copy.path):
+            return f"{copy.path} is gone, or its disk is not connected" if copy.is_watched else ""
+        rows = await asyncio.to_thread(context.store.index.rows, copy)
+        choices = await asyncio.to_thread(SavedChoices(context.database, copy.group.name).of, copy)
+        found = await self._publisher.scan(
+            Path(copy.path), choices if copy.is_watched else _any_file(choices), rows
+        )
+        if str(found.path) != copy.path:
+            return f"{copy.path} leads to {found.path} now; to publish that, share it again"
+        state.warning = " ".join(found.warnings[:1])
+        if not copy.is_watched:
+            return _added(copy, found, rows)
+        changes, now = await asyncio.to_thread(_changes, found, rows), self._loop.time()
+        before, state.changes = state.changes, {}
+        for path, (seen, ctime_ns) in changes.items():
+            is_same = path in before and before[path][0] == seen
+            state.changes[path] = before[path] if is_same else (seen, _since(ctime_ns, now, news_at))
+        state.hashed = {
+            path: row
+            for path, row in state.hashed.items()
+            if state.changes.get(path) is before[path] and row.ctime_ns > 0
+        }
+        # After a pause of which the system has told, all is quiet, whatever the disk's clock says.
+        busy = {
+            path for path, (_, since) in state.changes.items() if now - min(since, news_at) < QUIET_SECONDS
+        }
+        if len(busy) < len(changes):
+            quiet = [
+                path
+                for path, (seen, _) in changes.items()
+                if seen and path not in busy and path not in state.hashed
+            ]
+            hasher = await self._publisher.hash(found, quiet, copy.group, copy.name, _ignore)
+            busy.update(hasher.changed)
+            state.hashed |= hasher.rows
+            new = await asyncio.to_thread(_new_rows, found, rows, state.hashed, busy)
+            if loss := await asyncio.to_thread(_loss, rows, new, found):
+                again = command_line("share", copy.path, group=copy.group.name, replace=True)
+                return f"{loss}. If that is right: {again}"
+            found.files.clear()  # its memory is needed for the manifest
+            await self._publish(copy, found, new, version)
+        if busy:
+            state.scan_at = now + QUIET_SECONDS
+            names = sorted(path.partition("/")[2] or path for path in busy)
+            return f"{format_names(names)} {'is' if len(busy) == 1 else 'are'} still changing"
+        return ""
+
+    async def _publish(self, copy: Copy, found: Scan, rows: Mapping[str, Row], version: object) -> None:
+        """`version` is the one that the copy had before it was scanned."""
+        context, publisher = self._context, self._publisher
+        manifest = await publisher.make_manifest(found, rows)
+        async with publisher.lock(copy.group.name, copy.name):
+            is_watched = copy.id in self._catalog.copies and copy.is_watched and _is_looked_at(copy)
+            if copy.version is not version or copy.update or not is_watched:
+                return  # a command has changed the copy meanwhile
+            assert copy.version is not None
+            before = await asyncio.to_thread(context.store.manifest, copy.version.manifest_id)
+            current = await publisher.file_in_group(copy.group.name, copy.name)
+            is_same_file = current is not None and not copy.is_before(current.file_id)
+            if current is None or not is_same_file or context.agent.credentials.is_earlier_group(*copy.group):
+                raise ConflictError("The group does not have this file any more.", code="conflict")
+            is_same = before is not None and await asyncio.to_thread(before.has_content_of, manifest)
+            has_current = current.manifest_id == copy.version.manifest_id and (copy.is_whole or is_same)
+            if not has_current and current.manifest_id != copy.publishing:
+                if is_same:  # nothing has changed here, so nothing is unpublished
+                    return
+                raise other_version(copy, current)
+            if is_same and before is not None and current.manifest_id == before.id:
+                manifest = before
+            else:
+                current = await publisher.publish(copy, manifest, replaces=current, is_watch=True)
+                log.info("shared again: %s/%s@%d", copy.group.name, copy.name, current.version)
+            await finish_even_if_cancelled(publisher.record(copy, current, manifest, rows))
 
 
-def _explained(error: TrimaranError) -> str:
-    named = f" ({'; '.join(error.details[:_NAMED_FILES_MAX])})" if error.details else ""
-    return f"{error.message}{named} {error.hint}".strip()
+def _is_looked_at(copy: Copy) -> bool:
+    if not copy.is_source or copy.is_removed or copy.is_format_1 or copy.version is None:
+        return False
+    return copy.is_watched or (copy.version.kind == "folder" and copy.state is State.COMPLETE)
 
 
-def _added(found: Layout, shared: Layout) -> str:
-    """Say which files were added; "" if there are none."""
-    known = {entry.path for entry in shared.files}
-    names = [entry.path for entry in found.files if entry.path not in known]
+def _ignore(_: object) -> None:
+    """Nobody waits for the watch."""
+
+
+def _any_file(choices: Choices) -> Choices:
+    return replace(choices, takes_secrets=True)
+
+
+def _identify(copies: Sequence[Copy]) -> dict[str, tuple[int, bool]]:
+    found = {}
+    for copy in copies:
+        with contextlib.suppress(OSError):
+            is_folder = Path(copy.path).is_dir()
+            found[copy.path] = (Path(copy.path) if is_folder else copy.folder).stat().st_ino, is_folder
+    return found
+
+
+def _since(ctime_ns: int, now: float, news_at: float) -> float:
+    """Return when a change was made. A disk on the network may have another clock."""
+    age_seconds = time.time() - ctime_ns / 1e9
+    return news_at if age_seconds < 0 else now - age_seconds
+
+
+def _changes(found: Scan, rows: Mapping[str, Row]) -> dict[str, tuple[Seen | None, int]]:
+    """Return the paths that look different: how they look, and when they changed, in nanoseconds. What is gone looks like
+    None, and so does a new empty folder."""
+
+    @cache
+    def changed_ns(folder: str) -> int:
+        try:
+            return (found.path.parent / folder).stat().st_ctime_ns
+        except OSError:
+            return changed_ns(folder.rpartition("/")[0]) if folder else time.time_ns()
+
+    changes: dict[str, tuple[Seen | None, int]] = {}
+    for path, seen in found.files.items():
+        row = rows.get(path)
+        if (
+            row is None
+            or row.signature != seen.signature
+            or (row.ctime_ns != seen.ctime_ns and not seen.target)
+        ):
+            changes[path] = seen, seen.ctime_ns
+    new_folders = (path for path in found.empty_folders if path not in rows or rows[path].content != FOLDER)
+    for path in (*(rows.keys() - _present(found)), *new_folders):
+        changes[path] = None, changed_ns(path.rpartition("/")[0])
+    return changes
+
+
+def _present(found: Scan) -> set[str]:
+    return {
+        found.path.name,
+        *found.files,
+        *with_folders({*(path.rpartition("/")[0] for path in found.files), *found.empty_folders}),
+    }
+
+
+def _new_rows(
+    found: Scan, rows: Mapping[str, Row], hashed: Mapping[str, Row], busy: set[str]
+) -> dict[str, Row]:
+    """Return the rows of the next version. A busy path keeps its last content, unless that cannot exist beside the rest."""
+    files = {path: row for path, row in rows.items() if path in found.files and row.content != FOLDER} | dict(
+        hashed
+    )
+    present = _present(found)
+    for path in busy & rows.keys() - present:
+        if rows[path].content != FOLDER and not any(each in found.files for each in with_folders([path])):
+            files[path] = rows[path]
+    return with_folder_rows(
+        files, [*found.empty_folders, *([found.path.name] if found.kind == "folder" else [])]
+    )
+
+
+def _loss(before: Mapping[str, Row], after: Mapping[str, Row], found: Scan) -> str:
+    """Say what a new version would lose, if that is most of the files or of their bytes; else "".
+
+    A file counts as lost if it is gone or has less than half of its size, and no other file has its content.
+    """
+    contents = {row.content for path, row in after.items() if path in found.files}
+    files = {path: row.signature.size_bytes for path, row in before.items() if is_file(row.content)}
+    lost = [
+        path
+        for path, size_bytes in files.items()
+        if before[path].content not in contents
+        and (path not in found.files or 2 * found.files[path].signature.size_bytes < size_bytes)
+    ]
+    if 2 * len(lost) <= len(files) and 2 * sum(files[path] for path in lost) <= sum(files.values()):
+        return ""
+    names = format_names(sorted(path.partition("/")[2] or path for path in lost))
+    return f"most of its content is gone: {len(lost)} of {format_count(len(files), 'file')} ({names})"
+
+
+def _added(copy: Copy, found: Scan, rows: Mapping[str, Row]) -> str:
+    names = sorted(path.partition("/")[2] for path in found.files if path not in rows)
     if not names:
         return ""
-    named = ", ".join(names[:_NAMED_FILES_MAX])
-    more = f" and {len(names) - _NAMED_FILES_MAX} more" if len(names) > _NAMED_FILES_MAX else ""
-    return f"{named}{more} {'was' if len(names) == 1 else 'were'} added"
+    return (
+        f"{format_names(names)} {'was' if len(names) == 1 else 'were'} added since it was shared; "
+        "to share the new version, share it again with --replace"
+    )

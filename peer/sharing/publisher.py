@@ -1,7 +1,7 @@
-"""The publisher: performs the commands `share` and `unshare`, for which `LocalSession` calls it.
+"""The publisher: makes a file or folder a version in its group, for `share` and for the watch.
 
-To share a file or folder, it hashes the content (`storage/scanner.py`), adds the file to the group on the trackers, and
-adds its record to the catalog, which offers it.
+It scans and hashes the content (`storage/`), sends the version to the trackers, and adds the copy and its offer to the
+catalog. The request names the version that it replaces, so of two who publish at once, one gets a conflict.
 """
 
 from __future__ import annotations
@@ -10,26 +10,31 @@ import asyncio
 import contextlib
 import logging
 import os
+import time
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
-from weakref import WeakValueDictionary
 
 import msgspec
+from msgspec.structs import replace as replaced
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
 from cluster.client.errors import TrackerError
 from peer.errors import is_unanswered, path_as_utf8, translate_tracker_error, translated_errors
 from peer.home.pending_writes import PendingWrites
-from peer.home.state_db import ShareRecord
-from peer.manifest import Algorithm, Layout, Manifest
+from peer.home.records import Copy, GroupKey, Selection
+from peer.manifest import FORMAT, Manifest, ManifestError
 from peer.paths import PathError, check_name
-from peer.sharing.catalog import ShareCatalog, SharingContext
-from peer.sharing.choices import SavedChoices, changed
-from peer.storage.content import Content
-from peer.storage.scanner import Hasher, Scan, scan
+from peer.sharing.catalog import SharingContext, version_of
+from peer.sharing.choices import Choices, Given, SavedChoices, changed
+from peer.sharing.fetcher import Asked, Fetcher
+from peer.storage.hasher import Hasher, manifest_of, with_folder_rows
+from peer.storage.index import Row, is_file, link_target
+from peer.storage.plan import beside
+from peer.storage.scanner import Scan, ScanOptions, scan
+from peer.storage.staging import sync_new_files
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, ShareReport, State
@@ -37,13 +42,16 @@ from trimaran.reports import OnProgress, Progress, ShareReport, State
 log = logging.getLogger("trimaran.peer.sharing")
 
 PROGRESS_SECONDS: Final = 0.25
+UNSYNCED_SECONDS: Final = 120.0  # systems write changed files to the disk within about half a minute
+COMPARE_SECONDS_MAX: Final = 5.0  # for getting the manifest of the group's version
 
 
 class Publisher:
-    def __init__(self, context: SharingContext, catalog: ShareCatalog) -> None:
+    """Its methods raise TrimaranError, and OSError if the home is full."""
+
+    def __init__(self, context: SharingContext) -> None:
         self._context = context
-        self._catalog = catalog
-        self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        self._catalog = context.catalog
 
     async def share(
         self,
@@ -52,152 +60,239 @@ class Publisher:
         name: str | None,
         *,
         replace: bool,
-        algorithm: str | None,
-        exclude: Sequence[str] = (),
-        takes_secrets: bool | None = None,
-        watch: bool | None = None,
-        renews: ShareRecord | None = None,
+        force: bool = False,
+        given: Given = Given(),  # noqa: B008 - it is frozen
+        message: str = "",
         on_progress: OnProgress,
     ) -> ShareReport:
-        """Publish a file or folder to a group; see `Client.share`. The folder watch names the record that it `renews`.
-        If the user has unshared or changed that share meanwhile, or the group has another version, this raises TrimaranError."""
-        context = self._context
-        await self._ensure_member(group)  # before hashing, which may take long
-        if renews is not None:
-            await self._ensure_current(renews)
-        group_id = context.agent.credentials.require_group_id(group)
-        real = path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path.expanduser())))
-        # Macs write letters with accents as two characters; the trackers store names in one form.
-        own_name, name = (
-            unicodedata.normalize("NFC", Path(real).name),
-            name and unicodedata.normalize("NFC", name),
-        )
-        if name is not None:
-            _check_share_name(name)
-        saved = self._saved_choices(group)
-        earlier = await asyncio.to_thread(saved.earlier, real, name, own_name, group_id, replace=replace)
-        choices, kept = changed(earlier, exclude, algorithm, takes_secrets=takes_secrets, watch=watch)
-        if name is None and choices.name != own_name:
-            kept.append(f"--name={choices.name}")
-        name = choices.name
-        chosen: Algorithm = "blake3" if choices.algorithm == "blake3" else "sha256"
-        source = await asyncio.get_running_loop().run_in_executor(
-            context.file_threads,
-            lambda: scan(path, chosen, choices.exclude, takes_secrets=choices.takes_secrets),
-        )
-        _check_share_name(name)
-        # With `replace`, the user says that the content changed, even if the files look as before.
-        manifest = None if replace else await self._unchanged_manifest(source)
-        if manifest is None:
-            manifest = await self._hash(source, group, name, on_progress)
-        if not replace:
-            manifest = await self._with_mode_in_group(manifest, group, name)
-        await asyncio.to_thread(context.home.save_manifest, manifest)
-        if not any(record.path == str(source.path) for record in self._catalog.records.values()):
-            # If the trackers do not answer, the next `share` need not hash the files again. The signatures of a version
-            # that is shared from here are kept until the new one is published.
-            await asyncio.to_thread(
-                context.database.put_signatures, str(source.path), manifest.id, source.signatures
+        """See `Client.share`. It reads all files, because some change without a trace."""
+        key = await self._group(group)  # before hashing, which may take long
+        choices, kept = await self.choose(path, key, name, given)
+        name, saved = choices.name, SavedChoices(self._context.database, group)
+        current = await self.file_in_group(group, name)
+        source = await self.scan(path, choices)
+        hasher = await self.hash(source, source.files, key, name, on_progress)
+        if hasher.changed:
+            raise ConflictError(
+                f"{source.path.parent / hasher.changed[0]} changed while it was being read; nothing was shared.",
+                code="source-changed",
+                hint="Share it again when nothing writes to it, or leave it out with --exclude.",
             )
-        record = ShareRecord(
-            group=group,
-            name=name,
-            manifest_id=manifest.id,
-            user=context.user,
-            origin="share",
-            kind=manifest.layout.kind,
-            path=str(source.path),
-            size_bytes=manifest.size_bytes,
-            state=State.COMPLETE,
-            exclude=choices.exclude,
-            takes_secrets=choices.takes_secrets,
-            watch=choices.watch,
-            group_id=group_id,
+        rows = with_folder_rows(
+            hasher.rows, [*source.empty_folders, *([source.path.name] * (source.kind == "folder"))]
         )
-        async with self._lock(group, name):
-            if renews is not None:
-                if _choices(renews) not in map(_choices, self._catalog.find(group, name)):
-                    raise _changed_since_shared(group, name)
-                await self._ensure_current(renews)
-            file = await self.publish(manifest, group, name, replace=replace)
-            record = msgspec.structs.replace(record, file_id=file.file_id)
-            if renews is None:
-                await asyncio.to_thread(saved.save, choices)
-            async with self._catalog.replacing(record) as replaced:
-                await self._catalog.save_complete(record, source.signatures, replaced)
-            self._catalog.offer(record, manifest, Content(source.path, manifest.layout, source.signatures))
-        await self._flush_announcements()
+        source.files.clear()  # its memory is needed for the manifest
+        manifest = await self.make_manifest(source, rows)
+        if current is not None:
+            manifest = await self._same_in_group(key, current, manifest, replaces=replace) or manifest
+        async with self.lock(group, name):
+            copy = self._catalog.copy_at(key, name, source.path)
+            if copy.kept is not None:
+                raise ConflictError(
+                    f"{copy.path} belongs to the keeper of {group}. Nothing was shared.",
+                    code="kept",
+                    hint="To change it, work on a copy in another folder, and share that.",
+                )
+            if copy.update is not None:
+                raise _being_downloaded(copy)
+            if sides := [beside(path) for path in copy.conflicts if beside(path) in rows]:
+                raise ConflictError(
+                    f"{copy.folder / sides[0]} is the group's side of a conflict. Nothing was shared.",
+                    code="conflict",
+                    hint="Take from it what you need, delete it, and share again.",
+                )
+            if (
+                replace
+                and not force
+                and current
+                and current.shared_by != copy.user
+                and _would_undo(copy, current, manifest)
+            ):
+                raise other_version(copy, current, "Nothing was shared, because your copy would undo it.")
+            if copy.is_watched and given.watch is None:
+                kept.append("--watch")
+            if (
+                replace
+                and current
+                and copy.is_watched
+                and copy.version
+                and copy.version.number > current.version
+            ):
+                current = await self.file_in_group(group, name)  # its own watch has published meanwhile
+            file = await self.publish(copy, manifest, replaces=current if replace else None, message=message)
+            await asyncio.to_thread(saved.save, choices)
+            copy.is_watched = copy.is_watched and not copy.is_removed if given.watch is None else given.watch
+            await finish_even_if_cancelled(self.record(copy, file, manifest, rows))
+        await self._forget_missing(key, name)
+        await self.flush_announcements()
         return ShareReport(
             group=group,
             name=name,
             manifest_id=manifest.id,
             size_bytes=manifest.size_bytes,
             pieces=manifest.pieces,
-            files=len(manifest.layout.files),
+            files=len(manifest.files),
             left_out=source.left_out,
             kept=tuple(kept),
+            version=file.version,
+            warnings=(*source.warnings, *self._other_watches(copy)),
         )
 
     async def unshare(self, group: str, name: str) -> int:
-        """Stop sharing all versions of a file. The files stay on the disk. Return the trackers' revision."""
+        """Stop sharing all copies and versions of a file. The files stay on the disk. Return the trackers' revision."""
         if not self._catalog.find(group, name):  # a row can be removed also after its group was lost
-            await self._ensure_member(group)
-        async with self._lock(group, name):
-            await asyncio.to_thread(self._saved_choices(group).end, name)
-            for record in self._find_or_raise(group, name):
-                await self._catalog.delete(record)
-        await self._flush_announcements()
+            await self._group(group)
+        async with self.lock(group, name):
+            copies = [copy for copy in self._catalog.find(group, name) if not (copy.update or copy.kept)]
+            if not copies:
+                raise NotFoundError(
+                    f"This peer does not share {group}/{name}.",
+                    code="not-shared",
+                    hint=f"See what it shares with: {command_line('ps')}",
+                )
+            await asyncio.to_thread(SavedChoices(self._context.database, group).end, name)
+            for copy in copies:
+                await self._catalog.delete(copy)
+        await self.flush_announcements()
         return self._context.agent.announcer.revision
 
-    def _saved_choices(self, group: str) -> SavedChoices:
-        records = [record for record in self._catalog.records.values() if record.group == group]
-        return SavedChoices(self._context.database, group, records)
+    # --- the steps, which the watch takes, too --------------------------------------------------
 
-    def _lock(self, group: str, name: str) -> asyncio.Lock:
+    def lock(self, group: str, name: str) -> asyncio.Lock:
         """Return the lock under which a file is published or unshared. So the trackers and the catalog see two commands
         for one file in the same order."""
-        return self._locks.setdefault((group, name), asyncio.Lock())
+        return self._catalog.lock((group, name))
 
-    def _find_or_raise(self, group: str, name: str) -> list[ShareRecord]:
-        records = self._catalog.find(group, name)
-        if not records:
-            raise NotFoundError(
-                f"This peer does not share {group}/{name}.",
-                code="not-shared",
-                hint=f"See what it shares with: {command_line('ps')}",
+    async def file_in_group(self, group: str, name: str) -> t.FileView | None:
+        try:
+            return (await self._context.client.show_file(group, name)).file
+        except TrackerError as error:
+            if error.code != "not-found":
+                raise translate_tracker_error(error) from error
+        return None
+
+    async def scan(self, path: Path, choices: Choices, known: Mapping[str, Row] | None = None) -> Scan:
+        """The paths in `known` were shared with these choices before."""
+
+        def run() -> Scan:
+            options = ScanOptions(
+                exclude=choices.exclude,
+                takes_secrets=choices.takes_secrets,
+                dereference=choices.dereference,
+                received_links=self._context.store.index.received_links() if choices.dereference else (),
+                known={path for path, row in (known or {}).items() if row.ctime_ns},
             )
-        return records
+            return scan(path, options)
 
-    async def _ensure_current(self, record: ShareRecord) -> None:
-        """Raises TrimaranError if the group has another version than that of the record."""
-        with translated_errors():
-            file = (await self._context.client.show_file(record.group, record.name)).file
-        # After a kill or a lost answer, this peer has the manifest of its own last version, but no record of it.
-        is_unrecorded = (
-            file.shared_by == record.user
-            and self._context.home.manifest_file(file.manifest_id).exists()
-            and (record.group, record.name, file.manifest_id) not in self._catalog.records
+        return await asyncio.get_running_loop().run_in_executor(self._context.file_threads, run)
+
+    async def hash(
+        self, source: Scan, paths: Iterable[str], group: GroupKey, name: str, on_progress: OnProgress
+    ) -> Hasher:
+        context, loop = self._context, asyncio.get_running_loop()
+        hasher, started_at = Hasher(source, paths, group, context.store.index), loop.time()
+        hashing = asyncio.create_task(hasher.run(context.file_threads, context.cores))
+        try:
+            while not hashing.done():
+                await asyncio.wait({hashing}, timeout=PROGRESS_SECONDS)
+                done_bytes = min(hasher.done_bytes, hasher.size_bytes)
+                rate = done_bytes / max(loop.time() - started_at, 1e-6)
+                on_progress(
+                    Progress(
+                        group=group.name,
+                        name=name,
+                        state=State.HASHING,
+                        done_bytes=done_bytes,
+                        size_bytes=hasher.size_bytes,
+                        rate_bytes_per_second=rate,
+                        seconds_left=(hasher.size_bytes - done_bytes) / rate if rate else None,
+                    )
+                )
+            hashing.result()
+            return hasher
+        finally:
+            await cancel_and_wait(hashing)
+
+    async def make_manifest(self, source: Scan, rows: Mapping[str, Row]) -> Manifest:
+        try:
+            return await asyncio.to_thread(manifest_of, source.kind, rows)
+        except ManifestError as error:
+            raise UsageError(
+                f"{str(source.path / (error.path or ''))!r} cannot be shared: {error.reason}.",
+                code="not-shareable",
+                hint="Share it in parts, or leave something out with --exclude. Nothing was shared.",
+            ) from error
+
+    async def publish(
+        self,
+        copy: Copy,
+        manifest: Manifest,
+        *,
+        replaces: t.FileView | None,
+        message: str = "",
+        is_watch: bool = False,
+    ) -> t.FileView:
+        """Add a version to the group on the trackers, in place of the one that it `replaces`."""
+        context, group, name = self._context, copy.group.name, copy.name
+        await asyncio.to_thread(context.store.save_manifest, manifest)
+        copy.publishing = manifest.id
+        await self._catalog.save(copy)
+        body = t.FileBody(
+            kind=manifest.kind,
+            size_bytes=manifest.size_bytes,
+            pieces=manifest.pieces,
+            piece_bytes=manifest.piece_bytes,
+            algorithm="blake3",
+            manifest_id=manifest.id,
+            format=FORMAT,
+            replace=replaces is not None,
+            replaces=replaces.version or None if replaces is not None else None,
+            message=message,
+            is_watch=is_watch,
         )
-        is_same_group = self._context.agent.credentials.group_id(record.group) == record.group_id
-        if (
-            not is_same_group
-            or record.is_before(file.file_id)
-            or (file.manifest_id != record.manifest_id and not is_unrecorded)
-        ):
-            raise ConflictError(
-                "The group has another version now.",
-                code="conflict",
-                hint="To put yours in its place, share it with --replace --watch.",
+        try:
+            answer = await PendingWrites(context.database).once(
+                f"{context.user}/publish/{group}/{name}",
+                lambda key: context.client.publish_file(group, name, body, key=key),
+                body=msgspec.msgpack.encode(body),
             )
+        except TrackerError as error:
+            if error.code == "conflict" and replaces is None and await self._is_own(group, name):
+                raise ConflictError(
+                    f"You share other content as {group}/{name} already. Nothing was changed.",
+                    code="conflict",
+                    hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
+                ) from error
+            raise translate_tracker_error(error) from error
+        return answer.file
 
-    async def _ensure_member(self, group: str) -> None:
-        """Raises TrimaranError if the user may not share in the group."""
-        with translated_errors():
-            await self._context.agent.ensure_token(group)
+    async def record(self, copy: Copy, file: t.FileView, manifest: Manifest, rows: Mapping[str, Row]) -> None:
+        """Save that a copy has a version with these rows, and offer it."""
+        catalog, index = self._catalog, self._context.store.index
 
-    async def _flush_announcements(self) -> None:
-        """Wait until the trackers know what this peer offers now. If no tracker answers, the announcer tries again
-        later. Raises TrimaranError if the trackers refuse."""
+        def save() -> None:
+            changes: dict[str, Row | None] = dict(rows)
+            for path, old in index.each_row(copy):
+                row = changes.setdefault(path, None)
+                if row and not old.ctime_ns and link_target(old.content) and old.signature == row.signature:
+                    row = changes[path] = replaced(row, ctime_ns=0)  # it stays a received link
+                if row == old:
+                    del changes[path]
+            sync_new_files(copy.folder, (path for path, row in changes.items() if row and _is_fresh(row)))
+            index.change(copy, changes, saves_copy=True)
+
+        async with catalog.lock(copy.id):
+            await catalog.take_over(copy, file.file_id)
+            copy.version, copy.selection, copy.conflicts = version_of(file), Selection(), {}
+            copy.is_pinned, copy.is_mixed = False, False
+            copy.is_source, copy.is_format_1, copy.state, copy.reason = True, False, State.COMPLETE, ""
+            await asyncio.to_thread(save)
+        catalog.notes.pop(copy.id, None)
+        await catalog.offer(copy.group, copy.name, manifest)
+        self._context.run_in_background(catalog.refresh(copy.group, copy.name, but=manifest.id))
+
+    async def flush_announcements(self) -> None:
+        """Wait until the trackers know what this peer offers now. If no tracker answers, the announcer tries again later."""
         try:
             await self._context.agent.announcer.flush()
         except TrackerError as error:
@@ -205,86 +300,70 @@ class Publisher:
                 raise translate_tracker_error(error) from error
             log.warning("not announced yet, because no tracker answers: %s", error.message)
 
-    async def _unchanged_manifest(self, source: Scan) -> Manifest | None:
-        """Return the manifest with which this path was last shared; None if a file changed or is damaged."""
-        context, path = self._context, str(source.path)
-        stored = await asyncio.to_thread(context.database.signatures, path)
-        if stored is None or stored[1] != source.signatures:
-            return None
-        manifest = await asyncio.to_thread(context.home.load_manifest, stored[0])
-        return manifest if manifest is not None and manifest.layout.is_equal(source.layout) else None
+    # --- for `share` alone ----------------------------------------------------------------------
 
-    async def _hash(self, source: Scan, group: str, name: str, on_progress: OnProgress) -> Manifest:
-        """Hash the files into a manifest, and report the progress. Raises TrimaranError."""
-        context = self._context
-        loop = asyncio.get_running_loop()
-        hasher = Hasher(source, context.cores)
-        size_bytes = source.layout.size_bytes
-        started_at = loop.time()
-        hashing = asyncio.create_task(hasher.run(context.file_threads))
-        try:
-            while not hashing.done():
-                await asyncio.wait({hashing}, timeout=PROGRESS_SECONDS)
-                done_bytes = hasher.done_bytes
-                rate = done_bytes / max(loop.time() - started_at, 1e-6)
-                on_progress(
-                    Progress(
-                        group=group,
-                        name=name,
-                        state=State.HASHING,
-                        done_bytes=done_bytes,
-                        size_bytes=size_bytes,
-                        rate_bytes_per_second=rate,
-                        seconds_left=(size_bytes - done_bytes) / rate if rate else None,
-                        peers=0,
-                        sources=[],
-                    )
-                )
-            return hashing.result()
-        finally:
-            await cancel_and_wait(hashing)
-
-    async def _with_mode_in_group(self, manifest: Manifest, group: str, name: str) -> Manifest:
-        """Return the manifest of the file in the group, if that differs only in the executable bit of a single file.
-
-        Many disks cannot store the bit, and show it for all files or for none. It must not make two versions of a file.
-        """
-        layout = manifest.layout
-        if layout.kind != "file":
-            return manifest
-        (entry,) = layout.files
-        other = msgspec.structs.replace(entry, executable=not entry.executable)
-        with_other_mode = Layout.of("file", layout.algorithm, [other]).with_hashes(manifest.hashes)
-        try:
-            in_group = (await self._context.client.show_file(group, name)).file.manifest_id
-        except TrackerError:
-            return manifest  # there is no such file yet; or no tracker answers, as `publish` will find
-        return with_other_mode if in_group == with_other_mode.id else manifest
-
-    async def publish(self, manifest: Manifest, group: str, name: str, *, replace: bool) -> t.FileView:
-        """Add the file to the group on the trackers. Raises TrimaranError."""
-        layout = manifest.layout
-        body = t.FileBody(
-            kind=layout.kind,
-            size_bytes=layout.size_bytes,
-            pieces=layout.pieces,
-            piece_bytes=layout.piece_bytes,
-            algorithm=layout.algorithm,
-            manifest_id=manifest.id,
-            replace=replace,
+    async def choose(
+        self, path: Path, key: GroupKey, name: str | None, given: Given
+    ) -> tuple[Choices, list[str]]:
+        """Return the name and the choices for a path, and which of them were kept from before. Asks no tracker."""
+        real = path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path.expanduser())))
+        # Macs write letters with accents as two characters; the trackers store names in one form.
+        own_name, name = (
+            unicodedata.normalize("NFC", Path(real).name),
+            name and unicodedata.normalize("NFC", name),
         )
-        client = self._context.client
+        saved = SavedChoices(self._context.database, key.name)
+        earlier = await asyncio.to_thread(
+            saved.earlier, real, name or self._name_at(key, real, own_name), key.id
+        )
+        choices, kept = changed(earlier, given)
+        if name is None and choices.name != own_name:
+            kept.append(f"--name={choices.name}")
+        _check_share_name(choices.name)
+        return choices, kept
+
+    async def _group(self, group: str) -> GroupKey:
+        """Raises TrimaranError if the user is no member."""
+        with translated_errors():
+            await self._context.agent.ensure_token(group)
+        return GroupKey(group, self._context.agent.credentials.require_group_id(group))
+
+    def _name_at(self, group: GroupKey, path: str, own_name: str) -> str:
+        """Return the name under which the group knows what is at a path; else its own name."""
+        copies = (each for each in self._catalog.copies.values() if each.path == path and each.group == group)
+        names = [copy.name for copy in copies if not copy.is_removed]
+        return own_name if own_name in names or not names else names[-1]
+
+    async def _same_in_group(
+        self, group: GroupKey, current: t.FileView, manifest: Manifest, *, replaces: bool
+    ) -> Manifest | None:
+        """Return the manifest of the group's version if that differs only in times, so that this peer joins its swarm.
+
+        Many disks cannot store the executable bit. Unless the user replaces the file, it makes no other single file.
+        """
+        if current.manifest_id == manifest.id or (current.format, current.size_bytes) != (
+            FORMAT,
+            manifest.size_bytes,
+        ):
+            return None
+        asked = Asked(group, current.name, current.manifest_id, patience_seconds=0)
         try:
-            answer = await PendingWrites(self._context.database).once(
-                f"{self._context.user}/publish/{group}/{name}",
-                lambda key: client.publish_file(group, name, body, key=key),
-                body=msgspec.msgpack.encode(body),
-            )
-        except TrackerError as error:
-            if error.code == "conflict" and await self._is_own(group, name):
-                raise _changed_since_shared(group, name) from error
-            raise translate_tracker_error(error) from error
-        return answer.file
+            async with asyncio.timeout(COMPARE_SECONDS_MAX):
+                theirs = await Fetcher(self._context, asked).manifest()
+        except ManifestError:
+            return None
+        except (TrimaranError, TimeoutError) as error:
+            if replaces:
+                return None
+            raise ConflictError(
+                f"{group.name}/{current.name} has the same size as yours, but no peer that has it answers. So it is not "
+                "known whether they are the same. Nothing was shared.",
+                code="conflict",
+                hint="Share it again when such a peer runs. Or make yours the new version, with --replace.",
+            ) from error
+        if not replaces and theirs.kind == manifest.kind == "file":
+            return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else None
+        return theirs if await asyncio.to_thread(theirs.has_content_of, manifest) else None
 
     async def _is_own(self, group: str, name: str) -> bool:
         """Whether this user shared the file that the group has under a name."""
@@ -292,22 +371,54 @@ class Publisher:
             return (await self._context.client.show_file(group, name)).file.shared_by == self._context.user
         return False
 
+    async def _forget_missing(self, group: GroupKey, name: str) -> None:
+        """Forget where a file was shared from before the user moved it."""
+        for copy in self._catalog.find(group.name, name):
+            is_left = copy.group == group and copy.is_source and copy.update is None and not copy.is_watched
+            if is_left and not await asyncio.to_thread(os.path.lexists, copy.path):
+                await self._catalog.delete(copy)
 
-def _choices(record: ShareRecord) -> tuple[object, ...]:
-    """Return what the user chose for a share."""
-    return record.manifest_id, record.path, record.exclude, record.takes_secrets, record.watch
+    def _other_watches(self, copy: Copy) -> list[str]:
+        return [
+            f"This peer also watches {other.path} as {copy.name}. That is published only while it has the group's version."
+            for other in self._catalog.find(copy.group.name, copy.name)
+            if other is not copy and other.is_watched and not other.is_removed
+        ]
 
 
-def _changed_since_shared(group: str, name: str) -> TrimaranError:
+def _is_fresh(row: Row) -> bool:
+    """Whether a file may not be on the disk yet. A copy counts only when it would survive a power failure."""
+    return is_file(row.content) and time.time_ns() - row.ctime_ns < UNSYNCED_SECONDS * 1e9
+
+
+def _would_undo(copy: Copy, current: t.FileView, manifest: Manifest) -> bool:
+    """Whether a copy has come from an earlier version than the current one, or has only a part of that."""
+    if copy.version is None or copy.is_removed or current.manifest_id in (manifest.id, copy.publishing):
+        return False
+    return copy.version.manifest_id != current.manifest_id or not copy.is_whole
+
+
+def other_version(copy: Copy, current: t.FileView, outcome: str = "") -> TrimaranError:
+    """Return the error for a copy with changes, which does not have all of the group's version."""
+    folder = copy.folder if copy.top == copy.name or not copy.is_source else copy.path
+    theirs = command_line("get", f"{copy.group.name}/{copy.name}", output=folder, replace=True)
+    mine = command_line("share", copy.path, group=copy.group.name, force=True)
     return ConflictError(
-        f"You share other content as {group}/{name} already. Nothing was changed.",
-        code="conflict",
-        hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
+        f"The group has another version now: {current.version}, by {current.shared_by}. {outcome}".rstrip(),
+        code="stale-copy",
+        hint=f"To take it, and put your changes into the trash: `{theirs}`. To put yours in its place: {mine}",
+    )
+
+
+def _being_downloaded(copy: Copy) -> TrimaranError:
+    return ConflictError(
+        f"A download into {copy.path} is unfinished. Nothing was shared.",
+        code="downloading",
+        hint=f"Wait for it, or give it up: {command_line('cancel', f'{copy.group.name}/{copy.name}')}",
     )
 
 
 def _check_share_name(name: str) -> None:
-    """Raises TrimaranError."""
     try:
         check_name(name)
     except PathError as error:

@@ -1,4 +1,4 @@
-"""The piece server: the requests of other peers for manifests, pieces and swarm connections (`docs/reference/peer-protocol.md`).
+"""The piece server: the requests of other peers for manifests, chunk lists, pieces and swarm connections (`docs/reference/peer-protocol.md`).
 
 The engine (`session/engine.py`) starts it. It owns the routes and the order of the checks. The token is checked first,
 and only then whether this peer has the content, so that peers outside the group learn nothing. A request for a piece
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import re
 import socket
 import ssl
 from collections import Counter
@@ -18,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 import orjson
@@ -27,24 +26,27 @@ from aiohttp import web
 from cluster.api.network.abort import abort
 from cluster.api.network.addresses import HELLO_PATH
 from cluster.api.tokens import Claims
-from peer.bitfield import BitfieldError, PieceSet, from_wire
+from peer.bitfield import BitfieldError, from_wire
+from peer.settings import Compress
 from peer.sharing.listener import LimitedServer
 from peer.sharing.uploads import Uploads
-from peer.storage.content import SourceChangedError
+from peer.storage.store import Store
 from peer.strategy.upload_slots import Busy, UploadSlots
 from peer.swarm.authorization import AccessRefusedError, Authorizer
-from peer.swarm.messages import SWARM_PATH, NextBody
+from peer.swarm.messages import SWARM_PATH, ListsBody, NextBody, PieceBody
+from peer.swarm.pieces import read_lists, read_piece
 from peer.swarm.swarm import Swarm, Swarms
 
 QUEUE_SECONDS_MAX: Final = 8.0
+NAMED_SECONDS: Final = 0.5  # from the choice of a piece until its upload begins, as the seed picker counts it
 BODY_SECONDS_MAX: Final = 10.0
 IDLE_SECONDS_MAX: Final = 90.0  # then a connection without requests is closed
-MANIFESTS_MAX: Final = 32  # sent at once; they need no slot, so a new downloader does not wait behind pieces
+MANIFESTS_MAX: Final = (
+    32  # or chunk lists, sent at once; they need no slot, so a new downloader does not wait behind pieces
+)
 MANIFESTS_PER_USER_MAX: Final = 8
-DOUBTS_MAX: Final = 2  # pieces that are hashed at once because other peers received them wrong
-DOUBTS_PER_USER_MAX: Final = 4  # waiting included
-_RANGE: Final = re.compile(r"bytes=(\d{1,12})-(\d{1,12})?")
 
+T = TypeVar("T")
 _Route = Callable[[web.BaseRequest, str, int], Awaitable[web.StreamResponse]]
 
 
@@ -63,8 +65,8 @@ class _Refusal(Exception):
 
 
 class PieceServer:
-    """Serves the swarms of this peer. `source_changed` is called when a file of a swarm has changed since it was shared.
-    `find_damage` hashes a piece on the disk, and returns whether it is wrong. `connect` opens a swarm connection."""
+    """Serves the swarms of this peer. `on_lack` is called when the store lacks a chunk of a version that it should have
+    whole. `connect` opens a swarm connection."""
 
     def __init__(
         self,
@@ -73,26 +75,23 @@ class PieceServer:
         swarms: Swarms,
         authorizer: Authorizer,
         executor: Executor,
+        store: Store,
+        compress: Compress,
         manifest_file: Callable[[str], Path],
-        source_changed: Callable[[Swarm, SourceChangedError], None],
-        find_damage: Callable[[Swarm, int], Awaitable[bool]],
+        on_lack: Callable[[Swarm], None],
         connect: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
     ) -> None:
         self.slots = UploadSlots()
-        self.uploads = Uploads(
-            seconds_left=authorizer.seconds_left,
-            executor=executor,
-            source_changed=source_changed,
-            slots=self.slots,
-        )
+        self.uploads = Uploads(seconds_left=authorizer.seconds_left, slots=self.slots)
         self._peer_id = peer_id
         self._swarms = swarms
         self._authorizer = authorizer
+        self._executor = executor
+        self._store = store
+        self._compress = compress
         self._manifest_file = manifest_file
+        self._on_lack = on_lack
         self._connect = connect
-        self._find_damage = find_damage
-        self._doubts: Counter[str] = Counter()  # pieces to hash, by the user who received them wrong
-        self._doubt_turns = asyncio.Semaphore(DOUBTS_MAX)
         self._loop = asyncio.get_running_loop()
         self._tickets = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[None]] = {}  # requests that wait for a slot, by ticket
@@ -100,11 +99,15 @@ class PieceServer:
         # By method, resource of the swarm, and whether a piece's index follows.
         self.routes: dict[tuple[str, str, bool], _Route] = {
             ("GET", "manifest", False): self._send_manifest,
-            ("GET", "pieces", True): self._send_piece,
+            ("POST", "lists", False): self._send_lists,
+            ("POST", "pieces", True): self._send_piece,
             ("POST", "next", False): self._send_next,
             ("GET", "link", False): self._open_connection,
-            ("POST", "wrong", True): self._hear_of_wrong_piece,
         }
+        # By method and path. They have nothing to do with a group.
+        self.routes_without_token: dict[
+            tuple[str, str], Callable[[web.BaseRequest], Awaitable[web.Response]]
+        ] = {}
         self._runner: web.ServerRunner | None = None
         self._http: LimitedServer | None = None
 
@@ -187,8 +190,6 @@ class PieceServer:
             raise _Refusal(403, "withdrawn", "The right was withdrawn.")
         if claims.peer_id in swarm.banned:
             raise _Refusal(403, "banned", "This peer sent wrong pieces.")
-        if swarm.withdrawn_reason:
-            raise _source_changed()
         return claims, swarm
 
     # --- routes ---------------------------------------------------------------------------------
@@ -199,8 +200,6 @@ class PieceServer:
             return await self._route(request)
         except _Refusal as refusal:
             return _refuse(refusal)
-        except SourceChangedError:
-            return _refuse(_piece_not_held())  # the catalog finds out which pieces are left
         except (TimeoutError, OSError):
             if request.transport is not None:
                 abort(request.transport)
@@ -216,6 +215,8 @@ class PieceServer:
                 return await route(request, manifest_id, int(index or 0))
         elif (request.method, request.raw_path) == ("GET", HELLO_PATH):
             return _json(200, {"peer_id": self._peer_id})
+        elif handler := self.routes_without_token.get((request.method, request.raw_path)):
+            return await handler(request)
         self._authenticate(request)  # only members of a group learn which paths exist
         raise _Refusal(404, "no-such-path", "There is nothing here.")
 
@@ -223,9 +224,86 @@ class PieceServer:
         self, request: web.BaseRequest, manifest_id: str, index: int
     ) -> web.StreamResponse:
         claims, swarm = self._admit(request, manifest_id)
-        file = self._manifest_file(swarm.manifest_id)
-        if not file.is_file():
-            raise _not_held()
+        async with self._turn(claims):
+            try:
+                body = await asyncio.to_thread(self._manifest_file(swarm.manifest_id).read_bytes)
+            except FileNotFoundError:
+                raise _not_held() from None
+            self._admit(request, manifest_id)  # again: rights may have changed meanwhile
+            return await self.uploads.send(request, claims, swarm, body, {"Content-Type": "application/zstd"})
+
+    async def _send_lists(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
+        claims, swarm = self._admit(request, manifest_id)
+        async with self._turn(claims):
+            asked = await _read_body(request, ListsBody)
+            body = await asyncio.to_thread(read_lists, self._store, swarm.group, manifest_id, asked.files)
+            self._admit(request, manifest_id)
+            return await self.uploads.send(
+                request, claims, swarm, body, {"Content-Type": "application/msgpack"}
+            )
+
+    async def _send_piece(self, request: web.BaseRequest, manifest_id: str, index: int) -> web.StreamResponse:
+        claims, swarm = self._admit(request, manifest_id)
+        _check_piece(swarm, index)
+        asked = await _read_body(request, PieceBody)
+        async with self._slot(claims):
+            return await self._upload_piece(request, manifest_id, index, asked)
+
+    async def _send_next(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
+        """Send one piece of those that the other peer wants. This peer picks it."""
+        claims, swarm = self._admit(request, manifest_id)
+        asked = await _read_body(request, NextBody)
+        try:
+            wanted, in_part = from_wire(asked.want, swarm.pieces), from_wire(asked.in_part, swarm.pieces)
+        except BitfieldError as error:
+            raise _bad_body(error) from error
+        async with self._slot(claims):
+            index = swarm.seed_picker.pick(claims.peer_id, wanted, self._loop.time())
+            if index is None:
+                return web.Response(status=204)
+            if not in_part >> index & 1:
+                return await self._upload_piece(request, manifest_id, index, PieceBody(None, asked.compress))
+            swarm.seed_picker.send_started(claims.peer_id, index, self._loop.time(), NAMED_SECONDS)
+            return web.Response(headers={"Trimaran-Piece": str(index)})
+
+    async def _upload_piece(
+        self, request: web.BaseRequest, manifest_id: str, index: int, asked: PieceBody
+    ) -> web.StreamResponse:
+        claims, swarm = self._admit(
+            request, manifest_id
+        )  # again: rights may have changed while the request waited
+        wishes = {asked.compress, {"always": True, "never": False}.get(self._compress)}
+        compresses = True in wishes and False not in wishes
+        # At once, so that the piece is not picked for another peer while it is read.
+        swarm.seed_picker.send_started(claims.peer_id, index, self._loop.time(), NAMED_SECONDS)
+        try:
+            piece = await self._loop.run_in_executor(
+                self._executor, read_piece, self._store, swarm.key, index, asked.ranges, compresses
+            )
+            if piece.lacks_chunks and swarm.is_whole:
+                self._on_lack(swarm)
+            self._admit(request, manifest_id)
+            seconds = self.uploads.seconds_for(len(piece.body))
+            swarm.seed_picker.send_started(claims.peer_id, index, self._loop.time(), seconds)
+            headers = {"Trimaran-Piece": str(index)} | (
+                {"Content-Encoding": "zstd"} if piece.is_compressed else {}
+            )
+            return await self.uploads.send(request, claims, swarm, piece.body, headers)
+        except BaseException:
+            swarm.seed_picker.send_failed(claims.peer_id, index)
+            raise
+
+    async def _open_connection(
+        self, request: web.BaseRequest, manifest_id: str, _: int
+    ) -> web.StreamResponse:
+        claims, swarm = self._admit(request, manifest_id)
+        return await self._connect(request, swarm, claims)
+
+    # --- slots ----------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _turn(self, claims: Claims) -> AsyncIterator[None]:
+        """Context manager for sending a manifest or chunk lists. Raises _Refusal (429)."""
         user = claims.user
         if (
             self._manifests_sent[user] >= MANIFESTS_PER_USER_MAX
@@ -234,65 +312,10 @@ class PieceServer:
             raise _Refusal(429, "busy", "Too many manifests are being sent.", 1.0)
         self._manifests_sent[user] += 1
         try:
-            return await self.uploads.send_manifest(request, claims, manifest_id, file)
+            yield
         finally:
             self._manifests_sent[user] -= 1
             self._manifests_sent += Counter()  # removes zeros
-
-    async def _send_piece(self, request: web.BaseRequest, manifest_id: str, index: int) -> web.StreamResponse:
-        claims, swarm = self._admit(request, manifest_id)
-        _check_piece(swarm, index)
-        start, length, status = _range(request, swarm.manifest.layout.piece_length(index))
-        async with self._slot(claims):
-            # Check again: rights may have changed while the request waited.
-            claims, swarm = self._admit(request, manifest_id)
-            _check_piece(swarm, index)
-            return await self.uploads.send_piece(request, claims, swarm, index, (start, length), status)
-
-    async def _send_next(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
-        """Send one piece of those that the other peer wants. This peer picks it."""
-        claims, swarm = self._admit(request, manifest_id)
-        async with asyncio.timeout(BODY_SECONDS_MAX):
-            body = await request.read()
-        wanted_mask = _decode_next(body, swarm)
-        async with self._slot(claims):
-            # Check again: rights may have changed while the request waited.
-            claims, swarm = self._admit(request, manifest_id)
-            index = swarm.seed_picker.pick(claims.peer_id, wanted_mask, self._loop.time())
-            if index is None:
-                return web.Response(status=204)
-            length = swarm.manifest.layout.piece_length(index)
-            return await self.uploads.send_piece(request, claims, swarm, index, (0, length), 200)
-
-    async def _open_connection(
-        self, request: web.BaseRequest, manifest_id: str, _: int
-    ) -> web.StreamResponse:
-        claims, swarm = self._admit(request, manifest_id)
-        return await self._connect(request, swarm, claims)
-
-    async def _hear_of_wrong_piece(
-        self, request: web.BaseRequest, manifest_id: str, index: int
-    ) -> web.StreamResponse:
-        """Hash a piece that the other peer received wrong. Answer 204 if this peer's disk is at fault, else 409."""
-        claims, swarm = self._admit(request, manifest_id)
-        if index >= swarm.manifest.pieces:
-            raise _piece_not_held()
-        if not swarm.has(index):
-            return web.Response(status=204)  # found already
-        user = claims.user
-        if self._doubts[user] >= DOUBTS_PER_USER_MAX:
-            raise _Refusal(429, "busy", "Too many pieces are being checked.", 1.0)
-        self._doubts[user] += 1
-        try:
-            async with self._doubt_turns:
-                if swarm.has(index) and not await self._find_damage(swarm, index):
-                    raise _Refusal(409, "piece-right", "The piece is right on this peer's disk.")
-        finally:
-            self._doubts[user] -= 1
-            self._doubts += Counter()  # removes zeros
-        return web.Response(status=204)
-
-    # --- slots ----------------------------------------------------------------------------------
 
     @asynccontextmanager
     async def _slot(self, claims: Claims) -> AsyncIterator[None]:
@@ -344,36 +367,25 @@ def _piece_not_held() -> _Refusal:
     return _Refusal(404, "piece-not-held", "This peer does not have that piece.")
 
 
-def _source_changed() -> _Refusal:
-    return _Refusal(410, "withdrawn-source", "This share was withdrawn: its source changed or is gone.")
-
-
 def _check_piece(swarm: Swarm, index: int) -> None:
     """Raise _Refusal unless this peer has the piece."""
-    if index >= swarm.manifest.pieces or not swarm.has(index):
+    if index >= swarm.pieces or not swarm.has(index):
         raise _piece_not_held()
 
 
-def _decode_next(body: bytes, swarm: Swarm) -> PieceSet:
-    """Return the pieces that the body of `POST .../next` asks for. Raises _Refusal."""
+async def _read_body(request: web.BaseRequest, kind: type[T]) -> T:
+    """Raises _Refusal."""
+    async with asyncio.timeout(BODY_SECONDS_MAX):
+        body = await request.read()
     try:
-        return from_wire(msgspec.msgpack.decode(body, type=NextBody).want, swarm.manifest.pieces)
-    except (msgspec.DecodeError, BitfieldError) as error:
-        raise _Refusal(400, "bad-body", f"The body is not what it must be: {error}.") from error
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise _bad_body(error) from error
+
+
+def _bad_body(error: Exception) -> _Refusal:
+    return _Refusal(400, "bad-body", f"The body is not what it must be: {error}.")
 
 
 def _json(status: int, body: object) -> web.Response:
     return web.Response(status=status, body=orjson.dumps(body), content_type="application/json")
-
-
-def _range(request: web.BaseRequest, piece_length: int) -> tuple[int, int, int]:
-    """Return the start, length and HTTP status for the part of a piece that a request asks for (RFC 9110, section 14).
-    A header that is not one simple range is ignored, as the RFC allows. Raises _Refusal."""
-    match = _RANGE.fullmatch(request.headers.get("Range", ""))
-    if match is None:
-        return 0, piece_length, 200
-    first, last = match.groups()
-    start, end = int(first), min(int(last) + 1 if last else piece_length, piece_length)
-    if start >= end:
-        raise _Refusal(416, "bad-range", f"The piece has {piece_length} bytes.")
-    return start, end - start, 206

@@ -1,8 +1,7 @@
 """The trial fetch: this peer fetches one piece of one share from its own piece server, as another member would.
 
 The engine (`session/engine.py`) runs it, and `ps`, `status` and the log show the result. The dial-back of a tracker
-(`tracker/reachability.py`) tries the network. The trial fetch tries the rest: the certificate, the token, the disk and
-the hash. A tracker cannot do that, because it has no right to any file.
+(`tracker/reachability.py`) tries the network. The trial fetch tries the rest: the certificate, the token, and the disk. A tracker cannot do that, because it has no right to any file.
 """
 
 from __future__ import annotations
@@ -16,15 +15,13 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+import msgspec
 import orjson
 
-from peer.home.state_db import ShareKey
-from peer.manifest import piece_digest
-from peer.sharing.catalog import ShareCatalog, SharingContext
+from peer.home.records import Offer
+from peer.sharing.catalog import Holding, SharingContext
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
-from peer.swarm.messages import swarm_path
-from peer.swarm.swarm import Swarm
-from trimaran.reports import State
+from peer.swarm.messages import PieceBody, swarm_path
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -34,29 +31,27 @@ _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - by 
 
 
 class _Trial(NamedTuple):
-    key: ShareKey
+    offer: Offer
     fault: str  # "" after a success
 
     def __str__(self) -> str:
         result = f"failed: {self.fault}" if self.fault else "succeeded"
-        return f"This peer has tested itself: sending one piece of {self.key.group}/{self.key.name} {result}."
+        return f"This peer has tested itself: sending one piece of {self.offer.group.name}/{self.offer.name} {result}."
 
 
 class TrialFetch:
     """For the event loop only. `tls` returns the context for connections to peers; None in an insecure cluster."""
 
-    def __init__(
-        self, context: SharingContext, catalog: ShareCatalog, tls: Callable[[], ssl.SSLContext] | None
-    ) -> None:
+    def __init__(self, context: SharingContext, tls: Callable[[], ssl.SSLContext] | None) -> None:
         self._context = context
-        self._catalog = catalog
+        self._catalog = context.catalog
         self._tls = tls
         self._last: _Trial | None = None
 
     @property
     def report(self) -> str:
         """The result of the last trial, as a sentence for the user; "" if its share is no longer offered."""
-        if self._last is None or not self._is_offered(self._last.key):
+        if self._last is None or not self._is_offered(self._last.offer):
             return ""
         return str(self._last)
 
@@ -74,44 +69,40 @@ class TrialFetch:
         if len(self._context.server.uploads):  # they keep the whole upload limit, and show that serving works
             self._last = None
             return False
-        offered = list(filter(self._is_offered, self._catalog.records))
+        offered = list(filter(self._is_offered, self._catalog.all_offers()))
         if not offered:
             return False
-        key = secrets.choice(offered)
-        swarm = self._context.swarms.get(self._catalog.records[key].swarm_key)
-        assert swarm is not None
-        index = secrets.randbelow(swarm.manifest.pieces)
-        fault = await self._fetch(url, swarm, index, self._context.agent.credentials.token(key.group) or "")
+        offer = secrets.choice(offered)
+        fault = await self._fetch(url, offer)
         if fault is None:
             return False
-        if (trial := _Trial(key, fault)) != self._last:
+        if (trial := _Trial(offer, fault)) != self._last:
             log.log(logging.WARNING if fault else logging.INFO, "%s", trial)
         self._last = trial
-        if fault:
-            with suppress(OSError):  # this process cannot open more files now
-                await self._catalog.find_damage(swarm, index)
         return not fault
 
-    def _is_offered(self, key: ShareKey) -> bool:
-        """Whether members should be able to get a piece of this share now."""
-        record, credentials = self._catalog.records.get(key), self._context.agent.credentials
+    def _is_offered(self, offer: Offer) -> bool:
+        """Whether members should be able to get a piece of this version now."""
+        credentials = self._context.agent.credentials
         return (
-            record is not None
-            and record.state is State.COMPLETE
-            and record.size_bytes > 0
-            and self._context.swarms.get(record.swarm_key) is not None
-            and credentials.token(record.group) is not None
+            offer in self._catalog.offers(offer.group, offer.name)
+            and self._catalog.holding(offer) is Holding.WHOLE
+            and offer.pieces > 0
+            and credentials.token(offer.group.name) is not None
             and credentials.session_error is None
         )
 
-    async def _fetch(self, url: str, swarm: Swarm, index: int, token: str) -> str | None:
-        """Fetch a piece over a new connection. Return what went wrong, or "".
+    async def _fetch(self, url: str, offer: Offer) -> str | None:
+        """Fetch a piece over a new connection. Return what went wrong, or ""; None if it is not offered any more.
 
-        Return None if the piece was withdrawn meanwhile. The catalog then inspects the share, and `ps` shows its result.
+        The server hashes what it reads. If it finds damage, the catalog inspects the copy, and `ps` shows the result.
         """
-        layout = swarm.manifest.layout
-        piece = memoryview(bytearray(layout.piece_length(index)))
-        request = Request(swarm_path(swarm.manifest_id, f"pieces/{index}"), token, lambda _: piece)
+        request = Request(
+            swarm_path(offer.manifest_id, f"pieces/{secrets.randbelow(offer.pieces)}"),
+            self._context.agent.credentials.token(offer.group.name) or "",
+            lambda answer: memoryview(bytearray(answer.length)),
+            msgspec.msgpack.encode(PieceBody(compress=False)),
+        )
         client = PeerClient(tls=self._tls)
         try:
             answer = await client.request(Endpoint(self._context.peer_id, (url,)), request)
@@ -119,11 +110,10 @@ class TrialFetch:
             return str(error)
         finally:
             await client.close()
-        if answer.status in (HTTPStatus.NOT_FOUND, HTTPStatus.GONE):
+        if answer.status == HTTPStatus.NOT_FOUND:
             return None
         if answer.status != HTTPStatus.OK:
             with suppress(orjson.JSONDecodeError):
                 return str(orjson.loads(answer.body)["detail"]).removesuffix(".")
             return f"the piece server answered with status {answer.status}"
-        digest = await asyncio.to_thread(piece_digest(layout.algorithm), piece)
-        return "" if digest == swarm.manifest.digest(index) else "its bytes were wrong"
+        return ""

@@ -1,7 +1,6 @@
-"""Storage: shared files and unfinished downloads on the disk.
+"""Storage: the content that this peer has on its disks. All code in this folder blocks, so it runs in threads.
 
-For sharing, `scanner` hashes the files, and `content` reads their pieces. For a download, `part_store` writes the
-pieces into the *part*, which is the unfinished file or folder; `part_files` has its files, and `piece_map` records
-which pieces are written. `completion` gives the complete part its final name. `verification` compares files with a
-manifest.
+`index` records which content is where, and `store` reads it by its hash. For sharing, `scanner` lists files and `hasher`
+cuts them. For a download, `plan` decides what changes in the target, `staging` collects the new files, and `update` puts
+them in place; what they replace goes to the `trash`.
 """

@@ -15,7 +15,7 @@ from typing import Final
 
 from platformdirs import user_data_path
 
-from peer.paths import fold
+from peer.paths import fold, with_folders
 from trimaran.errors import DeniedError, TrimaranError
 
 _OBEYED: Final = re.compile(
@@ -51,11 +51,12 @@ def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:
     if _OBEYED.fullmatch(plain) or plain == "head" or (plain.startswith(".") and plain not in _HARMLESS):
         return name
     seen: dict[tuple[str, str], str] = {}  # paths, by their folder and plain name
-    for path in _with_folders(paths):
+    for path in sorted(with_folders(paths)):
         folder, _, last = path.rpartition("/")
-        if _OBEYED.fullmatch(_plain(last)):
+        if _OBEYED.fullmatch(plain := _plain(last)):
             return path
-        seen[folder, _plain(last)] = path
+        if plain in ("head", "refs", "commondir"):
+            seen[fold(folder), plain] = path
     # Git knows a bare repository by these names (gitrepository-layout(5)).
     for (folder, last), path in seen.items():
         if last == "head" and ((folder, "refs") in seen or (folder, "commondir") in seen):
@@ -64,17 +65,7 @@ def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:
 
 
 def _plain(name: str) -> str:
-    return fold(_IGNORED.sub("", name))
-
-
-def _with_folders(paths: Iterable[str]) -> list[str]:
-    """Return the paths and the folders above them, each once."""
-    found: dict[str, None] = {}
-    for path in paths:
-        while path and path not in found:
-            found[path] = None
-            path = path.rpartition("/")[0]
-    return list(found)
+    return name.lower() if name.isascii() and ":" not in name else fold(_IGNORED.sub("", name))
 
 
 def refuse_group_folder(group: str, folder: Path) -> None:
@@ -87,8 +78,8 @@ def refuse_group_folder(group: str, folder: Path) -> None:
         )
 
 
-def refuse_homes(home: Path, target: Path, paths: Iterable[str] = ()) -> None:
-    """Raise TrimaranError if a download to `target`, with these `paths` in it, could create, change or replace a home or
+def refuse_homes(home: Path, target: Path, folders: Iterable[str] = ()) -> None:
+    """Raise TrimaranError if a download to `target`, with these `folders` in it, could create, change or replace a home or
     the data folder of a tracker. Blocks.
 
     A home may be any folder that the user named, so the user's own folders in it are allowed.
@@ -111,7 +102,7 @@ def refuse_homes(home: Path, target: Path, paths: Iterable[str] = ()) -> None:
             if (is_home and is_reserved) or _is_tracker(folder):
                 raise _in_home(target)
     if os.path.isdir(target):  # noqa: PTH112 - raises no PermissionError
-        for path in ("", *_with_folders(each.rpartition("/")[0] for each in paths)):
+        for path in ("", *folders):
             if _is_home(target / path) or _is_tracker(target / path):
                 raise _in_home(target)
 

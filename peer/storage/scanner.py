@@ -1,78 +1,79 @@
-"""The scanner: makes the manifest of a file or folder that the user shares. `sharing/publisher.py` calls it.
+"""The scanner: lists a file or folder that the user shares, and refuses what cannot be shared. It reads no content.
 
-`scan` lists the files, and refuses what cannot be shared. Then `Hasher` reads them once, on all cores.
-
-A link in a shared folder is shared as the file that it points at. That file must be inside the folder, or all users of
-this machine must be allowed to read it. Otherwise a folder from a stranger could contain links that publish the user's
-private files. Links to folders, broken links and special files are refused. `paths.py` decides which names are allowed,
-`patterns.py` which files are left out, and `secret_files.py` which look secret.
+A symbolic link that stays inside the folder is shared as a link. Any other is refused, because a folder from a stranger
+could contain links that publish the user's private files. With `dereference`, what it points to is shared instead; but
+never through a link that has come from a group. `paths.py` decides which names are allowed, `patterns.py` which files are
+left out, and `secret_files.py` which look secret.
 """
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
-import itertools
 import os
 import stat
-from collections.abc import Sequence
-from concurrent.futures import Executor
+from collections.abc import Container, Sequence
 from pathlib import Path
 from typing import Final
 
-import blake3
 from msgspec import Struct
 
-from peer.manifest import (
-    DIGEST_BYTES,
-    Algorithm,
-    FileEntry,
-    Kind,
-    Layout,
-    Manifest,
-    ManifestError,
-    StatSignature,
-)
-from peer.paths import is_unfinished, path_errors
+from peer.manifest import Kind
+from peer.paths import PathError, check_link, fold, is_own_name, path_errors
 from peer.patterns import LEFT_BEHIND, Patterns
+from peer.storage.index import Signature
 from peer.storage.secret_files import is_private, looks_secret, secret_file, secret_folder
-from trimaran.errors import ConflictError, Exit, TrimaranError, UsageError
+from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
 from trimaran.values import pattern_of
 
-_READ_BYTES: Final = 1 << 20
 _DETAILS_MAX: Final = 50  # names listed in an error
 _EXCLUDES_PROPOSED_MAX: Final = 30
+_LINK_OUT: Final = "a link out of the folder"
+_JOURNALS: Final = (
+    "-wal",
+    "-journal",
+)  # SQLite keeps committed rows, or what undoes half a change, in such a file
 
 
-class Scan(Struct, frozen=True):
-    """The files found at `path`. `signatures` has them in the order of the layout. `left_out` counts the files and
-    folders that a pattern excluded."""
+class Seen(Struct, frozen=True, gc=False):
+    """How a file or link looked. `target` is that of a link."""
 
-    path: Path
-    layout: Layout
-    signatures: list[StatSignature]
-    left_out: int = 0
+    signature: Signature
+    ctime_ns: int
+    executable: bool = False
+    target: str | None = None
 
-
-class ChangedWhileReadError(ConflictError):
-    """The source changed while it was hashed."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(
-            f"{path} changed while it was being read; nothing was shared.",
-            code="source-changed",
-            hint="Share it again when nothing writes to it.",
+    @classmethod
+    def of(cls, status: os.stat_result, target: str | None = None) -> Seen:
+        return cls(
+            Signature.of(status),
+            status.st_ctime_ns,
+            not target and bool(status.st_mode & stat.S_IXUSR),
+            target,
         )
 
 
-def scan(
-    path: Path, algorithm: Algorithm, exclude: Sequence[str] = (), *, takes_secrets: bool = False
-) -> Scan:
-    """List a file or folder, without the files that match the patterns `exclude` or `LEFT_BEHIND`. Blocks.
+class Scan(Struct):
+    """What is at `path`. The paths in it are relative to the folder above, so they begin with its name, as in the index.
+    `left_out` counts the files and folders that a pattern excluded."""
 
-    Raises TrimaranError with all names that cannot be shared; and for files that look secret, unless `takes_secrets`.
-    """
+    path: Path
+    kind: Kind
+    files: dict[str, Seen] = {}  # with the links
+    empty_folders: list[str] = []
+    left_out: int = 0
+    warnings: list[str] = []
+
+
+class ScanOptions(Struct, frozen=True, kw_only=True):
+    exclude: Sequence[str] = ()  # patterns, besides `LEFT_BEHIND`
+    takes_secrets: bool = False
+    dereference: bool = False
+    received_links: Container[int] = ()  # inodes
+    known: Container[str] = ()  # paths that have passed the checks of their names before
+
+
+def scan(path: Path, options: ScanOptions) -> Scan:
+    """List a file or folder. Raises TrimaranError with all names that cannot be shared, or that look secret."""
     path = path.expanduser().absolute()
     try:
         path = path.resolve(strict=True)  # a link that the user names is followed to any place
@@ -80,111 +81,133 @@ def scan(
             raise _key_refusal(path, description)
         top = path.stat()
         if stat.S_ISREG(top.st_mode):
-            found = _Found(
-                Patterns(()), files=[(FileEntry("", top.st_size, is_executable(top)), StatSignature.of(top))]
-            )
-        elif stat.S_ISDIR(top.st_mode):
-            found = _Found(Patterns([*LEFT_BEHIND, *exclude]))
-            _walk(path, path, "", found)
-        else:
+            journals = [path.with_name(path.name[:240] + ending) for ending in _JOURNALS]
+            warnings = [
+                _open_database(each.name) for each in journals if each.exists() and each.stat().st_size
+            ]
+            return Scan(path, "file", {path.name: Seen.of(top)}, warnings=warnings)
+        if not stat.S_ISDIR(top.st_mode):
             raise _refusal(path, [(path, "neither a file nor a folder")])
+        walk = _Walk(Scan(path, "folder"), options)
+        walk.add_folder(str(path), "", (top.st_dev, top.st_ino))
     except (OSError, RuntimeError) as error:  # RuntimeError: a loop of links
-        raise _unreadable(path, error) from error
-    kind: Kind = "file" if stat.S_ISREG(top.st_mode) else "folder"
-    entries = [entry for entry, _ in found.files]
-    try:
-        layout = Layout.of(kind, algorithm, entries, found.empty_folders)
-    except ManifestError as error:
-        names = list(path_errors((entry.path for entry in entries), found.empty_folders))
-        found.refused += [(path / each.path, each.reason) for each in names]
-        if not names:
-            found.refused.append((path / error.path if error.path else path, error.reason))
-    if found.refused:
-        raise _refusal(path, found.refused)
-    if found.secrets and not takes_secrets:
-        raise _secrets_found(path, found.secrets)
-    signature_by_path = {entry.path: signature for entry, signature in found.files}
-    signatures = [signature_by_path[entry.path] for entry in layout.files]
-    return Scan(path, layout, signatures, found.left_out)
+        raise unreadable(path, error) from error
+    refused = walk.refused + [(path / each.path, each.reason) for each in path_errors(walk.new_paths, ())]
+    if refused:
+        raise _refusal(path, refused)
+    if walk.secrets and not options.takes_secrets:
+        raise _secrets_found(path, walk.secrets)
+    return walk.scan
 
 
-class _Found(Struct):
-    """What `_walk` has found in a folder."""
+class _Walk:
+    def __init__(self, found: Scan, options: ScanOptions) -> None:
+        self.scan = found
+        self.new_paths: list[str] = []  # relative to the shared folder, like `secrets`
+        self.secrets: list[str] = []
+        self.refused: list[tuple[Path, str]] = []  # with the reasons
+        self._options = options
+        self._top = f"{found.path.name}/"
+        self._excluded = Patterns([*LEFT_BEHIND, *options.exclude])
 
-    excluded: Patterns
-    files: list[tuple[FileEntry, StatSignature]] = []
-    empty_folders: list[str] = []
-    refused: list[tuple[Path, str]] = []  # with the reasons
-    secrets: list[str] = []
-    left_out: int = 0
+    def add_folder(self, folder: str, prefix: str, *above: tuple[int, int]) -> None:
+        """Add what is below a folder, whose path in the share is `prefix`. `above` identifies the folders on the way."""
+        with os.scandir(folder) as entries:
+            listed = {entry.name: entry for entry in entries}
+        if description := secret_folder(listed):
+            raise _key_refusal(Path(folder), description)
+        is_empty = True
+        for name in sorted(listed):
+            entry, relative = listed[name], prefix + name
+            is_new = self._top + relative not in self._options.known
+            if is_new and name[0] == "." and is_own_name(fold(name)):
+                continue
+            if is_new and self._excluded.match(relative, is_folder=entry.is_dir(follow_symlinks=False)):
+                self.scan.left_out += 1
+                continue
+            try:
+                self._add(entry, relative, above, is_new=is_new)
+            except FileNotFoundError:
+                continue  # deleted in this moment
+            is_empty = False
+            is_journal = name.endswith(_JOURNALS) and name.rpartition("-")[0] in listed
+            if (
+                is_journal
+                and (seen := self.scan.files.get(self._top + relative))
+                and seen.signature.size_bytes
+            ):
+                self.scan.warnings.append(_open_database(relative))
+        if is_empty and prefix:
+            self.scan.empty_folders.append(self._top + prefix[:-1])
+            self.new_paths.append(prefix[:-1])
 
-
-def _walk(root: Path, folder: Path, prefix: str, found: _Found) -> None:
-    """Add the files and empty folders below `folder`, whose path in the share is `prefix`."""
-    is_empty = True
-    with os.scandir(folder) as entries:
-        listed = sorted(entries, key=lambda each: each.name)
-    if description := secret_folder({entry.name for entry in listed}):
-        raise _key_refusal(folder, description)
-    for entry in listed:
-        if is_unfinished(entry.name):
-            continue  # an unfinished download, which may belong to another group
-        relative = prefix + entry.name
-        is_folder = entry.is_dir(follow_symlinks=False)
-        if found.excluded.match(relative, is_folder=is_folder):
-            found.left_out += 1
-            continue
-        is_empty = False
-        if is_folder:
+    def _add(
+        self, entry: os.DirEntry[str], relative: str, above: tuple[tuple[int, int], ...], *, is_new: bool
+    ) -> None:
+        status, target = entry.stat(follow_symlinks=False), None
+        if stat.S_ISLNK(status.st_mode) and (target := _inner_target(entry.path, relative)) is None:
+            if reason := self._why_not_followed(Path(entry.path), status, above):
+                self.refused.append((Path(entry.path), reason))
+                return
+            status = entry.stat()
+        if stat.S_ISDIR(status.st_mode):
             if looks_secret(relative, Path(entry.path), is_folder=True):
-                found.secrets.append(f"{relative}/")
-            _walk(root, Path(entry.path), relative + "/", found)
-            continue
+                self.secrets.append(f"{relative}/")
+            self.add_folder(entry.path, f"{relative}/", *above, (status.st_dev, status.st_ino))
+        elif target is None and not stat.S_ISREG(status.st_mode):
+            self.refused.append((Path(entry.path), "a special file (socket, pipe or device)"))
+        else:
+            self.scan.files[self._top + relative] = Seen.of(status, target)
+            if is_new:
+                self.new_paths.append(relative)
+            is_checked = is_new and target is None and not self._options.takes_secrets
+            if is_checked and (
+                looks_secret(relative, path := Path(entry.path)) or is_private(status, path.parent)
+            ):
+                self.secrets.append(relative)
+
+    def _why_not_followed(
+        self, link: Path, status: os.stat_result, above: tuple[tuple[int, int], ...]
+    ) -> str:
+        if Signature.of(status).inode in self._options.received_links:
+            return "a link that has come from a group, and leads out of this folder"
+        if not self._options.dereference:
+            return _LINK_OUT
         try:
-            status = (
-                _follow(root, Path(entry.path)) if entry.is_symlink() else entry.stat(follow_symlinks=False)
-            )
-            if not stat.S_ISREG(status.st_mode):
-                raise _NotShareableError("a special file (socket, pipe or device)")
-        except _NotShareableError as error:
-            found.refused.append((Path(entry.path), str(error)))
+            real = link.resolve(strict=True)
+        except (OSError, RuntimeError):
+            return "a link to nowhere"
+        if description := secret_file(real):
+            return f"a link to {description}"
+        end = real.stat()
+        is_above = (end.st_dev, end.st_ino) in above or self.scan.path.is_relative_to(real)
+        return "a link to a folder that it is in" if is_above else ""
+
+
+def _inner_target(link: str, relative: str) -> str | None:
+    """Return the target of a link that stays inside the share, in a form that receivers accept; None for any other."""
+    target = os.readlink(link)  # noqa: PTH115 - a Path would drop "./"
+    forms = [target]
+    if not target.startswith("/"):
+        forms.append(os.path.relpath(os.path.realpath(link), os.path.realpath(Path(link).parent)))
+    for form in forms:
+        try:
+            check_link(relative, form)
+        except PathError:
             continue
-        if looks_secret(relative, Path(entry.path)) or is_private(status, folder):
-            found.secrets.append(relative)
-        found.files.append(
-            (FileEntry(relative, status.st_size, is_executable(status)), StatSignature.of(status))
-        )
-    if is_empty and prefix:
-        found.empty_folders.append(prefix[:-1])
+        # Below a link that was followed, ".." leads to another place than it will at the receiver.
+        in_share = os.path.normpath(Path(link.removesuffix(relative), relative).parent / form)
+        if os.path.realpath(in_share) == os.path.realpath(link):
+            return form
+    return None
 
 
-class _NotShareableError(Exception):
-    """A file cannot be shared. The message is the reason."""
-
-
-def _follow(root: Path, link: Path) -> os.stat_result:
-    """Return the status of the file that a link in `root` points at. Raises _NotShareableError."""
-    try:
-        target = link.resolve(strict=True)
-        status = target.stat()
-    except (OSError, RuntimeError) as error:
-        raise _NotShareableError("a link to nowhere") from error
-    if not stat.S_ISREG(status.st_mode):
-        raise _NotShareableError("a link to something that is not a file")
-    if not target.is_relative_to(root) and not _is_public(target, status):
-        raise _NotShareableError("a link out of the folder, to a file that not everybody here may read")
-    return status
-
-
-def _is_public(target: Path, status: os.stat_result) -> bool:
-    return bool(status.st_mode & stat.S_IROTH) and all(
-        folder.stat().st_mode & stat.S_IXOTH for folder in target.parents
+def _open_database(journal: str) -> str:
+    database = journal.rpartition("-")[0]
+    return (
+        f"{database} is an open database, and some of its data is in {journal}. A copy may lack that. "
+        "Close the database first, or share a backup of it."
     )
-
-
-def is_executable(status: os.stat_result) -> bool:
-    """Whether the owner may execute a file."""
-    return bool(status.st_mode & stat.S_IXUSR)
 
 
 def _key_refusal(path: Path, description: str) -> TrimaranError:
@@ -209,6 +232,8 @@ def _refusal(root: Path, refused: Sequence[tuple[Path, str]]) -> TrimaranError:
     names = [str(path.relative_to(root)) for path, _ in refused if path != root]
     if 0 < len(names) <= _EXCLUDES_PROPOSED_MAX and all(name.isprintable() for name in names):
         hint += " To share the rest, add: " + shell_line(*(f"--exclude={pattern_of(name)}" for name in names))
+    if any(reason == _LINK_OUT for _, reason in refused):
+        hint = f"To share what the links point to, add --dereference. Or: {hint[0].lower()}{hint[1:]}"
     return UsageError(message, code="not-shareable", hint=hint, details=details)
 
 
@@ -228,7 +253,7 @@ def _shortened(lines: list[str]) -> tuple[str, ...]:
     return (*lines[:_DETAILS_MAX], f"and {len(lines) - _DETAILS_MAX} more")
 
 
-def _unreadable(path: Path, error: Exception) -> TrimaranError:
+def unreadable(path: Path, error: Exception) -> TrimaranError:
     reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
     where = error.filename if isinstance(error, OSError) and isinstance(error.filename, str) else str(path)
     exit_code, code = Exit.USAGE, "unreadable"
@@ -242,81 +267,3 @@ def _unreadable(path: Path, error: Exception) -> TrimaranError:
         code=code,
         hint="Check the path and its rights. Nothing was shared.",
     )
-
-
-class Hasher:
-    """Hashes the files of one scan. `done_bytes` is the progress; any thread may read it."""
-
-    def __init__(self, scan: Scan, workers: int) -> None:
-        self._scan = scan
-        self._workers = max(1, min(workers, scan.layout.pieces))
-        self._done_bytes = [0] * self._workers
-        self._next_piece = itertools.count()
-        self._is_stopped = False
-        self._hashes = bytearray(scan.layout.pieces * DIGEST_BYTES)
-
-    @property
-    def done_bytes(self) -> int:
-        return sum(self._done_bytes)
-
-    async def run(self, executor: Executor) -> Manifest:
-        """Hash all pieces in threads of `executor`, and return the manifest. Raises TrimaranError. If the caller is
-        cancelled, the threads stop soon."""
-        loop = asyncio.get_running_loop()
-        jobs = [loop.run_in_executor(executor, self._hash_pieces, worker) for worker in range(self._workers)]
-        try:
-            await asyncio.gather(*jobs)
-        except OSError as error:
-            raise _unreadable(self._scan.path, error) from error
-        finally:
-            self._is_stopped = True
-            await asyncio.gather(*jobs, return_exceptions=True)
-        return self._scan.layout.with_hashes(bytes(self._hashes))
-
-    def _hash_pieces(self, worker: int) -> None:
-        """Take the next piece and hash it, until no piece is left. Check that each file is unchanged, before its first
-        byte is read and after its last. All workers run this method at once."""
-        layout, signatures = self._scan.layout, self._scan.signatures
-        buffer = memoryview(bytearray(min(_READ_BYTES, layout.piece_bytes)))
-        descriptor, open_file = -1, -1
-        try:
-            for index in self._next_piece:
-                if index >= layout.pieces or self._is_stopped:
-                    return
-                digest = hashlib.sha256() if layout.algorithm == "sha256" else blake3.blake3()
-                for file_index, offset, length in layout.spans(index):
-                    if open_file != file_index:
-                        if descriptor >= 0:
-                            os.close(descriptor)
-                        open_file, path = file_index, self._path(file_index)
-                        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
-                        _check_unchanged(descriptor, signatures[file_index], path)
-                    end = offset + length
-                    while offset < end:
-                        if self._is_stopped:
-                            return
-                        count = os.preadv(descriptor, [buffer[: end - offset]], offset)
-                        if count == 0:
-                            raise ChangedWhileReadError(self._path(file_index))
-                        digest.update(buffer[:count])
-                        offset += count
-                        self._done_bytes[worker] += count
-                    if end == layout.files[file_index].size_bytes:
-                        _check_unchanged(descriptor, signatures[file_index], self._path(file_index))
-                at = index * DIGEST_BYTES
-                self._hashes[at : at + DIGEST_BYTES] = digest.digest()
-        except BaseException:
-            self._is_stopped = True
-            raise
-        finally:
-            if descriptor >= 0:
-                os.close(descriptor)
-
-    def _path(self, file_index: int) -> Path:
-        relative = self._scan.layout.files[file_index].path
-        return self._scan.path / relative if relative else self._scan.path
-
-
-def _check_unchanged(descriptor: int, signature: StatSignature, path: Path) -> None:
-    if StatSignature.of(os.fstat(descriptor)) != signature:
-        raise ChangedWhileReadError(path)

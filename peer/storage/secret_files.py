@@ -29,7 +29,7 @@ _SECRET_FOLDERS: Final = (
         frozenset({"peer.key", "state.db"}),
         frozenset(
             {"peer.key", "session.json", "account.json", "links", "manifests", "maps"}
-            | {"state.db", "state.db-wal", "state.db-shm"}
+            | {"state.db", "state.db-wal", "state.db-shm", "next-identity"}
         ),
     ),
     _SecretFolder(
@@ -47,7 +47,9 @@ _SECRET_FOLDERS: Final = (
 
 def secret_folder(names: Collection[str]) -> str:
     """Describe a folder that contains these names, if it contains keys; else ""."""
-    return next((each.description for each in _SECRET_FOLDERS if each.marker_files <= set(names)), "")
+    return next(
+        (each.description for each in _SECRET_FOLDERS if all(map(names.__contains__, each.marker_files))), ""
+    )
 
 
 def secret_file(path: Path) -> str:

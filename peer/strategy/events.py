@@ -36,8 +36,7 @@ class Failure(Enum):
     NOTHING_TO_CHOOSE = "every wanted piece already has a copy elsewhere"  # 204 to `RequestNext`
     REFUSED = "the peer refused the token"  # 401, 403
     NOT_HELD = "the peer does not have the piece"  # 404
-    WITHDRAWN = "the peer no longer shares the file"  # 410
-    DAMAGED = "the piece is damaged on the peer's disk"  # the peer has found that out, and withdrew the piece
+    PART_HELD = "the peer has only a part of the piece"  # the rest must come from another one
     STALLED = "the peer stopped sending"
     DISCONNECTED = "the connection failed"
     MALFORMED = "the answer does not follow the protocol"
@@ -125,14 +124,14 @@ class PieceArrived(Struct, frozen=True, gc=False):
 
 
 class PieceVerified(Struct, frozen=True, gc=False):
-    """The piece has the right hash, and is written."""
+    """All chunks of the piece have the right hash, and are written."""
 
     request: int
     index: int
 
 
 class PieceWrong(Struct, frozen=True, gc=False):
-    """The piece has a wrong hash, and the peer did not find the fault on its own disk."""
+    """A chunk of the piece has a wrong hash. No honest peer sends one."""
 
     request: int
 

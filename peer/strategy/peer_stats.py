@@ -65,7 +65,6 @@ class SourcePeer:
     available_at: float = 0.0  # nothing is requested before
     reported: set[Fault] = field(default_factory=set)
     received_bytes: int = 0  # in verified pieces
-    damaged_bytes: int = 0  # in pieces that were damaged on its disk
 
     @property
     def is_connected(self) -> bool:
@@ -144,7 +143,7 @@ class SourcePeer:
         self.pipeline_depth_max = max(1, self.in_flight)
 
     def piece_verified(self, length_bytes: int) -> None:
-        """Note that a piece from this peer has the right hash."""
+        """Note that a piece from this peer was right."""
         self.failures = 0
         self.is_refusing = False
         self.pipeline_depth_max = min(self.pipeline_depth_max + 1, PIPELINE_DEPTH_MAX)

@@ -37,7 +37,6 @@ FIND_PEERS_SECONDS_MAX: Final = 30.0
 REPORT_AFTER_STALLS: Final = 2
 REPORT_AFTER_DISCONNECTS: Final = 6
 DROP_AFTER_MALFORMED_ANSWERS: Final = 3
-DAMAGED_PIECES_MAX: Final = 8  # more than right ones, from a peer that admits each of them
 REFUSED_SECONDS_MIN: Final = 1.0  # before a peer that refused, or answered nonsense, gets another request
 LOCAL_FAILURE_SECONDS: Final = 0.5
 # A download that ends sooner opens no connections. In a crowd, each peer that completes the file would get many
@@ -272,13 +271,12 @@ class PieceScheduler:
                     self.peers.remove_piece(source, request.index)
                 source.can_choose = False
                 source.request_failed(now, self._rng)
-            case Failure.DAMAGED:
-                self._piece_damaged(source, request, now)
+            case Failure.PART_HELD:
+                if request.index is not None:
+                    self.peers.remove_piece(source, request.index)
             case Failure.REFUSED:
                 source.is_refusing = True
                 source.request_failed(now, self._rng, REFUSED_SECONDS_MIN)
-            case Failure.WITHDRAWN:
-                self._drop_peer(source, now, "its file changed, or it stopped sharing it")
             case Failure.STALLED:
                 self._request_stalled(source, now)
             case Failure.DISCONNECTED:
@@ -289,14 +287,6 @@ class PieceScheduler:
                 self._malformed_answer(source, now)
             case Failure.LOCAL:
                 self._paused_until = max(self._paused_until, now + LOCAL_FAILURE_SECONDS)
-
-    def _piece_damaged(self, source: SourcePeer, request: Request, now: float) -> None:
-        """Take other pieces from the peer, unless it sends more damaged pieces than right ones."""
-        if request.index is not None:
-            self.peers.remove_piece(source, request.index)
-        source.damaged_bytes += request.length_bytes
-        if source.damaged_bytes > source.received_bytes + DAMAGED_PIECES_MAX * self._piece_bytes:
-            self._drop_peer(source, now, "most of its pieces are damaged")
 
     def _malformed_answer(self, source: SourcePeer, now: float) -> None:
         source.request_failed(now, self._rng, REFUSED_SECONDS_MIN)

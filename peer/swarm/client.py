@@ -2,7 +2,7 @@
 
 The client keeps connections open between requests, and remembers at which address each peer answered. The TLS handshake proves
 that the right peer answers before the client sends its token. `download/driver.py` requests pieces, and
-`download/manifest_fetcher.py` manifests.
+`sharing/fetcher.py` manifests and chunk lists.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ class Response(Struct):
     status: int
     length: int
     piece: int | None
+    is_compressed: bool = False
     body: memoryview = memoryview(b"")
 
 
@@ -87,6 +88,7 @@ class PieceConnection(asyncio.BufferedProtocol):
     transport: asyncio.Transport
 
     def __init__(self, idle: list[PieceConnection]) -> None:
+        self.address = ""  # the URL that was dialled
         self._loop = asyncio.get_running_loop()
         self._idle = idle  # the peer's connections without a request; this one adds and removes itself
         self._head = memoryview(bytearray(HEAD_BYTES_MAX))
@@ -203,7 +205,8 @@ def _parse_head(head: bytes) -> Response:
         length, piece = headers.get("content-length", "0"), headers.get("trimaran-piece")
         if version != "HTTP/1.1" or "transfer-encoding" in headers or not length.isdecimal():
             raise ValueError(first)
-        return Response(int(status), int(length), None if piece is None else int(piece))
+        is_compressed = headers.get("content-encoding") == "zstd"
+        return Response(int(status), int(length), None if piece is None else int(piece), is_compressed)
     except ValueError as error:
         raise FetchError(Failure.MALFORMED, str(error)) from error
 
@@ -219,6 +222,9 @@ class PeerClient:
     async def request(self, endpoint: Endpoint, request: Request) -> Response:
         """Send a request to a peer, and return its answer. Raises FetchError."""
         idle = self._idle[endpoint.peer_id]
+        # After a move of the peer, each of its old connections would be silent until its time is up.
+        while idle and idle[-1].address not in endpoint.addresses:
+            idle.pop().transport.abort()
         connection = idle.pop() if idle else await self._connect(endpoint)
         return await connection.request(request)
 
@@ -246,6 +252,7 @@ class PeerClient:
             except (OSError, ValueError) as error:
                 failures.append(f"{address}: {connection_failure(error)}")
                 continue
+            connection.address = address
             self._last_address[endpoint.peer_id] = address, found_at
             return connection
         raise FetchError(Failure.DISCONNECTED, "; ".join(failures) or "its address is not known")

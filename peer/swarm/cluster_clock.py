@@ -1,6 +1,6 @@
 """The cluster clock: this machine's clock, corrected by the trackers' clock where it is wrong.
 
-Tokens are valid for half an hour by the trackers' clock. With this clock, a peer can judge them on a machine whose own
+Tokens expire by the trackers' clock. With this clock, a peer can judge them on a machine whose own
 clock is hours off: the authorizer checks the tokens of other peers with it, and the credentials those of this peer.
 """
 
@@ -57,4 +57,4 @@ class ClusterClock:
         unit_ms, unit = next((ms, name) for least_ms, ms, name in _UNITS if difference_ms >= least_ms)
         direction = "ahead of" if self.ahead_ms > 0 else "behind"
         difference = format_count(max(1, round(difference_ms / unit_ms)), unit)
-        return f"this machine's clock is {difference} {direction} the trackers' clock"
+        return f"this computer's clock is {difference} {direction} the trackers' clock"

@@ -13,7 +13,9 @@ import aiohttp
 
 from cluster.api.certificates import DATE_ERRORS
 
-WRONG_CLOCK: Final = "its certificate is not valid by this machine's clock, so one of the two clocks is wrong"
+WRONG_CLOCK: Final = (
+    "its certificate is not valid by this computer's clock, so one of the two clocks is wrong"
+)
 
 
 def connection_failure(error: Exception) -> str:

@@ -174,7 +174,7 @@ class SwarmConnections:
             headers={"Authorization": f"Bearer {token}"},
             ssl=self._tls() if self._tls is not None else True,
             server_hostname=peer_id if self._tls is not None else None,
-            max_msg_size=frame_bytes_max(swarm.manifest.pieces),
+            max_msg_size=frame_bytes_max(swarm.pieces),
             compress=0,
             heartbeat=PING_SECONDS,
             autoping=False,  # `SwarmConnection` answers and counts pings
@@ -192,7 +192,7 @@ class SwarmConnections:
         if token is None:
             return web.Response(status=503, text="this peer has no valid token for the group")
         socket = web.WebSocketResponse(
-            max_msg_size=frame_bytes_max(swarm.manifest.pieces),
+            max_msg_size=frame_bytes_max(swarm.pieces),
             compress=False,
             heartbeat=PING_SECONDS,
             autoping=False,
@@ -221,7 +221,7 @@ class SwarmConnections:
         """
         try:
             announced = swarm.have
-            bitmap = to_wire(announced, swarm.manifest.pieces)
+            bitmap = to_wire(announced, swarm.pieces)
             await socket.send_bytes(encode(Hello(self._peer_id, token, list(self._addresses()), bitmap)))
             async with asyncio.timeout(HELLO_SECONDS):
                 hello = await _receive_hello(socket)
@@ -248,7 +248,7 @@ class SwarmConnections:
             raise PeerRefusedError("the peer is banned from this swarm")
         try:
             claims = self._authorizer.check(hello.token, peer_id, group)
-            have = from_wire(hello.have, swarm.manifest.pieces)
+            have = from_wire(hello.have, swarm.pieces)
         except (AccessRefusedError, BitfieldError) as error:
             raise PeerRefusedError(str(error)) from error
         if not self._authorizer.allows(claims, swarm.manifest_id):
@@ -295,7 +295,7 @@ class SwarmConnections:
 
     def _handle(self, swarm: Swarm, connection: SwarmConnection, frame: Frame) -> None:
         if isinstance(frame, HaveFrame):
-            new = without(have_mask(frame, swarm.manifest.pieces), connection.have)
+            new = without(have_mask(frame, swarm.pieces), connection.have)
             if new:
                 connection.have |= new
                 swarm.seed_picker.peer_has(connection.peer_id, new)
@@ -401,7 +401,7 @@ class SwarmConnections:
 def _send_have(swarm: Swarm, connection: SwarmConnection) -> None:
     if new := without(swarm.have, connection.announced):
         connection.announced |= new
-        connection.send(encode(have_frame(new, swarm.manifest.pieces)))
+        connection.send(encode(have_frame(new, swarm.pieces)))
 
 
 async def _refuse_redirects(

@@ -19,14 +19,16 @@ from state_machine import limits
 
 PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096
+RANGES_MAX: Final = 4096  # in the request for a piece
+LISTS_MAX: Final = 4096  # in one request
 
-# The manifest_id is followed by "manifest", "pieces/INDEX", "next" or "link".
-SWARM_PATH: Final = re.compile(r"/v1/swarms/([0-9a-f]{64})/([a-z]+)(?:/([0-9]{1,8}))?")
+# The manifest_id is followed by "manifest", "lists", "pieces/INDEX", "next" or "link".
+SWARM_PATH: Final = re.compile(r"/v2/swarms/([0-9a-f]{64})/([a-z]+)(?:/([0-9]{1,8}))?")
 
 
 def swarm_path(manifest_id: str, resource: str) -> str:
     """Return the path of a request about one swarm. `SWARM_PATH` matches it."""
-    return f"/v1/swarms/{manifest_id}/{resource}"
+    return f"/v2/swarms/{manifest_id}/{resource}"
 
 
 _Address = Annotated[str, Meta(max_length=limits.ADDRESS_CHARS_MAX)]
@@ -124,7 +126,31 @@ def frame_bytes_max(pieces: int) -> int:
     return (pieces + 7) // 8 + 256 * 1024
 
 
+_Count = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
+Range: TypeAlias = tuple[_Count, _Count]  # from, and to before, in the joined files of a version
+
+
+class PieceBody(Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of `POST .../pieces/INDEX`. With `ranges`, only the chunks that begin in them are wanted.
+
+    `compress` is True if the link is the limit, False if the answer must not be compressed, and else None.
+    """
+
+    ranges: Annotated[list[Range], Meta(max_length=RANGES_MAX)] | None = None
+    compress: bool | None = None
+
+
 class NextBody(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of `POST .../next`: a bitmap of the pieces from which the other peer may choose."""
+    """The body of `POST .../next`. `want` is a bitmap of the pieces from which the other peer may choose. If it chooses
+    one of the bitmap `in_part`, it only names it, and is then asked for the chunks."""
 
     want: bytes
+    in_part: bytes
+    compress: bool | None = None
+
+
+class ListsBody(Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of `POST .../lists`: the numbers of files in the manifest. The answer has the chunk lists of the first
+    ones, as a msgpack array; an empty one where the peer has none."""
+
+    files: Annotated[list[_Count], Meta(min_length=1, max_length=LISTS_MAX)]

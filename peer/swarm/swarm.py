@@ -1,4 +1,4 @@
-"""A swarm as this peer knows it: its group, the manifest, the verified pieces and the connections.
+"""A swarm as this peer knows it: its group, the id of its manifest, the pieces and the connections.
 
 A swarm belongs to one group. Any member can publish any manifest id, so the id alone never finds a swarm.
 
@@ -12,8 +12,7 @@ from typing import Final, Protocol, TypeAlias
 
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet, full_mask, without
-from peer.manifest import Manifest
-from peer.storage.content import Content
+from peer.home.records import GroupKey
 from peer.strategy.bandwidth import ShownRate
 from peer.strategy.events import Event
 from peer.strategy.peer_list import accepts_connection
@@ -22,7 +21,7 @@ from peer.swarm.connection import SwarmConnection
 
 CONNECTIONS_PER_SWARM_MAX: Final = 256
 
-SwarmKey: TypeAlias = tuple[str, int | None, str]  # group, its id (None finds nothing), manifest id
+SwarmKey: TypeAlias = tuple[GroupKey, str]  # with the id of the manifest
 
 
 class SwarmDownload(Protocol):
@@ -35,22 +34,21 @@ class SwarmDownload(Protocol):
 
 
 class Swarm:
-    """One swarm. `names` are the names under which this peer offers the file to the group."""
+    """One swarm. `names` are the names under which this peer offers the version to the group.
 
-    def __init__(
-        self, peer_id: str, group: str, group_id: int, manifest: Manifest, content: Content, have: PieceSet
-    ) -> None:
+    `have` are the pieces that others may ask for. An answer can lack chunks, for example those of a changed file.
+    """
+
+    def __init__(self, peer_id: str, group: GroupKey, manifest_id: str, pieces: int) -> None:
         self.group = group
-        self.group_id = group_id
         self.own_peer_id = peer_id
-        self.manifest = manifest
-        self.manifest_id = manifest.id
-        self.content = content
-        self.have = have
-        self.all_pieces = full_mask(manifest.pieces)
+        self.manifest_id = manifest_id
+        self.pieces = pieces
+        self.have: PieceSet = 0
+        self.is_whole = False  # this peer has all files of the version
+        self.all_pieces = full_mask(pieces)
         self.names: set[str] = set()
-        self.withdrawn_reason: str | None = None  # why this peer no longer offers the file
-        self.seed_picker = SeedPicker(peer_id, manifest.id, manifest.pieces, have)
+        self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, 0)
         self.connections: dict[str, SwarmConnection] = {}  # by peer_id
         self.connect_failures: dict[str, str] = {}  # by peer_id: why the latest attempt failed
         self.accepting: set[str] = set()  # peers whose connections are being accepted
@@ -62,7 +60,7 @@ class Swarm:
 
     @property
     def key(self) -> SwarmKey:
-        return self.group, self.group_id, self.manifest_id
+        return self.group, self.manifest_id
 
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)
@@ -98,7 +96,7 @@ class Swarm:
 
 
 class Swarms:
-    """All swarms of this peer."""
+    """All swarms of this peer. Only the catalog (`sharing/catalog.py`) adds and removes them."""
 
     def __init__(self) -> None:
         self._by_key: dict[SwarmKey, Swarm] = {}
@@ -111,7 +109,7 @@ class Swarms:
 
     def offered_to(self, claims: Claims, manifest_id: str) -> Swarm | None:
         """Return the swarm that is offered to the group of a token, and not to another group of that name."""
-        swarm = self.get((claims.group, claims.group_id, manifest_id))
+        swarm = self.get((GroupKey(claims.group, claims.group_id), manifest_id))
         return swarm if swarm is not None and swarm.names else None
 
     def add(self, swarm: Swarm) -> None:
@@ -120,11 +118,3 @@ class Swarms:
     def remove(self, swarm: Swarm) -> None:
         if self.get(swarm.key) is swarm:
             del self._by_key[swarm.key]
-
-    def group_identified(self, group: str, group_id: int) -> None:
-        """See `TrackerEvents.group_identified`."""
-        for swarm in self:
-            if (swarm.group, swarm.group_id) == (group, 0):
-                self.remove(swarm)
-                swarm.group_id = group_id
-                self.add(swarm)

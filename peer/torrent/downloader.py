@@ -29,10 +29,9 @@ import msgspec
 
 from cluster.api.durable_files import sync_data, sync_folder
 from peer.errors import translate_system_error
-from peer.paths import unfinished_name
-from peer.storage.atomic import rename_new
+from peer.paths import staging_name
+from peer.storage.atomic import Tree, remove_tree, rename_new
 from peer.storage.obeyed_names import refuse_homes
-from peer.storage.part_files import remove_part
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
 from trimaran.errors import ConflictError, TrimaranError, UsageError
 from trimaran.ownership import is_own, make_own_folder
@@ -74,7 +73,7 @@ class Downloader:
         self._dht_at = time.monotonic() + (DHT_AFTER_SECONDS if has_others else 0.0)
         hashes = self._params.info_hashes
         self._info_hash = str(hashes.v1 if hashes.has_v1() else hashes.v2)
-        self._part = self._folder / unfinished_name(self._info_hash, self._info_hash[-8:])
+        self._part = self._folder / staging_name(self._info_hash)
         self._session = libtorrent.session(
             SETTINGS
             | {
@@ -97,23 +96,24 @@ class Downloader:
             refuse_homes(self._home, target)
         except TrimaranError:
             self._close()
-            remove_part(self._part)
+            remove_tree(self._part)
             raise
         if self._params.ti.priv():
             self._dht_at = math.inf
         if os.path.lexists(target):
             self._close()
-            remove_part(self._part)
+            remove_tree(self._part)
             self._check_existing(target, files)
         else:
             status = self._wait(torrent, lambda status: status.is_seeding)
             self._close()
             _sync(self._part)
             try:
-                rename_new(self._part / target.name, target)
+                with Tree(self._part) as part, Tree(self._folder) as folder:
+                    rename_new(part.at(target.name), folder.at(target.name))
             except FileExistsError:
                 raise _conflict(target) from None
-            remove_part(self._part)
+            remove_tree(self._part)
             sync_folder(self._folder)
         return Complete(
             path=str(target),

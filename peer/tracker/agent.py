@@ -13,6 +13,7 @@ import time
 from collections.abc import Coroutine
 from typing import Any, Final
 
+from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from peer.home.identity import Identity
 from peer.home.state_db import StateDatabase
@@ -30,6 +31,7 @@ from peer.tracker.trackers import Trackers
 
 CHECK_SECONDS: Final = 1.0  # between checks of what must be renewed, and of whether the trackers answer
 SILENCE_SECONDS_MAX: Final = 3.0  # without an answer or a heartbeat the trackers count as unreachable
+GROUPS_MAX: Final = 100  # that are watched although this peer has nothing of them
 
 
 class TrackerAgent:
@@ -51,8 +53,10 @@ class TrackerAgent:
         self._authorizer = authorizer
         self._tasks: set[asyncio.Task[None]] = set()
         self._heard_at = float("-inf")
+        self._heard_at_ms = 0  # the same by the cluster clock
         self.trackers_unreachable = False
-        rights = SavedRights(database, user, authorizer)
+        self.are_trackers_away = False  # unreachable, and not only because this peer has just started
+        self.rights = rights = SavedRights(database, user, authorizer)
         self.cache = TrackerCache(database, user)
         self.credentials = Credentials(client, identity, rights, clock, events, self._run_in_background)
         self.announcer = Announcer(client, identity.peer_id, self.credentials, events, self._heard)
@@ -104,13 +108,20 @@ class TrackerAgent:
 
     async def ensure_token(self, group: str) -> str:
         """Return a valid token for a group, and call `join_group`. Raises TrackerError."""
-        token = await self.credentials.ensure_token(group)
+        token = await self.credentials.ensure_token(group, hurries=self.are_trackers_away)
         self.join_group(group)
         return token
 
     def join_group(self, group: str) -> None:
         """Watch the group, and renew its token, from now on."""
         self._watch.join_group(group)
+
+    def watch_groups(self, groups: list[t.GroupView]) -> None:
+        """Watch the user's groups, also those of which this peer has no file yet: it needs them when no tracker answers."""
+        self.cache.set_groups([group for group in groups if group.role][:GROUPS_MAX])
+        for group in self.cache.groups:
+            self.join_group(group.name)
+        self.credentials.renew_due([group.name for group in self.cache.groups])
 
     def leave_group(self, group: str) -> None:
         """Stop offering files to the group. The group is still watched, because this user may become a member again."""
@@ -129,17 +140,21 @@ class TrackerAgent:
     # --- whether the trackers answer ------------------------------------------------------------
 
     def _heard(self) -> None:
-        self._heard_at = time.monotonic()
+        self._heard_at, self._heard_at_ms = time.monotonic(), self.clock.now_ms()
         if self.trackers_unreachable:
-            self.trackers_unreachable = False
+            self.trackers_unreachable = self.are_trackers_away = False
             self._events.trackers_reachable()
 
     async def _keep_checking_silence(self) -> None:
         started_at = time.monotonic()
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            if not self.trackers_unreachable and time.monotonic() - self._heard_at > SILENCE_SECONDS_MAX:
+            if time.monotonic() - self._heard_at <= SILENCE_SECONDS_MAX:
+                self.rights.set_heard_at(self._watch.groups, self._heard_at_ms)
+            elif not self.trackers_unreachable:
                 self.trackers_unreachable = True
+                self.rights.setting.mark_changed()
                 self._events.trackers_unreachable()
             if self.trackers_unreachable and time.monotonic() - started_at > SILENCE_SECONDS_MAX:
+                self.are_trackers_away = True
                 self._authorizer.release_all()  # the saved rights count until a tracker answers

@@ -21,7 +21,8 @@ from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_refusal
-from peer.home.state_db import ShareKey
+from peer.home.machine import machine_id
+from peer.home.records import ShareKey
 from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.local_addresses import LocalAddresses
@@ -42,6 +43,7 @@ class HeldPieces(Struct, frozen=True):
 
     pieces: int
     complete: bool
+    kept: bool = False  # all of it is in the folder of this peer's keeper
 
 
 class Announcer:
@@ -57,6 +59,7 @@ class Announcer:
     ) -> None:
         self._client = client
         self._peer_id = peer_id
+        self.machine = machine_id()
         self._credentials = credentials
         self._events = events
         self._on_answer = on_answer
@@ -65,6 +68,7 @@ class Announcer:
         self.relayed_addresses: list[str] = []  # URLs of the tracker that passes connections on to this peer
         self._local_addresses: LocalAddresses | None = None  # None if the settings name the addresses
         self.revision = 0  # of the last announcement
+        self.on_announced: Callable[[t.AnnounceAnswer], None] = lambda answer: None
         self._offered: dict[ShareKey, HeldPieces] = {}
         self._announced: dict[ShareKey, HeldPieces] = {}  # known to the trackers
         # Known to the trackers as soon as they answer the present announcement.
@@ -75,6 +79,10 @@ class Announcer:
         self._due = asyncio.Event()
         self._flushes: list[asyncio.Future[None]] = []  # one for each call of `flush` that waits
         self._task: asyncio.Task[None] | None = None
+
+    @property
+    def offered_count(self) -> int:
+        return len(self._offered)
 
     def start(self) -> None:
         self._task = asyncio.create_task(self._keep_announcing())
@@ -132,13 +140,13 @@ class Announcer:
 
     # --- what is offered ------------------------------------------------------------------------
 
-    def announce(self, key: ShareKey, pieces: int, *, complete: bool) -> None:
-        """Announce a share, or that this peer has more pieces of it. A new share and a complete share are announced at
-        once, other changes with the next announcement."""
+    def announce(self, key: ShareKey, pieces: int, *, complete: bool, kept: bool = False) -> None:
+        """Announce a share, or that this peer has more pieces of it. Progress is announced with
+        the next announcement, and all else at once."""
         before = self._offered.get(key)
-        self._offered[key] = HeldPieces(pieces, complete)
+        self._offered[key] = HeldPieces(pieces, complete, kept)
         self._withdrawn.discard(key)
-        if before is None or (complete and not before.complete) or key not in self._announced:
+        if before is None or (complete, kept) != (before.complete, before.kept) or key not in self._announced:
             self._due.set()
 
     def withdraw(self, key: ShareKey) -> None:
@@ -232,14 +240,15 @@ class Announcer:
                 facts=facts[start : start + limits.FACTS_PER_ANNOUNCE_MAX],
                 whole=full_list and start == 0,
             )
-            answer = await self._client.announce(self._peer_id, body)
+            answer = await self._client.announce(self._peer_id, body, self.machine)
             for dropped in answer.dropped:
-                key = (dropped.group, dropped.name, dropped.manifest_id)
+                key = ShareKey(dropped.group, dropped.name, dropped.manifest_id)
                 if key in announcing:
                     self._forget(key)
                     self._events.share_rejected(key, dropped.reason)
         self.revision = max(self.revision, answer.revision)
         self._on_answer()
+        self.on_announced(answer)
         self._announced = announcing
         self._withdrawn -= withdrawn
         self._full_list_wanted = answer.whole_wanted
@@ -257,7 +266,13 @@ _random = random.Random()  # noqa: S311 - jitter
 def _fact(key: ShareKey, held: HeldPieces, *, gone: bool = False) -> t.FactBody:
     group, name, manifest_id = key
     return t.FactBody(
-        group=group, name=name, manifest_id=manifest_id, pieces=held.pieces, complete=held.complete, gone=gone
+        group=group,
+        name=name,
+        manifest_id=manifest_id,
+        pieces=held.pieces,
+        complete=held.complete,
+        gone=gone,
+        kept=held.kept,
     )
 
 

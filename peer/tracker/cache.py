@@ -1,5 +1,5 @@
-"""The tracker cache: the files and peers that the trackers last named, so that a download can start while no tracker
-answers.
+"""The tracker cache: the groups, files and peers that the trackers last named, so that files can be listed and downloaded
+while no tracker answers.
 
 For each file of a group it has the id of the manifest, and some peers of its swarm. These peers can name further peers
 (peer exchange). `group_watch.py` and `download/peer_discovery.py` fill the cache, and downloads and followed groups read
@@ -8,7 +8,7 @@ it. The tracker agent (`agent.py`) saves it in the home.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from typing import Final
 
@@ -21,8 +21,7 @@ from peer.home.state_db import StateDatabase
 
 FILES_MAX: Final = 4_096
 PEERS_PER_FILE_MAX: Final = 24
-OTHER_PEERS_MAX: Final = 24  # peers of other files of the same group, which may have this file now
-LAST_ADDRESSES_MAX: Final = 64  # peers
+PEERS_PER_GROUP_MAX: Final = 32
 SAVED_SECONDS: Final = 5.0  # at least, between writes
 # On average; a large cache is written less often, because each write has all of it.
 SAVED_BYTES_PER_SECOND: Final = 50_000
@@ -36,7 +35,8 @@ class _Content(Struct):
     user: str
     files: list[t.FileView]
     peers: dict[str, list[t.SwarmPeer]]  # by manifest id
-    last_addresses: dict[str, list[str]] = {}
+    groups: list[t.GroupView] = []
+    group_peers: dict[str, dict[str, t.SwarmPeer]] = {}
 
 
 class TrackerCache:
@@ -48,8 +48,9 @@ class TrackerCache:
         self._files: OrderedDict[tuple[str, str], t.FileView] = OrderedDict()
         # By manifest id, then by peer id.
         self._peers: OrderedDict[str, OrderedDict[str, t.SwarmPeer]] = OrderedDict()
-        # By peer id, also of peers that have left; the latest at the end. The fallback of a group tries them.
-        self.last_addresses: dict[str, list[str]] = {}
+        # By group, then by peer id; the latest at the end. Also those that have left: they may return before a tracker.
+        self._group_peers: dict[str, dict[str, t.SwarmPeer]] = {}
+        self.groups: list[t.GroupView] = []  # of the user; change them with `set_groups`
         self.setting = SavedSetting(
             database,
             _SETTING,
@@ -62,7 +63,7 @@ class TrackerCache:
         content = self.setting.load(_Content)
         if content is None or content.user != self._user:
             return
-        self.last_addresses = content.last_addresses
+        self.groups, self._group_peers = content.groups, content.group_peers
         for file in content.files:
             self._files[file.group, file.name] = file
         for manifest_id, peers in content.peers.items():
@@ -71,8 +72,13 @@ class TrackerCache:
     def _encode(self) -> bytes:
         peers = {manifest_id: list(by_id.values()) for manifest_id, by_id in self._peers.items()}
         return msgspec.msgpack.encode(
-            _Content(self._user, list(self._files.values()), peers, self.last_addresses)
+            _Content(self._user, list(self._files.values()), peers, self.groups, self._group_peers)
         )
+
+    def set_groups(self, groups: list[t.GroupView]) -> None:
+        if groups != self.groups:
+            self.groups = groups
+            self.setting.mark_changed()
 
     # --- files ----------------------------------------------------------------------------------
 
@@ -104,44 +110,49 @@ class TrackerCache:
 
     def remove_group(self, group: str) -> None:
         self.set_files(group, [])
+        self._group_peers.pop(group, None)
+        self.set_groups([each for each in self.groups if each.name != group])
 
     # --- peers ----------------------------------------------------------------------------------
 
+    def swarm(self, manifest_id: str) -> list[t.SwarmPeer]:
+        """Return the peers that had pieces of this version."""
+        return list(self._peers.get(manifest_id, {}).values())
+
     def peers(self, group: str, manifest_id: str) -> list[t.SwarmPeer]:
         """Return the peers that had pieces of this version, then other peers of the group, which may have it now."""
-        had_it = list(self._peers.get(manifest_id, {}).values())
-        seen = {peer.peer_id for peer in had_it}
-        others: list[t.SwarmPeer] = []
-        for file in reversed(self._files.values()):
-            if file.group != group or len(others) >= OTHER_PEERS_MAX:
-                continue
-            for peer in self._peers.get(file.manifest_id, {}).values():
-                if peer.peer_id not in seen:
-                    seen.add(peer.peer_id)
-                    others.append(msgspec.structs.replace(peer, pieces=0, complete=False))
-        return had_it + others
+        in_swarm, in_group = self._peers.get(manifest_id, OrderedDict()), self._group_peers.get(group, {})
+        return [*in_swarm.values(), *(peer for peer in in_group.values() if peer.peer_id not in in_swarm)]
 
-    def set_peers(self, manifest_id: str, peers: Iterable[t.SwarmPeer]) -> None:
+    @property
+    def last_addresses(self) -> dict[str, list[str]]:
+        """Where the peers of all groups were last, by their ids."""
+        return {key: peer.addresses for peers in self._group_peers.values() for key, peer in peers.items()}
+
+    def set_peers(self, group: str, manifest_id: str, peers: Iterable[t.SwarmPeer]) -> None:
         """Replace all peers of a swarm."""
         self._peers.pop(manifest_id, None)
         for peer in peers:
-            self.put_peer(manifest_id, peer)
+            self.put_peer(group, manifest_id, peer)
         self.setting.mark_changed()
 
-    def put_peer(self, manifest_id: str, peer: t.SwarmPeer) -> None:
+    def put_peer(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
         by_id = self._peers.setdefault(manifest_id, OrderedDict())
         self._peers.move_to_end(manifest_id)
         while len(self._peers) > FILES_MAX:  # removes the swarms of removed files and replaced versions, too
             self._peers.popitem(last=False)
         by_id.pop(peer.peer_id, None)
+        in_group = self._group_peers.setdefault(group, {})
+        in_group.pop(peer.peer_id, None)
         self.setting.mark_changed()
         if peer.quarantined or not peer.addresses:
             return
         by_id[peer.peer_id] = peer
-        self.last_addresses.pop(peer.peer_id, None)
-        self.last_addresses[peer.peer_id] = peer.addresses
-        if len(self.last_addresses) > LAST_ADDRESSES_MAX:
-            del self.last_addresses[next(iter(self.last_addresses))]
+        in_group[peer.peer_id] = msgspec.structs.replace(peer, pieces=0, complete=False)
+        if len(in_group) > PEERS_PER_GROUP_MAX:
+            # The user with the most peers loses one, so that no member can push out those of the others.
+            ((user, _),) = Counter(each.user for each in in_group.values()).most_common(1)
+            del in_group[next(each.peer_id for each in in_group.values() if each.user == user)]
         if len(by_id) > PEERS_PER_FILE_MAX:
             # Remove a leecher if there is one, even a new one: seeders are more useful.
             leecher = next((peer_id for peer_id, each in by_id.items() if not each.complete), None)

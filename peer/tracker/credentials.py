@@ -1,7 +1,7 @@
 """The credentials of this peer: a token for each of its groups, its certificate, and the session of its user.
 
 Downloads and swarm connections show the tokens to other peers, to prove that this peer may have a group's pieces. All credentials
-are renewed after half of their life: `agent.py` calls `renew_due` about once a second.
+are renewed after half of their life, long tokens sooner: `agent.py` calls `renew_due` about once a second.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from cluster.api.tokens import epoch_of_own_token
 from cluster.client.errors import TrackerError
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.identity import Identity
+from peer.home.machine import computer_name
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_rights import SavedRights, SavedToken
@@ -28,6 +29,8 @@ from trimaran.hints import command_line
 log = logging.getLogger("trimaran.peer.trackers")
 
 RENEW_SECONDS_MAX: Final = 2.0  # how long a caller waits for a new token while the old one is still valid
+# A token is renewed at this age at the latest, so that it has nearly all of its time left when the trackers go away.
+TOKEN_AGE_MS_MAX: Final = 15 * 60_000
 CERTIFY_SECONDS: Final = 60.0  # between requests for a new certificate and session
 
 NOT_A_MEMBER: Final = "this user is no longer a member of the group"
@@ -96,6 +99,13 @@ class Credentials:
         saved = self._rights.tokens.get(group)
         return saved.token if saved is not None and saved.expires_at_ms > self._clock.now_ms() else None
 
+    def has_fresh_token(self, group: str) -> bool:
+        """Whether a tracker has confirmed the membership in the last half hour, however long the token lasts."""
+        return (
+            self.token(group) is not None
+            and self._clock.now_ms() < self._rights.tokens[group].issued_at_ms + 2 * TOKEN_AGE_MS_MAX
+        )
+
     def group_id(self, group: str) -> int | None:
         """Return the id of the group that has this name, by the latest token; None without a token."""
         saved = self._rights.tokens.get(group)
@@ -118,11 +128,13 @@ class Credentials:
         """Whether the name is known to belong to a group with another id now."""
         return self.group_id(group) not in (None, group_id)
 
-    async def ensure_token(self, group: str) -> str:
+    async def ensure_token(self, group: str, *, hurries: bool = False) -> str:
         """Return a valid token, from the home or from a tracker. Raises TrackerError."""
         token = self.token(group)
         if token is None:
-            return await self._renew_token(group, self._client)
+            return await self._renew_token(
+                group, self._client.within(RENEW_SECONDS_MAX) if hurries else self._client
+            )
         if self._is_renewal_due(group):
             try:
                 return await self._renew_token(group, self._client.within(RENEW_SECONDS_MAX))
@@ -137,7 +149,9 @@ class Credentials:
             # The token is from an earlier start of the peer. If this user has left the group and joined it again since,
             # other peers refuse it.
             return True
-        due_at_ms = (saved.issued_at_ms + saved.expires_at_ms) // 2
+        due_at_ms = min(
+            (saved.issued_at_ms + saved.expires_at_ms) // 2, saved.issued_at_ms + TOKEN_AGE_MS_MAX
+        )
         # Also due if it was issued in the future: then this machine's clock was ahead, and has been corrected.
         return not saved.issued_at_ms <= self._clock.now_ms() <= due_at_ms
 
@@ -174,7 +188,7 @@ class Credentials:
             self._renewing.discard(group)
 
     def replace_token(self, group: str) -> None:
-        """Get a new token at once, because other peers refuse the present one."""
+        """Get a new token at once, because the present one is void or has another life."""
         self._issued.discard(group)
         self.renew_due([group])
 
@@ -191,7 +205,8 @@ class Credentials:
         """Register this peer with the trackers. Save the certificate and the longer session that they return. Raises
         TrackerError, and OSError or CertificateError if the certificate cannot be saved or used."""
         sign_in = self._identity.sign_in
-        answer = await self._client.put_peer(self._identity.peer_id, self._identity.certificate_request())
+        request = self._identity.certificate_request()
+        answer = await self._client.put_peer(self._identity.peer_id, request, computer_name())
         await self._identity.set_certificate(answer.certificate_pem)
         self._is_session_due = False
         if not answer.session:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Collection
 from typing import Protocol
 
 from cluster.api import types as t
-from peer.home.state_db import ShareKey
+from peer.home.records import ShareKey
 
 
 class TrackerEvents(Protocol):
@@ -41,6 +42,14 @@ class TrackerEvents(Protocol):
 
     def file_removed(self, group: str, name: str) -> None: ...
 
+    def file_renamed(self, file: t.FileView, old_name: str) -> None: ...
+
+    def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
+        """No version of the file has these manifests any more."""
+
+    def keepers_changed(self, group: str) -> None:
+        """The keepers of the group, or what they should hold, may have changed."""
+
     def group_lost(self, group: str, reason: str) -> None:
         """This user is no member of the group any more, or the group was deleted."""
 
@@ -48,7 +57,7 @@ class TrackerEvents(Protocol):
         """This user is a member again of a group that was lost."""
 
     def join_requests_changed(self) -> None:
-        """The open requests to join any group of this user may have changed."""
+        """The groups of this user, or the open requests to join them, may have changed."""
 
     def guest_links_allowed(self, group: str, allowed: bool) -> None:
         """The owner of the group lets its members make guest links, or does not."""

@@ -24,7 +24,7 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import HistoryGone, TrackerError
 from cluster.client.watch_stream import Heartbeat
 from peer.errors import is_unanswered
-from peer.home.state_db import ShareKey
+from peer.home.records import ShareKey
 from peer.swarm.authorization import Authorizer
 from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
@@ -101,7 +101,6 @@ class GroupWatch:
         self._lost_groups: set[str] = set()  # also watched, because this user may become a member again
         self._groups_changed = asyncio.Event()
         self._cached_groups: set[str] = set()  # groups whose files and swarms were listed for the cache
-        self._fallback_changes: dict[str, int] = {}  # by group: the revision of the latest one
         self._keys_wanted = asyncio.Event()
         authorizer.on_unknown_key = self._keys_wanted.set
 
@@ -152,7 +151,7 @@ class GroupWatch:
         keys = await self._client.list_keys()
         self._on_answer()
         self._rights.set_keys(keys.keys)
-        revision = keys.revision
+        revision, epochs = keys.revision, []
         for group in groups:
             try:
                 revocations = await self._client.list_revocations(group)
@@ -170,9 +169,9 @@ class GroupWatch:
                 self._events.group_regained(group)
             revision = min(revision, revocations.revision, quarantine.revision)
             self._rights.set_revocations(group, revocations.revocations)
-            self._rights.set_fallback_secret(group, revocations.fallback_secret)
+            epochs += [each.epoch for each in revocations.revocations if each.user]
             self._events.guest_links_allowed(group, revocations.guest_links)
-            self._authorizer.quarantined[group] = frozenset(peer.peer_id for peer in quarantine.peers)
+            self._rights.set_quarantined(group, frozenset(peer.peer_id for peer in quarantine.peers))
             if files is not None:
                 self._cached_groups.add(group)
                 self._cache.set_files(group, files.files)
@@ -180,7 +179,15 @@ class GroupWatch:
                 self._run_in_background(self._cache_peers(group, files.files))
             self._authorizer.release(group)
         self._events.rights_changed()
+        if epochs:
+            self._run_in_background(self._confirm(max(epochs)))
         return revision
+
+    async def _confirm(self, epoch: int) -> None:
+        """Tell the trackers that this peer has saved a removal. `kick` names the peers that do not."""
+        if await self._rights.setting.save() is not None:
+            with suppress(TrackerError):
+                await self._client.note_heard(self._peer_id, epoch)
 
     async def _follow_until_groups_change(self, groups: list[str], revision: int) -> None:
         """Follow the events after `revision`, until the groups change, or for a day. Then the caller lists the state
@@ -208,6 +215,8 @@ class GroupWatch:
 
     def _handle(self, event: t.WatchEvent, revision: int, groups: frozenset[str]) -> None:
         _, collection, *path = event.path.split("/")
+        if event.type == "member.added" and path[-1] == self._user:
+            self._events.join_requests_changed()
         if collection == "keys":
             self._keys_wanted.set()
             if event.type == "key.retired":
@@ -226,7 +235,7 @@ class GroupWatch:
     def _peer_changed(self, event: GroupEvent) -> None:
         manifest_id = str(event.value.get("manifest_id", ""))
         peer = msgspec.convert(event.value, t.SwarmPeer)
-        self._cache.put_peer(manifest_id, peer)
+        self._cache.put_peer(event.group, manifest_id, peer)
         self._events.peer_joined(event.group, manifest_id, peer)
 
     def _peer_left(self, event: GroupEvent) -> None:
@@ -244,6 +253,11 @@ class GroupWatch:
         self._revoke(event, user=event.subject)
         if event.subject == self._user:
             self._events.group_lost(event.group, NOT_A_MEMBER)
+        else:
+            self._run_in_background(self._confirm(event.epoch))
+
+    def _offline_time_changed(self, event: GroupEvent) -> None:
+        self._credentials.replace_token(event.group)
 
     def _tokens_revoked(self, event: GroupEvent) -> None:
         self._revoke(event, user=event.subject)
@@ -260,33 +274,39 @@ class GroupWatch:
     def _file_published(self, event: GroupEvent) -> None:
         file = msgspec.convert(event.value, t.FileView)
         self._cache.put_file(file)
-        self._rights.allow_again(file.group, file.manifest_id)
+        for manifest_id in (file.manifest_id, *event.value.get("restored_manifest_ids", ())):
+            self._rights.allow_again(file.group, manifest_id)
         self._events.rights_changed()
         self._events.file_published(file)
+        if unlisted := event.value.get("unlisted_manifest_ids"):
+            self._events.versions_unlisted(file.group, file.name, unlisted)
 
-    def _file_removed(self, event: GroupEvent) -> None:
+    def _file_renamed(self, event: GroupEvent) -> None:
+        file, old_name = msgspec.convert(event.value, t.FileView), str(event.value["old_name"])
+        self._cache.remove_file(file.group, old_name)
+        self._cache.put_file(file)
+        self._events.file_renamed(file, old_name)
+
+    def _version_removed(self, event: GroupEvent) -> None:
+        self._revoke_manifests(event)
+        self._events.versions_unlisted(
+            event.group, event.file_name, event.value.get("unlisted_manifest_ids", ())
+        )
+
+    def _revoke_manifests(self, event: GroupEvent) -> None:
         for manifest_id in event.value.get("revoked_manifest_ids", ()):
             self._revoke(event, manifest_id=str(manifest_id))
+
+    def _file_removed(self, event: GroupEvent) -> None:
+        self._revoke_manifests(event)
         self._cache.remove_file(event.group, event.file_name)
         self._events.file_removed(event.group, event.file_name)
 
+    def _keepers_changed(self, event: GroupEvent) -> None:
+        self._events.keepers_changed(event.group)
+
     def _guest_links_changed(self, event: GroupEvent) -> None:
         self._events.guest_links_allowed(event.group, event.value.get("allowed") is True)
-
-    def _fallback_changed(self, event: GroupEvent) -> None:
-        """Forget the group's fallback secret, and fetch the new one. The event stream goes on meanwhile."""
-        self._rights.set_fallback_secret(event.group, "")
-        self._fallback_changes[event.group] = event.revision
-        self._run_in_background(self._fetch_fallback_secret(event.group, event.revision))
-
-    async def _fetch_fallback_secret(self, group: str, revision: int) -> None:
-        try:
-            secret = (await self._client.list_revocations(group)).fallback_secret
-        except TrackerError:
-            self._groups_changed.set()  # `keep_watching` asks until a tracker answers
-        else:
-            if self._fallback_changes[group] == revision:
-                self._rights.set_fallback_secret(group, secret)
 
     def _peer_quarantined(self, event: GroupEvent) -> None:
         self._set_quarantined(event.group, self._quarantined(event.group) | {event.subject})
@@ -298,7 +318,7 @@ class GroupWatch:
         return self._authorizer.quarantined.get(group, frozenset())
 
     def _set_quarantined(self, group: str, peer_ids: frozenset[str]) -> None:
-        self._authorizer.quarantined[group] = peer_ids
+        self._rights.set_quarantined(group, peer_ids)
         self._events.rights_changed()
 
     def _revoke(self, event: GroupEvent, *, user: str = "", manifest_id: str = "") -> None:
@@ -325,7 +345,7 @@ class GroupWatch:
         try:
             for file in sorted(files, key=lambda file: file.shared_at, reverse=True)[:SWARMS_LISTED_MAX]:
                 answer = await self._client.show_swarm(group, file.name)
-                self._cache.set_peers(answer.manifest_id, answer.peers)
+                self._cache.set_peers(group, answer.manifest_id, answer.peers)
                 await asyncio.sleep(SWARM_LISTED_SECONDS)
         except TrackerError:
             self._cached_groups.discard(group)
@@ -343,8 +363,11 @@ _HANDLERS: Final[Mapping[str, Callable[[GroupWatch, GroupEvent], None]]] = {
     "file.published": GroupWatch._file_published,
     "file.replaced": GroupWatch._file_published,
     "file.removed": GroupWatch._file_removed,
+    "file.renamed": GroupWatch._file_renamed,
+    "version.removed": GroupWatch._version_removed,
+    "keepers.changed": GroupWatch._keepers_changed,
     "guest_links.changed": GroupWatch._guest_links_changed,
-    "fallback.changed": GroupWatch._fallback_changed,
+    "offline.changed": GroupWatch._offline_time_changed,
     "peer.quarantined": GroupWatch._peer_quarantined,
     "peer.lifted": GroupWatch._quarantine_lifted,
 }

@@ -121,7 +121,7 @@ def _describe(checks: list[t.AddressCheck], relay: RelayedAddress) -> str:
         where = " in the same network" if all(map(_is_private, reached)) else ""
         return f"Other peers{where} can reach this one at {', '.join(reached)}."
     reasons = "; ".join(f"{check.address}: {check.reason}" for check in checks)
-    reasons = reasons or "this machine has no address in a network"
+    reasons = reasons or "this computer has no address in a network"
     if relay.url:
         return (
             f"Other peers reach this one by relay: {relay.url} passes their connections on. "

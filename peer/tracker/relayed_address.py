@@ -29,7 +29,9 @@ log = logging.getLogger("trimaran.peer.trackers")
 CONNECT_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 60.0
-DENIED_SECONDS_MAX: Final = 5.0  # the user is in no group, and needs the relay soon after joining one
+# The relay is needed soon after the user has joined a group, and after a tracker has returned.
+SOON_CODES: Final = ("denied", "cluster-unavailable")
+SOON_SECONDS_MAX: Final = 5.0
 
 
 class RelayedAddress:
@@ -95,7 +97,7 @@ class RelayedAddress:
                     answering.add_done_callback(self._answering.discard)
         except TrackerError as error:
             self.error = f"{error.message} {error.hint}".strip()
-            self._retry_seconds_max = DENIED_SECONDS_MAX if error.code == "denied" else RETRY_SECONDS_MAX
+            self._retry_seconds_max = SOON_SECONDS_MAX if error.code in SOON_CODES else RETRY_SECONDS_MAX
             log.info("a tracker passes no connections on: %s", error.message)
         return is_used
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -40,7 +40,8 @@ class _Content(Struct):
     tokens: dict[str, SavedToken] = {}  # by group
     keys: list[t.SigningKeyView] = []
     revocations: dict[str, list[t.RevocationView]] = {}  # by group
-    fallback_secrets: dict[str, str] = {}  # by group
+    quarantined: dict[str, frozenset[str]] = {}  # by group: peer ids
+    heard_at_ms: dict[str, int] = {}  # by group: when a tracker answered last
 
 
 def forget_saved_rights(database: StateDatabase) -> None:
@@ -57,6 +58,7 @@ class SavedRights:
         saved = self.setting.load(_Content)
         self._content: _Content = saved if saved is not None and saved.user == user else _Content(user=user)
         self._has_ended = False
+        authorizer.quarantined.update(self._content.quarantined)
         self._use_keys()
         for group, revocations in self._content.revocations.items():
             self._use_revocations(group, revocations)
@@ -86,17 +88,17 @@ class SavedRights:
 
     def remove_token(self, group: str) -> None:
         self._content.tokens.pop(group, None)
-        self._content.fallback_secrets.pop(group, None)
+        self._content.heard_at_ms.pop(group, None)
         self.setting.mark_changed()
 
-    def fallback_secret(self, group: str) -> str:
-        """Return the secret for `peer/trackerless/fallback.py`, in hex; "" if there is none."""
-        return self._content.fallback_secrets.get(group, "")
+    def heard_at_ms(self, group: str) -> int | None:
+        """Return until when this peer has had news of a group; None if it has never had a token for it."""
+        token = self.tokens.get(group)
+        return None if token is None else max(token.issued_at_ms, self._content.heard_at_ms.get(group, 0))
 
-    def set_fallback_secret(self, group: str, secret: str) -> None:
-        if secret != self.fallback_secret(group) and not self._has_ended:
-            self._content.fallback_secrets[group] = secret
-            self.setting.mark_changed()
+    def set_heard_at(self, groups: Iterable[str], at_ms: int) -> None:
+        """This changes all the time, so it is only saved with the next other change."""
+        self._content.heard_at_ms.update(dict.fromkeys(groups, at_ms))
 
     # --- for the tokens of other peers ----------------------------------------------------------
 
@@ -133,6 +135,10 @@ class SavedRights:
         self._authorizer.revocations.add(
             revocation.group, revocation.epoch, user=revocation.user, manifest_id=revocation.manifest_id
         )
+        self.setting.mark_changed()
+
+    def set_quarantined(self, group: str, peer_ids: frozenset[str]) -> None:
+        self._content.quarantined[group] = self._authorizer.quarantined[group] = peer_ids
         self.setting.mark_changed()
 
     def allow_again(self, group: str, manifest_id: str) -> None:

@@ -26,7 +26,7 @@ from state_machine import limits
 
 SCHEME: Final = "trimaran:"
 SECRET_BYTES: Final = 16
-_VERSION: Final = 1
+_VERSION: Final = 2  # that of the manifest
 _CHECKSUM_BYTES: Final = 4
 _CODE: Final = re.compile(r"[A-Za-z0-9_-]{70,4000}")
 _COPY_AGAIN: Final = "Copy all of it, up to its end. If it is still refused, ask for the link again."
@@ -82,9 +82,11 @@ def parse_file_link(text: str) -> FileLink:
     if checksum != _checksum(name, body):
         raise LinkError("A part of that link is missing or was changed.", _COPY_AGAIN)
     if body[0] != _VERSION:
+        who, age = (
+            ("Install", "a newer") if body[0] > _VERSION else ("Ask the sender to install", "an earlier")
+        )
         raise LinkError(
-            "That link was made by a newer version of Trimaran.",
-            "Install the newest version, then try again.",
+            f"That link was made by {age} version of Trimaran.", f"{who} the newest version, then try again."
         )
     try:
         content = msgspec.msgpack.decode(body[1:], type=_Content)

@@ -68,11 +68,6 @@ def home_for_receiving(home: Path, link: FileLink, target: Path) -> FileLinkHome
     return FileLinkHome(folder=folder, secret=link.secret)
 
 
-def home_for_group(home: Path, secret: bytes) -> FileLinkHome:
-    """Return the home for the fallback of a group."""
-    return FileLinkHome(folder=_folder(home, "group", secret), secret=secret)
-
-
 def _path_bytes(path: Path) -> bytes:
     return os.fsencode(path.expanduser().resolve())
 

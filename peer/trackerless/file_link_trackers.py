@@ -1,8 +1,7 @@
 """`FileLinkTrackers`: answers what a running peer asks the trackers, where a file link takes the place of a cluster.
 
 `LinkSession` (`peer/session/by_link.py`) gives it to the engine. The peers of a link are all in one group, `GROUP`,
-which has one file. A group that has lost its cluster keeps its name and its files (`fallback.py`).
-`peer_search.py` finds the peers.
+which has one file. `peer_search.py` finds the peers.
 """
 
 from __future__ import annotations
@@ -23,8 +22,7 @@ from cluster.api import types as t
 from cluster.api.tokens import Claims, sign_token
 from cluster.client.errors import ApiProblem
 from cluster.client.watch_stream import Heartbeat
-from peer.home.state_db import ShareRecord
-from peer.manifest import piece_bytes_for
+from peer.manifest import FORMAT, piece_bytes_for
 from peer.trackerless.file_link import FileLink
 from peer.trackerless.keys import FileLinkKeys
 from peer.trackerless.meeting import MeetingPlace
@@ -38,19 +36,6 @@ CLOCK_DIFFERENCE_MS_MAX: Final = 86_400_000
 HEARTBEAT_SECONDS: Final = 0.5
 
 
-class KnownSwarms(msgspec.Struct, frozen=True, kw_only=True):
-    """What a peer knows when it starts without trackers."""
-
-    group: str = GROUP
-    files: Sequence[t.FileView] = ()
-    addresses: Sequence[str] = ()  # URLs of other peers
-    shares: Sequence[ShareRecord] = ()  # complete files in the user's own home
-
-    @classmethod
-    def of_link(cls, link: FileLink) -> KnownSwarms:
-        return cls(files=[_file_view(link)], addresses=link.addresses)
-
-
 class FileLinkTrackers:
     """`context` returns the TLS context for connections to peers whose id is not known yet. For the event loop only."""
 
@@ -59,14 +44,14 @@ class FileLinkTrackers:
         keys: FileLinkKeys,
         peer_id: str,
         context: Callable[[], ssl.SSLContext],
-        known: KnownSwarms,
+        link: FileLink | None,  # None for the sender
         places: Sequence[MeetingPlace] = (),
     ) -> None:
         self._keys = keys
-        self.files = {file.name: file for file in known.files}
+        self.files = {link.name: _file_view(link)} if link else {}
         self._wanted: set[str] = set()  # names of the files whose peers were asked for
         # The addresses in the link. This peer announces the addresses from which it reaches them.
-        self.trackers = list(known.addresses[:ADDRESSES_MAX])
+        self.trackers = list(link.addresses[:ADDRESSES_MAX]) if link else []
         self._search = PeerSearch(keys, peer_id, context, self.trackers, places)
 
     async def close(self) -> None:
@@ -102,7 +87,7 @@ class FileLinkTrackers:
             self._search.forget(body.peer_id)
         return t.Done()
 
-    async def announce(self, peer_id: str, body: t.AnnounceBody) -> t.AnnounceAnswer:
+    async def announce(self, peer_id: str, body: t.AnnounceBody, machine: str = "") -> t.AnnounceAnswer:
         self._search.own_addresses = body.addresses
         if not body.leaving:
             self._search.visit_places()
@@ -120,23 +105,26 @@ class FileLinkTrackers:
         self, group: str, name: str, body: t.FileBody, *, key: str | None = None
     ) -> t.FileAnswer:
         fields = structs.asdict(body)
-        del fields["replace"]
+        del fields["replace"], fields["replaces"], fields["is_watch"]
         self.files[name] = t.FileView(
             group=group, name=name, seeders=1, leechers=0, shared_by="", shared_at="", **fields
         )
         return t.FileAnswer(file=self.files[name])
 
-    async def show_file(self, group: str, name: str) -> t.FileAnswer:
+    async def show_file(self, group: str, name: str, *, version: int | None = None) -> t.FileAnswer:
         if name not in self.files:
             raise _refusal(problems.NOT_FOUND, f"this peer has not heard of a file {name}")
         return t.FileAnswer(file=self.files[name])
+
+    async def list_versions(self, group: str, name: str) -> t.VersionsAnswer:
+        return t.VersionsAnswer(versions=[(await self.show_file(group, name)).file])
 
     async def list_files(self, group: str) -> t.FilesAnswer:
         return t.FilesAnswer(files=list(self.files.values()))
 
     # --- rights: whoever has the link has them, until the last peer ends ------------------------
 
-    async def put_peer(self, peer_id: str, csr_pem: str) -> t.PeerAnswer:
+    async def put_peer(self, peer_id: str, csr_pem: str, name: str = "") -> t.PeerAnswer:
         certificate = self._keys.authority.certify(csr_pem, peer_id)
         return t.PeerAnswer(
             peer_id=peer_id, certificate_pem=certificate.pem, expires_at=certificate.expires_at.isoformat()
@@ -165,6 +153,9 @@ class FileLinkTrackers:
     async def list_revocations(self, group: str) -> t.RevocationsAnswer:
         return t.RevocationsAnswer(revocations=[])
 
+    async def note_heard(self, peer_id: str, epoch: int) -> t.Done:
+        return t.Done()
+
     async def list_quarantine(self, group: str) -> t.QuarantineAnswer:
         return t.QuarantineAnswer(peers=[])
 
@@ -192,7 +183,8 @@ def _file_view(link: FileLink) -> t.FileView:
         size_bytes=link.size_bytes,
         pieces=-(-link.size_bytes // piece_bytes),
         piece_bytes=piece_bytes,
-        algorithm="sha256",
+        algorithm="blake3",
+        format=FORMAT,
         manifest_id=link.manifest_id,
         seeders=0,
         leechers=0,

@@ -5,14 +5,20 @@ from __future__ import annotations
 import asyncio
 
 from cluster.api import types as t
+from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
+from cluster.client.link_addresses import addresses_for_link
 from peer.background.tracker import tracker_for_sign_in
 from peer.home.account import stored_sign_in
+from peer.home.device_links import check_device_link_seconds
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import forget_account, kept_account
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
-from trimaran.errors import TrimaranError, usage_error
+from state_machine.names import is_peer_id
+from trimaran import reports as r
+from trimaran.errors import NotFoundError, TrimaranError, usage_error
+from trimaran.hints import command_line
 from trimaran.processes import restart_peer
 from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
 from trimaran.settings import HomeOptions, is_cluster_of_home
@@ -34,7 +40,7 @@ async def register(host: Host, user: str, password: str, invitation: str, on_not
 
 @performs(Account.login)
 async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> WhoReport:
-    home, kept = host.settings.home, _kept_password(host.options, user)
+    home, kept = host.settings.home, kept_password(host.options, user)
     password = _given_or_kept(password, kept)
     async with tracker_for_sign_in(home), host:
         report = await sign_in_anywhere(host, user, password)
@@ -72,20 +78,20 @@ async def saved(host: Host) -> SavedAccount:
     if sign_in is None:
         return SavedAccount(user=None, keeps_password=False)
     return SavedAccount(
-        user=sign_in.user, keeps_password=_kept_password(host.options, sign_in.user) is not None
+        user=sign_in.user, keeps_password=kept_password(host.options, sign_in.user) is not None
     )
 
 
 @performs(Account.change_password)
 async def change_password(host: Host, new_password: str, password: str | None) -> Done:
-    kept = _kept_password(host.options, stored_sign_in(host.options).user)
+    kept = kept_password(host.options, stored_sign_in(host.options).user)
     revision = await (await host.session()).change_password(_given_or_kept(password, kept), new_password)
     if kept is not None:
         forget_account(host.options.home_folder)  # from now on only the user knows the password
     return Done(revision=revision)
 
 
-def _kept_password(options: HomeOptions, user: str) -> str | None:
+def kept_password(options: HomeOptions, user: str) -> str | None:
     """The password that the home keeps for this user. A user of that name in another cluster is another person."""
     account = kept_account(options.home_folder)
     if account is None or account.user != user or not is_cluster_of_home(options):
@@ -115,6 +121,37 @@ async def list_peers(host: Host) -> list[t.OwnPeerView]:
 
 @performs(Peers.remove)
 async def remove_peer(host: Host, peer_id: str) -> t.Done:
+    if not is_peer_id(name := peer_id):
+        peer_id = next((peer.peer_id for peer in await list_peers(host) if peer.name == name), "")
+    if not peer_id:
+        raise NotFoundError(
+            f"You have no computer {name}.", code="not-found", hint=f"See them: {command_line('peer list')}"
+        )
     return await groups.write(
         host, ("remove-peer", peer_id), lambda at, key: at.remove_peer(peer_id, key=key)
     )
+
+
+@performs(Peers.create_link)
+async def create_device_link(host: Host, valid_seconds: int) -> r.DeviceLink:
+    check_device_link_seconds(valid_seconds)
+    peer_id, secret = (await host.session()).identity.peer_id, new_secret()
+    async with host.account() as account:
+        if account.ca is None:
+            raise usage_error(
+                "This cluster has no CA of its own, and links need one.",
+                f"Sign in on the other computer with --trackers and your password: {command_line('login', account.user)}",
+                code="no-ca",
+            )
+        tracker, *others = await addresses_for_link(account.trackers)
+        pin = pin_of(await account.trackers.show_ca())
+        kept = kept_password(host.options, account.user)
+        body = t.DeviceLinkBody(secret_hash=hash_of(secret), valid_seconds=valid_seconds, kept_password=kept)
+        answer = await account.trackers.create_device_link(peer_id, body)
+    link = DeviceLink(tracker, account.user, secret, pin, tuple(others))
+    return r.DeviceLink(link=str(link), user=account.user, expires_at=answer.expires_at)
+
+
+@performs(Peers.revoke_links)
+async def revoke_device_links(host: Host) -> t.LinksEndedAnswer:
+    return await groups.read(host, lambda at: at.revoke_device_links())

@@ -1,6 +1,6 @@
-"""The verbs that need no trackers: file links, the fallback of a group, and BitTorrent.
+"""The verbs that need no trackers: file links and BitTorrent.
 
-The peer of a link or a fallback has a home of its own (`peer/trackerless/file_link_homes.py`), and so a `Host` of its own.
+The peer of a link has a home of its own (`peer/trackerless/file_link_homes.py`), and so a `Host` of its own.
 """
 
 from __future__ import annotations
@@ -19,25 +19,24 @@ from msgspec.structs import replace
 
 from cluster.api.group_links import LinkError
 from cluster.api.types import ValidSeconds
-from cluster.client.errors import TrackerError
 from peer.errors import path_as_utf8
 from peer.extras import install_command
-from peer.home.account import stored_sign_in
-from peer.home.home import Home, HomeInUseError
+from peer.home.home import HomeInUseError
 from peer.session.by_link import LinkSession
 from peer.settings import PeerSettings
+from peer.sharing.choices import Given
+from peer.sharing.source_watch import PAUSE_FACTOR
 from peer.torrent.messages import Download, Running
 from peer.torrent.process import download
 from peer.trackerless.dht import PUBLIC_NODES, Dht
-from peer.trackerless.fallback import load_fallback
-from peer.trackerless.file_link import parse_file_link
+from peer.trackerless.file_link import FileLink, parse_file_link
 from peer.trackerless.file_link_homes import (
     FileLinkHome,
     delete_unused_homes,
     home_for_receiving,
     home_for_sending,
 )
-from peer.trackerless.file_link_trackers import GROUP, KnownSwarms
+from peer.trackerless.file_link_trackers import GROUP
 from peer.trackerless.meeting import MeetingPlace
 from peer.verbs import files
 from peer.verbs.host import Host, Port, performs
@@ -48,23 +47,18 @@ from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
 from trimaran.settings import HomeOptions
 from trimaran.values import parse_host_port, parse_rate
-from trimaran.verbs.groups import Groups
 
 LOOK_SECONDS: Final = 0.2
 ARRIVAL_SECONDS: Final = 2.0  # for the others to hear of a new copy, and to connect
-TRACKER_SECONDS_MAX: Final = 2.0
-TRACKER_CHECK_SECONDS: Final = 10.0
 
 
 async def _link_host(
-    host: Host, settings: PeerSettings, home: FileLinkHome, known: KnownSwarms, places: list[MeetingPlace]
+    host: Host, settings: PeerSettings, home: FileLinkHome, link: FileLink | None, places: list[MeetingPlace]
 ) -> Host:
     await asyncio.to_thread(delete_unused_homes, settings.home)
     linked = host.other(HomeOptions(home=str(home.folder)))
     linked.settings = replace(settings, home=home.folder, trackers=(), insecure=False)
-    linked.make_session = functools.partial(
-        LinkSession, secret=home.secret, known=known, users_home=Home(settings.home), places=places
-    )
+    linked.make_session = functools.partial(LinkSession, secret=home.secret, link=link, places=places)
     return linked
 
 
@@ -97,12 +91,12 @@ def _places(
         places.append(
             Dht([parse_host_port(each, "--dht-nodes") for each in meeting.dht_nodes] or PUBLIC_NODES)
         )
-        on_note("The peers meet in the DHT. Strangers there see this machine's address, but not the file.")
+        on_note("The peers meet in the DHT. Strangers there see this computer's address, but not the file.")
     return places
 
 
 async def _get(
-    linked: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
+    linked: Host, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
 ) -> r.GetReport:
     """Download with the peer of a link's home, which another command may run already."""
     loop = asyncio.get_running_loop()
@@ -111,8 +105,8 @@ async def _get(
         loop.call_soon_threadsafe(on_progress, progress)
 
     return await linked.here_or_in_peer(
-        lambda: files.get(linked, group, name, to, choices, on_progress),
-        lambda peer: peer._get(group, name, to, choices, from_thread),
+        lambda: files.get(linked, GROUP, name, to, choices, on_progress),
+        lambda peer: peer._get(GROUP, name, to, choices, from_thread),
     )
 
 
@@ -127,6 +121,7 @@ async def send(
     valid_seconds: ValidSeconds | None,
     exclude: tuple[str, ...],
     takes_secrets: bool,
+    dereference: bool,
     new_link: bool,
     port: Port | None,
     addresses: tuple[str, ...],
@@ -141,18 +136,18 @@ async def send(
     settings = replace(_without_trackers(host), advertise=advertise, map_port=map_port)
     try:
         home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
-        async with await _link_host(host, settings, home, KnownSwarms(), _places(meeting, on_note)) as linked:
+        async with await _link_host(host, settings, home, None, _places(meeting, on_note)) as linked:
             session = await _start_on_port(linked, home, port)
             shared = await (await linked.engine()).publisher.share(
                 path,
                 GROUP,
                 None,
                 replace=False,
-                algorithm="sha256",
-                exclude=exclude,
-                takes_secrets=takes_secrets,
+                given=Given(exclude=exclude, takes_secrets=takes_secrets, dereference=dereference or None),
                 on_progress=on_progress,
             )
+            for warning in shared.warnings:
+                on_note(warning)
             link = session.link(shared.name, lan=meeting.lan, dht=meeting.dht)
             if session.engine is not None and session.engine.port_mapping is not None:
                 on_note(session.engine.port_mapping.report)
@@ -203,7 +198,19 @@ async def _report_receivers(
     session: LinkSession, size_bytes: int, on_progress: r.OnProgress, on_note: r.OnNote
 ) -> None:
     shares: dict[str, float] = {}  # by address
+    loop, engine = asyncio.get_running_loop(), await session.start_engine()
+    inspect_at = 0.0
     while True:
+        if (started_at := loop.time()) >= inspect_at:
+            await engine.source_watch.look()
+            inspect_at = loop.time() + max(1.0, PAUSE_FACTOR * (loop.time() - started_at))
+        for copy in engine.catalog.copies.values():
+            if copy.state in (r.State.CHANGED, r.State.MISSING):
+                raise ConflictError(
+                    f"{copy.reason.partition('; the rest')[0]}, so the link does not work any more.",
+                    code="source-changed",
+                    hint=f"To get a link to what is there now: {command_line('send', copy.path)}",
+                )
         for receiver in session.receivers():
             who = receiver.address.removeprefix("https://") or receiver.peer_id[:12]
             before, shares[who] = shares.get(who), receiver.share
@@ -240,13 +247,13 @@ async def receive(
     on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from the peers that have this link.")
     settings, places = _without_trackers(host), _places(meeting, on_note, lan=parsed.lan, dht=parsed.dht)
     home = home_for_receiving(settings.home, parsed, to)
-    async with await _link_host(host, settings, home, KnownSwarms.of_link(parsed), places) as linked:
-        on_ready(report := await _get(linked, GROUP, parsed.name, to, choices, on_progress))
+    async with await _link_host(host, settings, home, parsed, places) as linked:
+        on_ready(report := await _get(linked, parsed.name, to, choices, on_progress))
         if not isinstance(session := linked.open_session, LinkSession):
             return report  # another command passes it on
         if seed:
             own = session.link(parsed.name, lan=parsed.lan, dht=parsed.dht)
-            on_note(f"Complete. Sharing until Ctrl-C. A link that names this machine: {own}")
+            on_note(f"Complete. Sharing until Ctrl-C. A link that names this computer: {own}")
             await session.serve_forever()
         await _serve_others(session, on_note)
         return report
@@ -266,61 +273,6 @@ async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:
         )
     while unfinished():  # noqa: ASYNC110
         await asyncio.sleep(LOOK_SECONDS)
-
-
-# --- a group whose trackers are lost ------------------------------------------------------------
-
-
-@performs(Groups.serve)
-async def serve_fallback(
-    host: Host, group: str, meeting: r.Meeting, on_ready: Callable[[str], None], on_note: r.OnNote
-) -> None:
-    async def until_trackers_work(session: LinkSession) -> None:
-        on_ready(session.listen_address or "")
-        while True:
-            await asyncio.sleep(TRACKER_CHECK_SECONDS)
-            await _refuse_while_trackers_work(host)
-
-    async with await _fallback_host(host, host.settings, group, _places(meeting, on_note)) as linked:
-        session = await _link_session(linked)
-        await session.serve_while(lambda: until_trackers_work(session))
-
-
-@performs(Client._get_without_trackers)
-async def get_without_trackers(
-    host: Host,
-    group: str,
-    name: str,
-    to: Path,
-    choices: r.GetChoices,
-    meeting: r.Meeting,
-    on_progress: r.OnProgress,
-    on_note: r.OnNote,
-) -> r.GetReport:
-    async with await _fallback_host(
-        host, _without_trackers(host), group, _places(meeting, on_note)
-    ) as linked:
-        return await _get(linked, group, name, to, choices, on_progress)
-
-
-async def _fallback_host(host: Host, settings: PeerSettings, group: str, places: list[MeetingPlace]) -> Host:
-    home, known = await asyncio.to_thread(
-        load_fallback, settings.home, stored_sign_in(host.options).user, group
-    )
-    await _refuse_while_trackers_work(host)
-    return await _link_host(host, settings, home, known, places)
-
-
-async def _refuse_while_trackers_work(host: Host) -> None:
-    """Trackers can remove members, and a peer without trackers would not notice that."""
-    with suppress(TrackerError):
-        async with host.trackers() as client:
-            if (await client.within(TRACKER_SECONDS_MAX).status()).quorum:
-                raise ConflictError(
-                    "The trackers work, so the group needs no fallback.",
-                    code="trackers-work",
-                    hint=f"Share and download as usual: {command_line('start')}",
-                )
 
 
 # --- BitTorrent ---------------------------------------------------------------------------------

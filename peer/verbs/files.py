@@ -5,26 +5,32 @@ from __future__ import annotations
 import asyncio
 import difflib
 import stat
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 import msgspec
-from msgspec.structs import asdict
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
+from peer.download.completion_wait import ALONE_SECONDS
+from peer.download.manager import Wish
+from peer.home.records import Mode, Selection
+from peer.session.by_link import LinkSession
 from peer.settings import FollowOptions
+from peer.sharing.choices import Given
+from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.secret_files import looks_secret
-from peer.verbs import groups
+from peer.verbs import copies, groups, offline
 from peer.verbs.host import Host, performs
+from state_machine.names import message_fault
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import DeniedError, IntegrityError, NotFoundError, TrimaranError, usage_error
-from trimaran.hints import command_line
+from trimaran.hints import command_line, shell_line
 from trimaran.protocol import Lifetime
-from trimaran.values import parse_path_in_group, parse_shared_name
+from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 from trimaran.verbs.files import Downloads, Files, GuestLinks
 
 REVISION_SECONDS_MAX: Final = 1.0
@@ -38,45 +44,63 @@ async def share(
     group: str,
     name: str | None,
     replace: bool,
+    force: bool,
+    message: str,
     exclude: tuple[str, ...],
     takes_secrets: bool | None,
     watch: bool | None,
-    algorithm: Literal["sha256", "blake3"] | None,
+    dereference: bool | None,
     creates_group: bool,
+    wait: bool,
+    timeout_seconds: Annotated[float, msgspec.Meta(gt=0)] | None,
     on_progress: r.OnProgress,
 ) -> r.ShareReport:
+    check_message(message)
     await host.session()  # before a group is created: another process may have to do all this
     is_file = stat.S_ISREG((await asyncio.to_thread(path.stat)).st_mode)  # a mistyped path creates no group
     if takes_secrets is False and is_file and await asyncio.to_thread(looks_secret, path.name, path):
         raise DeniedError(
             f"{path} looks secret, and was not shared.", code="secrets", hint="To share it, add --all."
         )
-    if is_group_new := await groups.is_missing(host, group):
+    if wait:
+        await copies.require_other_keeper(host, group)
+    is_offline = not wait and await offline.are_trackers_away(host)
+    if is_group_new := not is_offline and await groups.is_missing(host, group):
         own = [each.name for each in await groups.list_groups(host, own=True) if each.role]
         if own and not creates_group:
             closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
             raise NotFoundError(f"There is no group {group}. You are in: {closest}.", code="new-group")
         await groups.create(host, group)
-    report = await (await host.engine()).publisher.share(
-        path,
-        group,
-        name,
-        replace=replace,
-        algorithm=algorithm,
-        exclude=exclude,
-        takes_secrets=takes_secrets,
-        watch=watch,
-        on_progress=on_progress,
-    )
-    return msgspec.structs.replace(report, is_group_new=is_group_new)
+    given = Given(exclude=exclude, takes_secrets=takes_secrets, dereference=dereference, watch=watch)
+    request = ShareRequest(str(path), group, name, replace or force, force, message, given)
+    report = await (await host.engine()).waiting_shares.share(request, on_progress, is_offline=is_offline)
+    keepers = await copies.wait_for_keepers(host, report, timeout_seconds, on_progress) if wait else None
+    return msgspec.structs.replace(report, is_group_new=is_group_new, keepers=keepers)
+
+
+def check_message(message: str) -> None:
+    if fault := message_fault(message):
+        raise usage_error(f"{fault.capitalize()}. Nothing was changed.", "Write one short line.")
 
 
 @performs(Files.unshare)
 async def unshare(host: Host, shared: str) -> r.Done:
     engine = await host.engine()
-    revision = await engine.publisher.unshare(*parse_shared_name(shared))
+    group, name = parse_shared_name(shared)
+    if await engine.waiting_shares.drop(group, name) and not engine.catalog.find(group, name):
+        return r.Done(revision=None)
+    revision = await engine.publisher.unshare(group, name)
     engine.guest_links.check()
     return r.Done(revision=revision)
+
+
+async def delete_source(host: Host, group: str, name: str, path: Path) -> None:
+    """Delete a file that the page has made only to share it, and forget it."""
+    catalog = (await host.engine()).catalog
+    for copy in catalog.find(group, name):
+        if copy.path == str(path.resolve()):
+            await catalog.delete(copy)
+    await asyncio.to_thread(path.unlink)
 
 
 @performs(Files.forget)
@@ -93,17 +117,67 @@ async def forget(host: Host, group: str) -> int:
     return count
 
 
-@performs(Files.remove)
-async def remove(host: Host, shared: str) -> t.Done:
-    group, name = parse_shared_name(shared)
-    return await groups.write(
-        host, ("remove", group, name), lambda at, key: at.remove_file(group, name, key=key)
+async def resolve(host: Host, group: str, name: str) -> tuple[str, int | None]:
+    """Return the file that a typed name means, and its version; None for the current one. See `split_version`.
+
+    Any member can share a file `model@3`. So that name is refused if `model` has, or may have had, a version 3.
+    """
+    base, version = split_version(name)
+    if version is None or name == f"{base}@@{version}":
+        return base, version
+    whole, versioned = await _find_file(host, group, name), await _find_file(host, group, base)
+    if versioned is None or (whole is not None and versioned.version < version):
+        return name, None
+    if whole is None:
+        return base, version
+    raise usage_error(
+        f"{group}/{name} can mean version {version} of {base}, or a file of that name, which {whole.shared_by} shared.",
+        f"Write {shell_line(f'{group}/{base}@@{version}')} for the version, or {shell_line(f'{group}/{name}@')} for the file.",
     )
 
 
+async def _find_file(host: Host, group: str, name: str) -> t.FileView | None:
+    try:
+        return (await groups.read(host, lambda at: at.show_file(group, name))).file
+    except NotFoundError:
+        return None
+
+
+@performs(Files.remove)
+async def remove(host: Host, shared: str) -> t.Done:
+    group, typed = parse_shared_name(shared)
+    name, version = await resolve(host, group, typed)
+    if version is None:
+        action = ("remove", group, name)
+        return await groups.write(host, action, lambda at, key: at.remove_file(group, name, key=key))
+    action = ("remove-version", group, f"{name}@{version}")
+    return await groups.write(host, action, lambda at, key: at.remove_version(group, name, version, key=key))
+
+
+async def announce_all_versions(host: Host, group: str, name: str) -> None:
+    """Tell the trackers of old versions whose files have come back to this peer, if it runs."""
+    if (engine := host.open_session and host.open_session.engine) and engine.catalog.find(group, name):
+        for key in {copy.group for copy in engine.catalog.find(group, name)}:
+            await engine.catalog.refresh(key, name, is_thorough=True)
+        await engine.publisher.flush_announcements()
+
+
+@performs(Files.versions)
+async def versions(host: Host, shared: str) -> list[t.FileView]:
+    group, name = parse_shared_name(shared)  # always a file, so a name with @ is taken as it is
+    await announce_all_versions(host, group, name)
+    return (await groups.read(host, lambda at: at.list_versions(group, name, copies=True))).versions
+
+
 @performs(Files.list)
+async def list_or_recall(host: Host, group: str) -> Sequence[t.FileView | r.SharedFile]:
+    return await offline.ask_or_recall(
+        host, lambda: list_files(host, group), lambda known: known.files(group)
+    )
+
+
 async def list_files(host: Host, group: str) -> list[t.FileView]:
-    return (await groups.read(host, lambda at: at.list_files(group))).files
+    return (await groups.read(host, lambda at: at.list_files(group, copies=True))).files
 
 
 async def show_file(host: Host, shared: str) -> t.FileView:
@@ -111,17 +185,34 @@ async def show_file(host: Host, shared: str) -> t.FileView:
 
 
 @performs(Files.info)
+async def info_or_recall(host: Host, shared: str) -> r.FileInfo:
+    group, name = parse_shared_name(shared)
+    return await offline.ask_or_recall(
+        host, lambda: info(host, shared), lambda known: known.file(group, name)
+    )
+
+
 async def info(host: Host, shared: str) -> r.FileInfo:
     file = await show_file(host, shared)
-    peers = (await groups.read(host, lambda at: at.show_swarm(file.group, file.name))).peers
-    return msgspec.convert(msgspec.to_builtins(file) | {"peers": peers}, r.FileInfo, from_attributes=True)
+    peers = (
+        await groups.read(host, lambda at: at.show_swarm(file.group, file.name, format=file.format))
+    ).peers
+    found = msgspec.to_builtins(file) | {"peers": peers}
+    with suppress(TrimaranError):  # trackers of earlier builds know no copies
+        counted = await groups.read(host, lambda at: at.list_copies(file.group, file.name))
+        found |= {"copies": counted.copies, "holders": counted.holders}
+    return msgspec.convert(found, r.FileInfo, from_attributes=True)
 
 
 @performs(Files.list_folder)
 async def list_folder(host: Host, shared: str) -> list[r.FolderFile]:
     group, name, path = parse_path_in_group(shared)
     downloads = (await host.engine()).downloads
-    listed = await downloads.list_folder(group, name, foreground=await _gives_up(host))
+    name, version = await resolve(host, group, name)
+    file = await downloads.find_file(group, name, version)
+    assert file is not None
+    manifest = await downloads.fetch_manifest(file, ALONE_SECONDS if await _gives_up(host) else None)
+    listed = [r.FolderFile(path=entry.path or name, size_bytes=entry.size_bytes) for entry in manifest.files]
     return [file for file in listed if not path or f"{file.path}/".startswith(f"{path}/")]
 
 
@@ -134,16 +225,23 @@ async def get(
 ) -> r.GetReport:
     r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
     session, downloads = await host.session(), (await host.engine()).downloads
+    name, version = (name, None) if isinstance(session, LinkSession) else await resolve(host, group, name)
+    wish = Wish(
+        version=version,
+        mode=Mode.REPLACE if choices.replace else Mode.ADD,
+        selection=Selection(tuple(choices.only)),
+        umask=choices.umask,
+        down_bytes_per_second=choices.down_bytes_per_second,
+        checksum=choices.checksum,
+        gives_up=await _gives_up(host),
+    )
     try:
-        report = await downloads.get(
-            group, name, to, **asdict(choices), on_progress=on_progress, foreground=await _gives_up(host)
-        )
+        return await downloads.get(group, name, to, wish, on_progress)
     except asyncio.CancelledError:
         # The user interrupted the call, so the download is paused. If the peer stops, it continues at the next start.
         if not session.is_closing:
-            await downloads.interrupt(group, name)
+            await downloads.interrupt(group, name, to)
         raise
-    return msgspec.structs.replace(report, group=group, name=name)
 
 
 async def _gives_up(host: Host) -> bool:
@@ -183,12 +281,14 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
 
 @performs(Downloads.verify)
 async def verify(host: Host, shared: str) -> r.PsRow:
-    row = await (await host.engine()).downloads.verify(*parse_shared_name(shared))
+    engine = await host.engine()
+    await engine.keepers.verify(*parse_shared_name(shared))
+    row = await engine.downloads.verify(*parse_shared_name(shared))
     if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
         raise IntegrityError(
-            f"{shared} has changed on this machine: {row.reason or row.state.value}.",
+            f"{shared} has changed on this computer: {row.reason or row.state.value}.",
             code="integrity",
-            hint="If you changed it on purpose, share it again. If not, download it with --replace: only wrong pieces "
+            hint="If you changed it on purpose, share it again. If not, download it with --replace: only wrong chunks "
             "are downloaded.",
         )
     return row
@@ -213,7 +313,6 @@ async def follow(
     exclude: tuple[str, ...],
     max_size_bytes: Count,
     room_bytes: Count,
-    keep_versions: Count,
     from_now: bool,
 ) -> r.FollowReport:
     follower = (await host.engine()).follower
@@ -223,7 +322,6 @@ async def follow(
         exclude=exclude,
         max_size_bytes=max_size_bytes,
         room_bytes=room_bytes,
-        keep_versions=keep_versions,
         from_now=from_now,
     )
     return await follower.follow(

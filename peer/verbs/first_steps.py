@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from datetime import datetime
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import asdict
@@ -12,13 +13,15 @@ from msgspec.structs import asdict
 from cluster.api import types as t
 from cluster.api.tracker_health import health_in_words
 from peer.background.at_login import do_not_start_at_login, start_at_login
+from peer.background.copied_tracker import set_aside_folder
 from peer.background.peer import start_with_own_port, stop_peer
-from peer.background.tracker import create_tracker, outside_url
+from peer.background.tracker import create_tracker, outside_url, reached_at, tracker_report
 from peer.errors import not_signed_in, translated_errors
+from peer.home.home import load_cluster
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import keep_new_account, kept_account
 from peer.home.settings_file import save_settings, save_trackers
-from peer.verbs import groups
+from peer.verbs import copies, groups
 from peer.verbs.host import Host, Port, call_peer, performs
 from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.names import name_fault
@@ -33,8 +36,8 @@ from trimaran.settings import HomeOptions, options_of_home, read_file, uses_clus
 
 TRACKER_SECONDS_MAX: Final = 3.0
 NO_TRACKER: Final = (
-    "No tracker answers. Running downloads continue; sharing and joining must wait. "
-    f"If the trackers have moved, ask an admin of your group for a new link, and type: {command_line('join')}"
+    "No tracker answers. Members get known files from each other for the offline time of their group; new shares "
+    "wait, and nobody can join."
 )
 
 
@@ -67,7 +70,7 @@ async def start(
         **asdict(await call_peer(options, Client.status)),
         started=has_started,
         has_tracker=has_tracker(home),
-        outside_url=outside_url(options_of_home(home)) if has_tracker(home) else None,
+        outside_url=outside_url(home),
         login_file=login_file,
     )
 
@@ -140,19 +143,25 @@ async def status(host: Host) -> Status:
     own = await (await host.session()).status()
     peer = None if host.lifetime is Lifetime.COMMAND else lock_holder(home)
     nodes: dict[str, bool] = {}  # for each tracker, whether it answers
-    names, requests, is_signed_in = None, [], True
+    names, requests, is_signed_in, safety = None, [], True, []
+    computers: list[t.OwnPeerView] = []
     try:
         async with host.account() as account:
             quick = account.trackers.within(TRACKER_SECONDS_MAX)
             nodes = {node.id: node.reachable for node in (await quick.status()).nodes}
             names = [group.name for group in (await quick.list_own_groups()).groups if group.role]
+            computers = (await quick.list_peers()).peers
         requests = await groups.waiting_requests(host)
+        safety = await copies.safety_of(host, names, nodes)
     except TrimaranError as error:
         is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
+    reached = reached_at(home)
     return Status(
         user=sign_in.user,
         signed_in=is_signed_in,
         peer_id=own.peer_id,
+        computer=next((each.name for each in computers if each.peer_id == own.peer_id), None),
+        copied_home=_copied_home_in_words(home, own.peer_id, computers),
         pid=peer.pid if peer else None,
         since=datetime.fromtimestamp(round(peer.since_seconds)).astimezone().isoformat() if peer else None,
         listen=own.listen,
@@ -161,9 +170,49 @@ async def status(host: Host) -> Status:
         reachable=own.reachable,
         reachability=own.reachability,
         trackers=TrackerCount(answering=sum(nodes.values()), all=len(nodes)) if nodes else None,
-        trackers_health=health_in_words(nodes, may_invite=has_tracker(home)) if nodes else NO_TRACKER,
+        trackers_health=health_in_words(nodes, may_invite=has_tracker(home))
+        if nodes
+        else f"{NO_TRACKER} {_way_to_trackers(home)}",
         requests=requests,
+        safety=safety,
+        tracker_reached_at=reached.isoformat() if reached else None,
+        own_tracker=tracker_report(home, is_alone=len(nodes) == 1) if has_tracker(home) else "",
     )
+
+
+def _copied_home_in_words(home: Path, peer_id: str, computers: list[t.OwnPeerView]) -> str | None:
+    names = {each.peer_id: each.name or each.peer_id for each in computers}
+    sentences = []
+    if (folder := set_aside_folder(home)).exists() and not has_tracker(home):
+        sentences.append(
+            f"The tracker of this home runs on another computer, so its copy here stays off. You may delete {folder}."
+        )
+    for each in computers:
+        if each.peer_id == peer_id and each.copy_of in names:
+            sentences.append(
+                f"This home is a copy of that on {names[each.copy_of]}. Both ran at once, so it got a key of its own, "
+                f"as the computer {each.name}."
+            )
+    if copies := [names[each.peer_id] for each in computers if each.copy_of == peer_id]:
+        sentences.append(
+            f"This home was copied to {', '.join(copies)}, and each copy has a key of its own. "
+            f"If that was not you, change your password: {command_line('passwd')}"
+        )
+    return " ".join(sentences) or None
+
+
+def _way_to_trackers(home: Path) -> str:
+    """Say why no tracker may answer, and what helps."""
+    if has_tracker(home):
+        return f"The tracker on this computer runs only after: {command_line('start')}"
+    if (cluster := load_cluster(home)) is not None and cluster.is_in_a_home:
+        return (
+            "The tracker is on a member's computer, which may be off, asleep or in another network. "
+            "While this peer runs, it finds the tracker again by itself. If that computer is gone for good, your files "
+            "stay, and a member must begin the group anew. "
+            f"If it is on and this lasts, ask its owner for a new link, and type: {command_line('join')}"
+        )
+    return f"If the trackers have moved, ask an admin of your group for a new link, and type: {command_line('join')}"
 
 
 @performs(Client.trackers)

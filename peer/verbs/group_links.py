@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from urllib.parse import urlsplit
-
 from cluster.api import types as t
 from cluster.api.group_links import GroupLink, hash_of, new_secret, pin_of
-from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
+from cluster.client.link_addresses import ONLY_HERE, addresses_for_link, is_only_here
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
 from state_machine.limits import GROUP_LINK_USES_MAX
@@ -16,9 +12,6 @@ from trimaran import reports as r
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
 from trimaran.verbs.groups import GroupLinks
-
-_ANSWER_SECONDS_MAX = 3.0
-_LOOPBACK = ("//127.", "//localhost", "//[::1]")
 
 
 @performs(GroupLinks.create)
@@ -33,8 +26,10 @@ async def create(host: Host, group: str, uses: int, valid_seconds: int, ask: boo
             )
         if not 1 <= uses <= GROUP_LINK_USES_MAX:
             raise usage_error(f"A link can be used 1 to {GROUP_LINK_USES_MAX} times.", "Nothing was done.")
-        tracker = await _tracker_for_link(account.trackers)
-        link = GroupLink(tracker, group, new_secret(), pin_of(await account.trackers.show_ca()))
+        tracker, *others = await addresses_for_link(account.trackers)
+        link = GroupLink(
+            tracker, group, new_secret(), pin_of(await account.trackers.show_ca()), tuple(others)
+        )
         body = t.GroupLinkBody(
             secret_hash=hash_of(link.secret), uses=uses, valid_seconds=valid_seconds, ask=ask
         )
@@ -48,25 +43,8 @@ async def create(host: Host, group: str, uses: int, valid_seconds: int, ask: boo
         made_by=account.user,
         expires_at=answer.expires_at,
         makes_accounts=answer.makes_accounts,
+        warning=ONLY_HERE if is_only_here(tracker) else None,
     )
-
-
-async def _tracker_for_link(trackers: TrackerClient) -> str:
-    """Return the first known URL that leads to a running node. The settings may also name former nodes."""
-    status = await trackers.status()
-    running = {node.id: node.address for node in status.nodes if node.reachable}
-    silent = {node.address for node in status.nodes if not node.reachable}
-    # Other machines cannot use a loopback address. If there is no other, the link works on this machine.
-    urls = sorted(trackers.trackers, key=lambda url: any(part in url for part in _LOOPBACK))
-    for url in (url for url in urls if url not in silent):
-        # A router's address is among the node's names. It cannot be tried: many routers forward only from outside.
-        if url in running.values() or urlsplit(url).hostname in status.names:
-            return url
-        with suppress(TrackerError):
-            there = await trackers.within(_ANSWER_SECONDS_MAX).status(at=url)
-            if there.cluster_id == status.cluster_id and there.node in running:
-                return url
-    return urls[0]
 
 
 @performs(GroupLinks.list)

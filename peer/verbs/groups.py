@@ -14,14 +14,17 @@ from cluster.client.watch_stream import Heartbeat
 from peer.home.account import stored_sign_in
 from peer.home.other_homes import forget_group
 from peer.verbs.host import Host, performs
+from peer.verbs.offline import Known, ask_or_recall
+from state_machine.limits import OFFLINE_SECONDS_MAX, OFFLINE_SECONDS_MIN
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import groups_of
-from trimaran.reports import Change, GroupSettings, WaitingRequest
+from trimaran.reports import Change, WaitingRequest
 from trimaran.verbs.groups import Groups
 
 A = TypeVar("A")
 GROUP_SECONDS_MAX = 3.0
+CONFIRM_PAUSES_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.5)  # in which running peers confirm a removal
 
 
 async def write(host: Host, action: tuple[str, ...], call: Callable[[TrackerClient, str], Awaitable[A]]) -> A:
@@ -62,6 +65,12 @@ async def is_missing(host: Host, group: str) -> bool:
 
 
 @performs(Groups.list)
+async def list_or_recall(host: Host, own: bool) -> list[t.GroupView]:
+    if own:
+        return await ask_or_recall(host, lambda: list_groups(host, own), Known.groups)
+    return await list_groups(host, own)
+
+
 async def list_groups(host: Host, own: bool) -> list[t.GroupView]:
     return (await read(host, TrackerClient.list_own_groups if own else TrackerClient.list_groups)).groups
 
@@ -141,6 +150,16 @@ async def kick(host: Host, group: str, user: str) -> t.LinksEndedAnswer:
     return await write(host, ("kick", group, user), lambda at, key: at.remove_member(group, user, key=key))
 
 
+@performs(Groups.unaware_peers)
+async def unaware_peers(host: Host, group: str, user: str) -> t.UnawareAnswer:
+    for pause_seconds in CONFIRM_PAUSES_SECONDS:
+        await asyncio.sleep(pause_seconds)
+        answer = await read(host, lambda at: at.list_unaware_peers(group, user))
+        if not any(peer.running for peer in answer.peers):
+            break
+    return answer
+
+
 def _changes_member(change: MemberChange) -> Callable[[Host, str, str], Awaitable[t.Done]]:
     async def perform(host: Host, group: str, user: str) -> t.Done:
         return await write(
@@ -173,9 +192,8 @@ async def lift_quarantine(host: Host, group: str, peer_id: str) -> t.Done:
 
 
 @performs(Groups.settings)
-async def settings(host: Host, group: str) -> GroupSettings:
-    answer = await read(host, lambda at: at.list_revocations(group))
-    return GroupSettings(guest_links=answer.guest_links, fallback=bool(answer.fallback_secret))
+async def settings(host: Host, group: str) -> t.RevocationsAnswer:
+    return await read(host, lambda at: at.list_revocations(group))
 
 
 @performs(Groups.allow_guest_links)
@@ -184,10 +202,20 @@ async def allow_guest_links(host: Host, group: str, allowed: bool) -> t.Done:
     return await write(host, action, lambda at, key: at.allow_guest_links(group, allowed, key=key))
 
 
-@performs(Groups.allow_fallback)
-async def allow_fallback(host: Host, group: str, allowed: bool) -> t.Done:
-    action = ("fallback", group, str(allowed))
-    return await write(host, action, lambda at, key: at.allow_fallback(group, allowed, key=key))
+@performs(Groups.set_editors)
+async def set_editors(host: Host, group: str, editors: t.EDITORS) -> t.Done:
+    action = ("editors", group, editors)
+    return await write(host, action, lambda at, key: at.set_editors(group, editors, key=key))
+
+
+@performs(Groups.set_offline_time)
+async def set_offline_time(host: Host, group: str, seconds: int) -> t.Done:
+    if not OFFLINE_SECONDS_MIN <= seconds <= OFFLINE_SECONDS_MAX:
+        raise usage_error(
+            "An offline time is between 1m and 3d. Nothing was changed.", "Choose another time."
+        )
+    action = ("offline", group, str(seconds))
+    return await write(host, action, lambda at, key: at.set_offline_time(group, seconds, key=key))
 
 
 @performs(Groups.watch)

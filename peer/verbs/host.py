@@ -96,6 +96,10 @@ class Host(SessionEvents, ABC):
                     raise
             return self.open_session
 
+    @property
+    def running_engine(self) -> Engine | None:
+        return self.open_session.engine if self.open_session is not None else None
+
     async def engine(self) -> Engine:
         """Return the running engine; start it first."""
         return await (await self.session()).start_engine()

@@ -1,4 +1,4 @@
-"""The verb `join`: entering a group with a link, or adding a tracker with one.
+"""The verb `join`: entering a group with a link, signing in with one, or adding a tracker with one.
 
 It finds the home for the link's cluster, and checks that this cluster answers. Only then it sends the link's secret
 (`link_use.py`).
@@ -7,18 +7,19 @@ It finds the home for the link's cluster, and checks that this cluster answers. 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from cluster.api.group_links import GroupLink, Link, LinkError, TrackerLink, parse_link
+from cluster.api.group_links import DeviceLink, GroupLink, Link, LinkError, TrackerLink, parse_link
 from cluster.api.tracker_health import health_in_words
 from cluster.api.types import StatusAnswer
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
 from peer.background.peer import start_with_own_port, stop_peer
+from peer.background.tracker import tracker_for_sign_in
 from peer.home.account import signed_in, stored_sign_in, tracker_client
 from peer.home.other_homes import forget_group, note_group
 from peer.verbs.first_steps import TRACKER_SECONDS_MAX, keep_running, note_unused_name
@@ -65,18 +66,21 @@ async def join(
     home = options.home_folder
     if isinstance(parsed, TrackerLink):
         _check_has_no_tracker(home)
-    elif home == first.home_folder and not takes_group_name:
+    elif isinstance(parsed, GroupLink) and home == first.home_folder and not takes_group_name:
         await _check_name_is_free(first, parsed.group)
     if not is_for_page:
         note_unused_name(options, name, on_note)
     known = set(options.tracker_urls)
-    options, asked = await use_link(host, options, parsed, name, tracker_port, on_note)
+    async with tracker_for_sign_in(home) if isinstance(parsed, DeviceLink) else nullcontext():
+        options, asked = await use_link(host, options, parsed, name, tracker_port, on_note)
     if isinstance(parsed, TrackerLink):
         return JoinReport(user=stored_sign_in(options).user, tracker=await _run_new_tracker(options))
     is_own_process = is_for_page and home == host.options.home_folder
     if set(options.tracker_urls) != known and is_kept_running(home) and not is_own_process:
         await stop_peer(home)  # it may know only addresses that the tracker has left
     await keep_running(options)
+    if isinstance(parsed, DeviceLink):
+        return await _report_computer(options, first, on_note)
     is_named = await _let_name_lead_to(home, first, parsed.group, on_note)
     return await _report(options, parsed, asked=asked, home=None if is_named else str(home))
 
@@ -147,12 +151,23 @@ async def _report(options: HomeOptions, link: GroupLink, *, asked: bool, home: s
     return msgspec.structs.replace(report, role=shown.role, members=shown.member_count, files=files)
 
 
+async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinReport:
+    async with signed_in(options) as account:
+        groups = [each.name for each in (await account.trackers.list_own_groups()).groups if each.role]
+        peers = (await account.trackers.list_peers()).peers
+    if options.home_folder != first.home_folder:
+        for group in groups:
+            await _let_name_lead_to(options.home_folder, first, group, on_note)
+    computer = next((peer.name for peer in peers if peer.current), None)
+    return JoinReport(user=account.user, computer=computer, groups=groups)
+
+
 def _check_has_no_tracker(home: Path) -> None:
     if has_tracker(home):
         raise ConflictError(
             "This home has a tracker already.",
             code="has-tracker",
-            hint="Use the link on another machine: a second tracker helps only where it can fail alone.",
+            hint="Use the link on another computer: a second tracker helps only where it can fail alone.",
         )
 
 

@@ -1,4 +1,4 @@
-"""Using a group link or a tracker link at the trackers. `join.py` calls `use_link`.
+"""Using a link at the trackers. `join.py` calls `use_link`.
 
 Anybody can make up a link. So the home keeps its address, its CA and the new account only after the trackers accepted it.
 While the outcome is unknown, the new account waits in `HOME/joining-PIN`, and the same command goes on with it. Its
@@ -13,15 +13,18 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from cluster.api.group_links import GroupLink, Link, TrackerLink, pin_of
+from cluster.api.group_links import DeviceLink, GroupLink, Link, TrackerLink, pin_of
 from cluster.api.types import EntryAnswer, NewAccount
-from cluster.client.errors import TrackerError
-from cluster.client.pinned_ca import WrongClusterError, fetch_ca
+from cluster.client.errors import ApiProblem, TrackerError
+from cluster.client.pinned_ca import WrongClusterError, answering_address, fetch_ca
 from cluster.node.errors import ConfigError
 from peer.background.tracker import join_as_tracker
+from peer.errors import translate_tracker_error
 from peer.home.account import signed_in, tracker_client
-from peer.home.home import check_home_is_of
+from peer.home.device_links import new_computer_body
+from peer.home.home import KEY_FILE, check_home_is_of
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import KeptAccount, forget_account, keep_account, keep_new_account, kept_account
 from peer.home.settings_file import replace_trackers, save_trackers
@@ -29,7 +32,7 @@ from peer.verbs.accounts import sign_in_anywhere
 from peer.verbs.first_steps import TRACKER_SECONDS_MAX, name_needed
 from peer.verbs.host import Host
 from trimaran.errors import ConflictError, DeniedError
-from trimaran.hints import command_line
+from trimaran.hints import NEXT_COMPUTER, command_line
 from trimaran.home import kept_ca
 from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions, is_cluster_of_home
@@ -49,10 +52,14 @@ async def use_link(
     `TrackerError` and `ConfigError`.
     """
     home = options.home_folder
+    link = link._replace(tracker=await answering_address(link))
     with _waiting_folder(home / f"joining-{link.pin}") as waiting:
         trying = await _with_cluster_of(options, link, waiting)
         account, asked = None, False
-        if load_sign_in(home) is None:
+        if isinstance(link, DeviceLink):
+            account = await _add_computer(trying, link, waiting, on_note)
+            trying = options if account is None else trying
+        elif load_sign_in(home) is None:
             trying, account, asked = await _use_signed_out(
                 options, trying, link, name, port, waiting, on_note
             )
@@ -146,10 +153,49 @@ def _without_void_address(
     return before
 
 
+async def _add_computer(
+    options: HomeOptions, link: DeviceLink, waiting: Path, on_note: OnNote
+) -> KeptAccount | None:
+    """Get a password of this computer's own, and keep it in the home. Return None if the home is signed in already."""
+    home = options.home_folder
+    check_home_is_of(home, options.tracker_urls, link.user)
+    if await _is_signed_in(options):
+        on_note("This home was signed in already, so the link was not used.")
+        return None
+    key_file = home / KEY_FILE if (home / KEY_FILE).exists() else waiting / KEY_FILE
+    account = kept_account(waiting)  # an interrupted command may have used the link
+    if account is None or account.user != link.user or await _session_of(options, account) is None:
+        account = keep_new_account(waiting, link.user)
+        body = new_computer_body(link.secret, account, certificates.load_or_make_key(key_file))
+        try:
+            async with tracker_client(options) as client:
+                await client.use_device_link(body)
+        except TrackerError as error:
+            if error.outcome == "definite":
+                forget_account(waiting)
+            raise
+    key_file.replace(home / KEY_FILE)
+    keep_account(home, account)
+    return account
+
+
+async def _is_signed_in(options: HomeOptions) -> bool:
+    if load_sign_in(options.home_folder) is None:
+        return False
+    try:
+        async with signed_in(options) as account:
+            await account.trackers.whoami()
+    except TrackerError as error:
+        if error.code != "unauthenticated":
+            raise
+        return False
+    return True
+
+
 async def _use_signed_out(
     before: HomeOptions,
     options: HomeOptions,
-    link: Link,
+    link: GroupLink | TrackerLink,
     name: str | None,
     port: int | None,
     waiting: Path,
@@ -186,6 +232,10 @@ async def _use_signed_out(
     except (ConfigError, TrackerError) as error:
         if isinstance(error, ConfigError) or error.outcome == "definite":
             forget_account(waiting)
+        if isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("conflict", "user"):
+            taken = translate_tracker_error(error)
+            taken.hint = f"Choose another name. If it is yours, you need another link. {NEXT_COMPUTER}"
+            raise taken from error
         raise
 
 

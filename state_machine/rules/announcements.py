@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import Announcement, AnnouncePeers, Fact
 from state_machine.draft import Draft
+from state_machine.levels import COPIES_LEVEL, HISTORY_LEVEL
 from state_machine.outcomes import AnnounceValue, FactDropped
 from state_machine.state.rows import Holding, Peer, swarm_key
 from state_machine.state.state import State
@@ -32,6 +33,7 @@ class Plan(Struct):
     ends_lease: bool = False  # the peer leaves every swarm; nothing else changes
     addresses: tuple[str, ...] | None = None  # None: unchanged
     whole: bool | None = None  # None: unchanged
+    machine: str | None = None  # None: unchanged
     holdings: dict[str, Holding] = field(default_factory=dict)  # new and changed ones, by swarm key
     left_swarms: list[str] = field(default_factory=list)  # swarm keys
 
@@ -41,6 +43,7 @@ class Plan(Struct):
             or self.ends_lease
             or self.addresses is not None
             or self.whole is not None
+            or self.machine is not None
             or self.holdings
             or self.left_swarms
         )
@@ -63,6 +66,8 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     whole = announcement.whole or (peer.whole and has_lease)
     if whole != peer.whole:
         plan.whole = whole
+    if state.level >= COPIES_LEVEL and announcement.machine not in ("", peer.machine):
+        plan.machine = announcement.machine
     _plan_holdings(state, plan, announcement, dropped)
     return AnnounceValue(True, not whole, tuple(dropped)), plan
 
@@ -99,7 +104,7 @@ def _plan_holdings(state: State, plan: Plan, announcement: Announcement, dropped
         if key not in announced:
             hidden = state.holdings.get(key, peer_id)
             assert hidden is not None
-            plan.holdings[key] = Holding(hidden.pieces, hidden.complete)
+            plan.holdings[key] = Holding(hidden.pieces, hidden.complete, kept=hidden.kept)
 
 
 def _differs(current: Holding | None, announced: Holding) -> bool:
@@ -107,7 +112,8 @@ def _differs(current: Holding | None, announced: Holding) -> bool:
     return (
         current is None
         or current.hidden
-        or (current.pieces, current.complete) != (announced.pieces, announced.complete)
+        or (current.pieces, current.complete, current.kept)
+        != (announced.pieces, announced.complete, announced.kept)
     )
 
 
@@ -133,7 +139,8 @@ def _announced_holdings(
         assert piece_count is not None
         swarm_count += is_new
         pieces = piece_count if fact.complete else fact.pieces
-        announced[key] = None if fact.gone else Holding(pieces, fact.complete)
+        is_kept = fact.kept and fact.complete and state.level >= COPIES_LEVEL
+        announced[key] = None if fact.gone else Holding(pieces, fact.complete, kept=is_kept)
     return announced
 
 
@@ -143,6 +150,8 @@ def _fact_fault(state: State, user: str, fact: Fact, number: int, piece_count: i
         return "too many facts in one announcement"
     if state.members.get(fact.group, user) is None:
         return "not a member of the group"
+    if piece_count is None and state.level >= HISTORY_LEVEL:
+        return "the group no longer lists this version under this name"
     if piece_count is None:
         return "the group shares no such version"
     if not 0 <= fact.pieces <= piece_count:
@@ -165,22 +174,23 @@ def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:
     for announcement in command.announcements:
         value, plan = plan_announcement(state, announcement)
         if plan:
-            _carry_out(state, draft, announcement.peer_id, plan)
+            _carry_out(state, draft, announcement.peer_id, plan, command.at_ms)
         values.append(value)
     return tuple(values)
 
 
-def _carry_out(state: State, draft: Draft, peer_id: str, plan: Plan) -> None:
+def _carry_out(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int) -> None:
     if plan.ends_lease:
-        end_lease(state, draft, peer_id, "left")
+        end_lease(state, draft, peer_id, "left", at_ms)
         return
     peer = state.peers.get(peer_id)
     assert peer is not None
-    if plan.addresses is not None or plan.whole is not None:
+    if plan.addresses is not None or plan.whole is not None or plan.machine is not None:
         peer = replace(
             peer,
             addresses=peer.addresses if plan.addresses is None else plan.addresses,
             whole=peer.whole if plan.whole is None else plan.whole,
+            machine=plan.machine or peer.machine,
         )
         state.put_peer(peer_id, peer)
     draft.touch()

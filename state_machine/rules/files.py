@@ -1,8 +1,10 @@
-"""Rules for shared files: publishing, replacing and removing them. `machine.py` calls one for each command.
+"""Rules for shared files: their form, who manages them, and removing them. `machine.py` and `versions.py` call them.
 
-A replaced version is kept while its swarm has peers, so that running downloads finish. Removing a file ends the
-swarms of all its versions. It also revokes the tokens for their manifests, unless another file of the group has
-the same content.
+Removing a file ends the swarms of all its versions. It also revokes the tokens for their manifests, unless another file
+of the group has the same content.
+
+Before level 4 a file has no history: a replaced version is kept while its swarm has peers, so that running downloads
+finish.
 """
 
 from __future__ import annotations
@@ -10,20 +12,30 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from msgspec import Struct
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from state_machine import limits
-from state_machine.commands import PublishFile, RemoveFile
+from state_machine.commands import PublishFile, PublishVersion, RemoveFile
 from state_machine.draft import Draft
-from state_machine.levels import GUEST_GRANTS_LEVEL
+from state_machine.levels import GUEST_GRANTS_LEVEL, HISTORY_LEVEL
 from state_machine.names import file_name_bytes, is_sha256, name_fault, quoted
 from state_machine.outcomes import Code
-from state_machine.state.rows import File, Member, OldVersion, file_key, revocation_key, swarm_key
+from state_machine.rules.offline_time import offline_seconds
+from state_machine.state.rows import (
+    File,
+    Member,
+    OldVersion,
+    RemovedFile,
+    file_key,
+    revocation_key,
+    swarm_key,
+)
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
 from .groups.members import log_action
+from .history import free_name
 from .permissions import require_member, revoke_tokens
 from .swarms import remove_from_swarm
 
@@ -44,6 +56,9 @@ class FileInfo(Struct, frozen=True):
     shared_by: str
     shared_at: str
     file_id: int  # see `FileView`
+    version: int
+    format: int
+    message: str
 
 
 def file_info(state: State, group: str, name: str, row: File) -> FileInfo:
@@ -62,21 +77,30 @@ def file_info(state: State, group: str, name: str, row: File) -> FileInfo:
         row.shared_by,
         rfc3339(row.shared_ms),
         row.first_revision or 0,
+        row.number if state.level >= HISTORY_LEVEL else 0,
+        row.format,
+        row.message,
     )
 
 
-def _check_form(draft: Draft, command: PublishFile) -> None:
-    fault = name_fault(command.name, "file name")
+def path_of(group: str, name: str) -> str:
+    return f"/groups/{group}/files/{name}"
+
+
+def check_file_name(draft: Draft, name: str, field: str, hint: str, hint_if_long: str) -> None:
+    fault = name_fault(name, "file name")
     if fault is not None:
-        raise draft.refusal(Code.INVALID, fault, "name", "Share it under another name.")
-    name_bytes = file_name_bytes(command.name)
+        raise draft.refusal(Code.INVALID, fault, field, hint)
+    name_bytes = file_name_bytes(name)
     if name_bytes > limits.FILE_NAME_BYTES_MAX:
-        raise draft.refusal(
-            Code.OVER_LIMIT,
-            f"the file name has {name_bytes} bytes in UTF-8, more than {limits.FILE_NAME_BYTES_MAX}",
-            "name",
-            "Share it under a shorter name.",
-        )
+        message = f"the file name has {name_bytes} bytes in UTF-8, more than {limits.FILE_NAME_BYTES_MAX}"
+        raise draft.refusal(Code.OVER_LIMIT, message, field, hint_if_long)
+
+
+def check_form(draft: Draft, command: PublishFile | PublishVersion) -> None:
+    check_file_name(
+        draft, command.name, "name", "Share it under another name.", "Share it under a shorter name."
+    )
     if not is_sha256(command.manifest_id):
         raise draft.refusal(Code.INVALID, "a manifest's id is a SHA-256 in hex: 64 characters", "manifest_id")
     for field, value, low, high in (
@@ -96,16 +120,8 @@ def _check_form(draft: Draft, command: PublishFile) -> None:
         )
 
 
-def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
-    group, name = command.group, command.name
-    actor = require_member(state, draft, group, command.actor)
-    _check_form(draft, command)
-    before = state.files.get(group, name)
-    if before is not None:
-        if before.manifest_id == command.manifest_id:
-            return {"manifest_id": before.manifest_id, "changed": False}
-        _check_replace(draft, command, before, actor)
-    elif len(state.files.rows(group)) >= (files_max := state.quota("files_per_group")):
+def check_file_count(state: State, draft: Draft, group: str) -> None:
+    if len(state.files.rows(group)) >= (files_max := state.quota("files_per_group")):
         raise draft.refusal(
             Code.OVER_LIMIT,
             f"{quoted(group)} shares {files_max} files already",
@@ -113,11 +129,9 @@ def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
             "Remove another file from the group first.",
         )
 
-    first_revision = draft.revision if state.level >= GUEST_GRANTS_LEVEL else None
-    if before is not None:
-        first_revision = before.first_revision
-        _keep_old_version(state, draft, group, name, before, command.manifest_id)
-    file = File(
+
+def new_file(command: PublishFile | PublishVersion, revision: int) -> File:
+    return File(
         command.kind,
         command.size_bytes,
         command.pieces,
@@ -126,19 +140,42 @@ def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
         command.manifest_id,
         command.actor,
         command.at_ms,
-        draft.revision,
-        first_revision,
+        revision,
+        first_revision=revision,
     )
+
+
+def put_current(state: State, group: str, name: str, file: File) -> dict[str, Any]:
+    """Set the current version. Return it as the value of an event."""
     state.put_file(group, name, file)
-    # The same content may have been removed lately. Older tokens of members are valid for it again.
-    if state.revocations.get(group, revocation_key("", command.manifest_id)) is not None:
-        state.revocations.drop(group, revocation_key("", command.manifest_id))
-    value = asdict(file_info(state, group, name, file))
-    path = f"/groups/{group}/files/{name}"
+    allow_again(state, group, file.manifest_id)
+    return asdict(file_info(state, group, name, file))
+
+
+def allow_again(state: State, group: str, manifest_id: str) -> None:
+    """Make the older tokens of members valid again for content that was removed lately."""
+    if state.revocations.get(group, revocation_key("", manifest_id)) is not None:
+        state.revocations.drop(group, revocation_key("", manifest_id))
+
+
+def publish_without_history(state: State, command: PublishFile, draft: Draft) -> Any:
+    group, name = command.group, command.name
+    actor = require_member(state, draft, group, command.actor)
+    check_form(draft, command)
+    before, file = state.files.get(group, name), new_file(command, draft.revision)
     if before is None:
-        draft.emit("file.published", path, value)
+        check_file_count(state, draft, group)
+        if state.level < GUEST_GRANTS_LEVEL:
+            file = replace(file, first_revision=None)
+        draft.emit("file.published", path_of(group, name), put_current(state, group, name, file))
+    elif before.manifest_id == command.manifest_id:
+        return {"manifest_id": before.manifest_id, "changed": False}
     else:
-        draft.emit("file.replaced", path, {**value, "replaced_manifest_id": before.manifest_id})
+        _check_replace(draft, command, before, actor)
+        _keep_old_version(state, draft, group, name, before, command.manifest_id)
+        value = put_current(state, group, name, replace(file, first_revision=before.first_revision))
+        value["replaced_manifest_id"] = before.manifest_id
+        draft.emit("file.replaced", path_of(group, name), value)
     return {"manifest_id": file.manifest_id, "changed": True}
 
 
@@ -178,9 +215,7 @@ def _keep_old_version(
         state.put_old_version(group, name, before.manifest_id, version)
 
 
-def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
-    group, name = command.group, command.name
-    actor = require_member(state, draft, group, command.actor)
+def find_file(state: State, draft: Draft, group: str, name: str) -> File:
     file = state.files.get(group, name)
     if file is None:
         raise draft.refusal(
@@ -189,32 +224,77 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
             "name",
             f"See what it shares: {command_line('files', 'GROUP')}",
         )
-    if command.actor != file.shared_by and actor.role == "member":
+    return file
+
+
+def manages(file: File, user: str, member: Member) -> bool:
+    """Whether the user is the file's owner, or an admin."""
+    return user == file.owner or member.role != "member"
+
+
+def require_manager(draft: Draft, name: str, file: File, user: str, member: Member, action: str) -> None:
+    if not manages(file, user, member):
         raise draft.refusal(
             Code.DENIED,
-            f"only {quoted(file.shared_by)}, who shared {quoted(name)}, or an admin may remove it",
+            f"only {quoted(file.owner)}, who shared {quoted(name)}, or an admin may {action} it",
             hint="Ask an admin of the group.",
         )
-    if len(state.revocations.rows(group)) >= limits.REVOCATIONS_PER_GROUP_MAX:
+
+
+def check_revocations(state: State, draft: Draft, group: str, actor: Member, count: int) -> None:
+    """Refuse unless the group has room for so many more revocations.
+
+    With an offline time they stay for days. So admins have more room, which no member can use up.
+    """
+    stay_long = offline_seconds(state, group) > 0
+    room = limits.REVOCATIONS_PER_GROUP_MAX * (2 if stay_long and actor.role != "member" else 1)
+    if len(state.revocations.rows(group)) + count > room:
         raise draft.refusal(
             Code.OVER_LIMIT,
             f"too many files were removed from {quoted(group)} lately; each removal is kept until old tokens have expired",
-            hint="Try again in some minutes.",
+            hint="Try again after the group's offline time." if stay_long else "Try again in some minutes.",
         )
 
-    revoked = [
-        manifest_id
-        for manifest_id in state.drop_file(group, name)
-        if not state.shares_manifest(group, manifest_id)
-    ]
+
+def revoke_unshared(
+    state: State, draft: Draft, group: str, manifest_ids: list[str], expires_ms: int
+) -> list[str]:
+    """Revoke the tokens for those manifests that the group no longer shares under any name. Return them."""
+    revoked = [manifest_id for manifest_id in manifest_ids if not state.shares_manifest(group, manifest_id)]
     for manifest_id in revoked:
-        revoke_tokens(state, draft, group, manifest_id=manifest_id, expires_ms=command.token_expiry_ms)
+        revoke_tokens(state, draft, group, manifest_id=manifest_id, expires_ms=expires_ms)
+    return revoked
+
+
+def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
+    """Let admins bring the file back from its keepers. A keeper also holds on to what a full list has lost."""
+    group = command.group
+    removed = RemovedFile(
+        command.name, tuple(state.history(group, command.name)), command.actor, command.at_ms
+    )
+    state.put_removed_file(group, str(draft.revision), removed)
+    while state.removed_version_counts[group] > limits.REMOVED_VERSIONS_PER_GROUP_MAX:
+        state.drop_removed_file(group, next(iter(state.removed_files.rows(group))))
+
+
+def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
+    group, name = command.group, command.name
+    actor = require_member(state, draft, group, command.actor)
+    file = find_file(state, draft, group, name)
+    require_manager(draft, name, file, command.actor, actor, "remove")
+    check_revocations(state, draft, group, actor, len(state.history(group, name)))
+
+    if state.claims_to(group, name):
+        _list_as_removed(state, draft, command)
+    revoked = revoke_unshared(state, draft, group, state.drop_file(group, name), command.token_expiry_ms)
+    if state.level >= HISTORY_LEVEL:
+        free_name(state, group, name, file.number)
     value = {
         "manifest_id": file.manifest_id,
         "epoch": draft.revision,
         "revoked_manifest_ids": revoked,
     }
-    draft.emit("file.removed", f"/groups/{group}/files/{name}", value)
-    if command.actor != file.shared_by:
+    draft.emit("file.removed", path_of(group, name), value)
+    if command.actor != file.owner:
         log_action(state, draft, group, command.at_ms, command.actor, "remove file", name)
     return {"manifest_id": file.manifest_id}

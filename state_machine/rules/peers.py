@@ -10,23 +10,24 @@ and therefore cannot end a lease that was renewed in the meantime.
 
 from __future__ import annotations
 
+from itertools import chain, count
 from typing import Any
 
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import ExpirePeers, PutPeer, RemovePeer, RenewPeers
+from state_machine.commands import ExpirePeers, NoteHeard, PutPeer, RemovePeer, RenewPeers
 from state_machine.draft import Draft
-from state_machine.levels import USER_TOKENS_LEVEL
+from state_machine.levels import COMPUTERS_LEVEL, USER_TOKENS_LEVEL
 from state_machine.names import is_peer_id, quoted
 from state_machine.outcomes import Code
-from state_machine.state.rows import Peer
+from state_machine.state.rows import NO_PASSWORD, Peer
 from state_machine.state.state import State
 from trimaran.hints import command_line
 
-from .permissions import revoke_tokens_of_user
-from .swarms import end_lease
-from .users import end_session, find_user
+from .permissions import check_name, revoke_tokens_of_user
+from .swarms import end_lease, forget_peer
+from .users import end_session, find_user, note_ended_session
 
 
 def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
@@ -39,10 +40,13 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
     find_user(state, draft, user)
     session_id = command.session_id if state.level >= USER_TOKENS_LEVEL else ""
     existing = state.peers.get(peer_id)
+    # A name stays, so that a thief cannot make the stolen computer look like another one.
+    name = (existing and existing.name) or _free_name(state, draft, user, command.name)
     if existing is not None:
         if existing.user == user:
-            if session_id not in ("", existing.session_id):
-                state.put_peer(peer_id, replace(existing, session_id=session_id))
+            changed = replace(existing, session_id=session_id or existing.session_id, name=name)
+            if changed != existing:
+                state.put_peer(peer_id, changed)
                 draft.touch()
             return
         raise draft.refusal(
@@ -54,7 +58,7 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
     users_peers = state.peers_by_user.get(user, ())
     if len(users_peers) >= limits.PEERS_PER_USER_MAX:
         unused = [
-            (_bound_revision(state, other), other) for other in users_peers if other not in state.leases
+            (_bound_revision(state, other), other) for other in users_peers if _may_be_forgotten(state, other)
         ]
         if not unused:
             raise draft.refusal(
@@ -64,13 +68,22 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
                 "Stop a peer first.",
             )
         _, replaced = min(unused)
-        state.drop_peer(replaced)
-    state.put_peer(peer_id, Peer(user, (), False, command.at_ms, draft.revision, session_id))
+        forget_peer(state, draft, replaced, "replaced by another peer")
+    state.put_peer(peer_id, Peer(user, (), False, command.at_ms, draft.revision, session_id, name))
     draft.touch()
 
 
-def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
-    peer_id, user = command.peer_id, command.actor
+def _free_name(state: State, draft: Draft, user: str, wanted: str) -> str:
+    """Return the wanted name of a computer, with a number if another peer of the user has it."""
+    if not wanted or state.level < COMPUTERS_LEVEL:
+        return ""
+    check_name(draft, wanted, "computer's name", "name", limits.COMPUTER_NAME_CHARS_MAX)
+    taken = {peer.name for peer in state.peers_of(user).values()}
+    numbered = (f"{wanted}-{number}" for number in count(2))
+    return next(name for name in chain([wanted], numbered) if name not in taken)
+
+
+def find_own_peer(state: State, draft: Draft, peer_id: str, user: str) -> Peer:
     peer = state.peers.get(peer_id)
     if peer is None or peer.user != user:
         raise draft.refusal(
@@ -79,18 +92,58 @@ def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
             "peer_id",
             f"See your peers: {command_line('peer list')}",
         )
-    if not peer.session_id:
+    return peer
+
+
+def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
+    peer_id, user = command.peer_id, command.actor
+    peer = find_own_peer(state, draft, peer_id, user)
+    if not (peer.session_id or peer.password_hash):
         raise draft.refusal(
             Code.CONFLICT,
             f"the session of peer {peer_id} is not known, because it signed in before the trackers were upgraded",
             "peer_id",
             f"Change your password, which ends all sessions: {command_line('passwd')}",
         )
-    end_session(state, draft, user, peer.session_id, command.session_expiry_ms)
-    end_lease(state, draft, peer_id, "removed by its user")
-    state.drop_peer(peer_id)
+    if peer.session_id:
+        end_session(state, draft, user, peer.session_id, command.session_expiry_ms)
+    _forget(state, draft, peer_id, command)
+    state.device_links.drop_all(user)  # all, because a thief can make one in the name of another computer
     draft.touch()
     revoke_tokens_of_user(state, draft, user, command.token_expiry_ms)
+
+
+def _forget(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> None:
+    """Forget a peer and its copies. With a password that they keep, all sessions end that began with it."""
+    peer, user = state.peers.get(peer_id), state.users.get(command.actor)
+    assert peer is not None and user is not None
+    forget_peer(state, draft, peer_id, "removed by its user")
+    if peer.keeps_account_password:
+        state.users.put(peer.user, replace(user, password_hash=NO_PASSWORD))
+    for copy_id, copy in state.peers_of(peer.user).items():
+        if copy.copy_of != peer_id:
+            continue
+        if copy.session_id and copy.session_id == command.session_id:
+            state.put_peer(copy_id, replace(copy, copy_of=""))
+            continue
+        if copy.session_id:
+            note_ended_session(state, draft, peer.user, copy.session_id, command.session_expiry_ms)
+        _forget(state, draft, copy_id, command)
+
+
+def note_heard(state: State, command: NoteHeard, draft: Draft) -> None:
+    peer = state.peers.get(command.peer_id)
+    is_new = (state.heard_epochs.get(command.peer_id) or 0) < command.epoch <= state.revision
+    if is_new and peer is not None and peer.user == command.user:
+        state.heard_epochs.put(command.peer_id, command.epoch)
+        draft.touch()
+
+
+def _may_be_forgotten(state: State, peer_id: str) -> bool:
+    """A computer that keeps a password stays listed, or its user could not remove it after a theft."""
+    peer = state.peers.get(peer_id)
+    assert peer is not None
+    return peer_id not in state.leases and not peer.password_hash and not peer.keeps_account_password
 
 
 def _bound_revision(state: State, peer_id: str) -> int:
@@ -116,6 +169,6 @@ def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> Any:
     expired = []
     for peer_id, counter in command.peers:
         if state.leases.get(peer_id) == counter:
-            end_lease(state, draft, peer_id, "silent")
+            end_lease(state, draft, peer_id, "silent", command.at_ms)
             expired.append(peer_id)
     return tuple(expired)

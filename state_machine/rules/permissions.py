@@ -14,9 +14,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from state_machine.draft import Draft
-from state_machine.levels import STOLEN_LINKS_LEVEL, USER_TOKENS_LEVEL
+from state_machine.levels import HISTORY_LEVEL, STOLEN_LINKS_LEVEL, USER_TOKENS_LEVEL
 from state_machine.names import name_fault, quoted
 from state_machine.outcomes import Code
+from state_machine.rules.offline_time import last_token_expiry_ms
 from state_machine.state.rows import Member, Revocation, group_link_id, revocation_key
 from state_machine.state.state import State
 
@@ -30,6 +31,12 @@ def check_name(draft: Draft, name: str, what: str, field: str, chars_max: int) -
     if len(name) > chars_max:
         message = f"the {what} has {len(name)} characters, more than {chars_max}"
         raise draft.refusal(Code.OVER_LIMIT, message, field, "Choose a shorter name.")
+
+
+def require_history(state: State, draft: Draft) -> None:
+    """Nodes propose no command above the cluster's level. If one did, it must not mix two kinds of versions."""
+    if state.level < HISTORY_LEVEL:
+        raise draft.refusal(Code.CONFLICT, "the cluster keeps no history yet", hint="Upgrade all its nodes.")
 
 
 def require_user(state: State, draft: Draft, actor: str) -> None:
@@ -76,8 +83,9 @@ def revoke_tokens(
 ) -> None:
     """Void the tokens issued until now: a user's, those for one version of a file, or all of the group.
 
-    The revocation is kept until `expires_ms`, when the last of those tokens has expired.
+    The revocation is kept until the last of those tokens has expired. `expires_ms` is the command's `token_expiry_ms`.
     """
+    expires_ms = last_token_expiry_ms(state, group, expires_ms)
     key = revocation_key(user, manifest_id)
     before = state.revocations.get(group, key)
     if before is not None:
@@ -86,7 +94,7 @@ def revoke_tokens(
 
 
 def change_fallback_secret(state: State, draft: Draft, group: str) -> None:
-    """Give the group a new fallback secret, if it has one, because a peer that knows it has lost its rights."""
+    """Change the seed as nodes of earlier builds do, so that the states stay equal; see `SetFallback`."""
     row = state.groups.get(group)
     if row is not None and row.fallback_seed:
         state.put_group(group, replace(row, fallback_seed=hmac.digest(row.fallback_seed, b"next", "sha256")))
@@ -112,7 +120,7 @@ def revoke_tokens_of_user(
         revoke_tokens(state, draft, group, user=user, expires_ms=expires_ms)
         value = {"user": user, "epoch": draft.revision}
         draft.emit("tokens.revoked", f"/groups/{group}/members/{user}", value)
-        if not is_logout:  # each change leaves the peers behind that are off
+        if not is_logout:
             change_fallback_secret(state, draft, group)
             if state.level >= STOLEN_LINKS_LEVEL:
                 end_group_links(state, draft, group, made_by=user)

@@ -19,6 +19,8 @@ from state_machine.outcomes import Code
 from state_machine.state.state import State
 from state_machine.state.tables import NestedTable, V
 
+from .swarms import forget_copies
+
 
 def prune(state: State, command: Prune, draft: Draft) -> Any:
     """Remove revocations, revoked sessions, invitations, group links, rejections and retired keys that have expired.
@@ -59,6 +61,7 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
     links = drop_expired(state.group_links, expires_ms, limits.GROUP_LINKS_PER_GROUP_MAX)
     rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
     pruned = len(sessions) + len(revocations) + len(links) + len(rejections)
+    pruned += len(drop_expired(state.device_links, expires_ms))
     if is_due(state.invitations, limits.INVITATIONS_MAX):
         pruned += state.invitations.drop_where(lambda _, invitation: invitation.expires_ms < before_ms)
     if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX):
@@ -67,10 +70,35 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
         )
     if is_due(state.node_invites, limits.NODE_INVITES_MAX):
         pruned += state.node_invites.drop_where(lambda _, invite: invite.kept_until_ms < before_ms)
+    if not waits:
+        pruned += _prune_copies(state, draft, before_ms)
     callers = 0 if waits else state.requests.prune(before_ms)
     if pruned or callers:
         draft.touch()
     return {"pruned": pruned}
+
+
+def _prune_copies(state: State, draft: Draft, before_ms: int) -> int:
+    """Forget old removed files, and the copies of computers that have long been off. Such a computer announces its
+    copies again when it returns, and a keeper asks its own clock before it deletes."""
+    removed = [
+        (group, key)
+        for group, rows in state.removed_files.items()
+        for key, row in rows.items()
+        if row.removed_ms + limits.REMOVED_KEPT_MS < before_ms
+    ]
+    for group, key in removed:
+        state.drop_removed_file(group, key)
+    gone = [
+        peer_id
+        for peer_id, peer in state.peers.items()
+        if 0 < peer.off_since_ms < before_ms - limits.COPIES_KEPT_MS
+        and peer_id in state.swarms_by_peer
+        and peer_id not in state.leases
+    ]
+    for peer_id in gone:
+        forget_copies(state, draft, peer_id, "off for too long")
+    return len(removed) + len(gone)
 
 
 def note_ca(state: State, command: NoteCa, draft: Draft) -> None:

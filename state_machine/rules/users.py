@@ -33,12 +33,12 @@ from trimaran.hints import command_line
 from .groups.join_requests import drop_request
 from .groups.members import take_leave
 from .permissions import check_name, end_group_links, revoke_tokens_of_user
-from .swarms import end_lease
+from .swarms import forget_peer
 from .tracker_owners import forget_user, note_invited
 
 SESSION_ID_CHARS_MAX = 128
 _DELETED = "deleted"  # in place of a session id: the sessions of a deleted user
-_SEE_USERS = f"See all users: {command_line('cluster users list')}"  # for an operator
+SEE_USERS = f"See all users: {command_line('cluster users list')}"  # for an operator
 
 
 def _check_password_hash(draft: Draft, password_hash: str) -> None:
@@ -106,8 +106,17 @@ def change_password(state: State, command: ChangePassword, draft: Draft) -> Any:
         )
     _check_password_hash(draft, command.password_hash)
 
-    changed = replace(user, password_hash=command.password_hash)
-    return {"session_epoch": _end_access(state, draft, command.user, changed, command.token_expiry_ms)}
+    epoch = replace_password(state, draft, command.user, user, command.password_hash, command.token_expiry_ms)
+    return {"session_epoch": epoch}
+
+
+def replace_password(
+    state: State, draft: Draft, name: str, user: User, password_hash: str, token_expiry_ms: int
+) -> int:
+    """Let only the new password count, also on the user's computers. Return the new session epoch."""
+    for peer_id, peer in state.peers_of(name).items():
+        state.put_peer(peer_id, replace(peer, password_hash="", keeps_account_password=False))
+    return _end_access(state, draft, name, replace(user, password_hash=password_hash), token_expiry_ms)
 
 
 def _end_access(state: State, draft: Draft, name: str, changed: User, token_expiry_ms: int) -> int:
@@ -115,6 +124,7 @@ def _end_access(state: State, draft: Draft, name: str, changed: User, token_expi
     epoch = changed.session_epoch + 1
     state.users.put(name, replace(changed, session_epoch=epoch))
     state.revoked_sessions.drop_all(name)  # the new epoch voids all of them
+    state.device_links.drop_all(name)
     draft.emit("user.sessions_voided", f"/users/{name}/sessions", {"session_epoch": epoch})
     revoke_tokens_of_user(state, draft, name, token_expiry_ms)
     return epoch
@@ -122,7 +132,7 @@ def _end_access(state: State, draft: Draft, name: str, changed: User, token_expi
 
 def disable_user(state: State, command: DisableUser, draft: Draft) -> None:
     """Disable a user. The links that the user made end, or the user could come back with a new account."""
-    user = find_user(state, draft, command.user, _SEE_USERS)
+    user = find_user(state, draft, command.user, SEE_USERS)
     if user.is_disabled:
         return
     _end_access(state, draft, command.user, replace(user, is_disabled=True), command.token_expiry_ms)
@@ -131,7 +141,7 @@ def disable_user(state: State, command: DisableUser, draft: Draft) -> None:
 
 
 def enable_user(state: State, command: EnableUser, draft: Draft) -> None:
-    user = find_user(state, draft, command.user, _SEE_USERS)
+    user = find_user(state, draft, command.user, SEE_USERS)
     if user.is_disabled:
         state.users.put(command.user, replace(user, is_disabled=False))
         draft.touch()
@@ -140,15 +150,15 @@ def enable_user(state: State, command: EnableUser, draft: Draft) -> None:
 def delete_user(state: State, command: DeleteUser, draft: Draft) -> None:
     """Delete a user with the user's peers. An owned group goes to its next admin, and ends with its last member."""
     name = command.user
-    user = find_user(state, draft, name, _SEE_USERS)
+    user = find_user(state, draft, name, SEE_USERS)
     for group in sorted(state.groups_by_user.get(name, ())):
         if state.members.get(group, name) is not None:
             take_leave(state, draft, group, name, command.at_ms, command.token_expiry_ms)
         else:
             drop_request(state, draft, group, name, "the user was deleted")
     for peer_id in sorted(state.peers_by_user.get(name, ())):
-        end_lease(state, draft, peer_id, "the user was deleted")
-        state.drop_peer(peer_id)
+        forget_peer(state, draft, peer_id, "the user was deleted")
+    state.device_links.drop_all(name)
     state.revoked_sessions.drop_all(name)
     state.revoked_sessions.put(name, _DELETED, RevokedSession(command.session_expiry_ms))
     if name in state.session_floors:
@@ -180,7 +190,11 @@ def end_session(state: State, draft: Draft, user: str, session_id: str, expires_
             "too many sessions were ended before they expired",
             hint="Change the password: that ends all sessions at once. Or try again in some hours.",
         )
+    note_ended_session(state, draft, user, session_id, expires_ms)
 
+
+def note_ended_session(state: State, draft: Draft, user: str, session_id: str, expires_ms: int) -> None:
+    """As `end_session`, but never refused. For the further sessions of a command that has changed the state."""
     state.revoked_sessions.put(user, session_id, RevokedSession(expires_ms))
     draft.emit("session.revoked", f"/users/{user}/sessions", {"session_id": session_id})
 

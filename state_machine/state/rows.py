@@ -10,11 +10,15 @@ Rows are immutable and free of cycles, so `gc=False` spares the garbage collecto
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
 Role = Literal["owner", "admin", "member"]
+
+NO_PASSWORD: Final = (
+    ""  # the hash of an account's password that has ended; only its computers can sign in then
+)
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -38,8 +42,19 @@ class Group(Row, frozen=True, gc=False):
     created_ms: int
     group_id: int  # revision of the group's creation: distinguishes groups that had the same name
     guest_links: bool = False  # whether members may give files to people outside the group
-    fallback_seed: bytes = b""  # see `SetFallback`; empty while the owner does not allow it
+    fallback_seed: bytes = b""  # of earlier builds; see `SetFallback`
     guest_links_revision: int | None = None  # at which `guest_links` changed last; None if not since level 3
+    all_edit: bool = False  # whether all members may replace and revert files
+    number_floor: int = 0  # the versions of a new name get higher numbers; see `rules/history.py`
+    restored_floor: int = 0  # all new versions get higher numbers; see `new_cluster.py`
+    copies: int = 2  # keepers that should hold each version
+
+
+class OfflineTime(Row, frozen=True, gc=False):
+    """How long a group's tokens last, if its owner has chosen that."""
+
+    seconds: int
+    earlier_expiry_ms: int  # of the last token from before this choice
 
 
 class Member(Row, frozen=True, gc=False):
@@ -85,6 +100,8 @@ class GroupLog(Row, frozen=True, gc=False):
 
 
 class File(Row, frozen=True, gc=False):
+    """One version of a file: the current one, or an earlier one in its history."""
+
     kind: Literal["file", "folder"]
     size_bytes: int
     pieces: int
@@ -95,10 +112,21 @@ class File(Row, frozen=True, gc=False):
     shared_ms: int
     revision: int
     first_revision: int | None = None  # of the file's first version; None if that was before level 3
+    number: int = 1  # counts only from level 4 on
+    format: int = 1  # of the manifest
+    message: str = ""
+    is_watch: bool = False
+    first_shared_by: str | None = None  # None until a version with a number was replaced
+    renamed_revision: int | None = None
+
+    @property
+    def owner(self) -> str:
+        """The member who may remove and rename the file, whoever replaces it."""
+        return self.first_shared_by or self.shared_by
 
 
 class OldVersion(Row, frozen=True, gc=False):
-    """A replaced version of a file. It is kept while its swarm has peers, so that running downloads finish."""
+    """A version that was replaced before level 4. It has no number, and is kept while its swarm has peers."""
 
     pieces: int
     revision: int  # at which the version was replaced
@@ -107,7 +135,7 @@ class OldVersion(Row, frozen=True, gc=False):
 class Holding(Row, frozen=True, gc=False):
     """The pieces that a peer has of one version of a file.
 
-    `hidden`: the peer was reported unreachable. Its next announcement makes it visible again.
+    `hidden`: the peer is off, or was reported unreachable. Its next announcement makes it visible again.
     """
 
     pieces: int
@@ -116,6 +144,37 @@ class Holding(Row, frozen=True, gc=False):
     witnesses: tuple[str, ...] = ()  # members who reported the peer unreachable
     ignored: tuple[str, ...] = ()  # members who hid the peer before; their reports are ignored for now
     ignored_until_ms: int = 0
+    kept: bool = False  # it is complete in the folder of a keeper
+
+
+class Keeper(Row, frozen=True, gc=False):
+    """A peer that holds files of a group with their history; see `copies.py`."""
+
+    user: str
+    since_ms: int
+    is_accepted: bool = False
+    is_full: bool = False  # a file that is short does not fit
+
+
+class Claim(Row, frozen=True, gc=False):
+    """A keeper holds, or will fetch, the versions of a file from the one with `first_revision` on."""
+
+    first_revision: int
+    renewed_ms: int
+
+
+class RemovedFile(Row, frozen=True, gc=False):
+    """A removed file that keepers held. The row's key is the revision of its removal."""
+
+    name: str
+    versions: tuple[File, ...]  # the last was the current one
+    removed_by: str
+    removed_ms: int
+    is_purged: bool = False
+
+    @property
+    def file_id(self) -> int:
+        return self.versions[-1].first_revision or 0
 
 
 class Peer(Row, frozen=True, gc=False):
@@ -125,6 +184,21 @@ class Peer(Row, frozen=True, gc=False):
     bound_ms: int
     bound_revision: int
     session_id: str = ""  # of the session with which the peer signed in last; "" if it is not known
+    name: str = ""  # of its computer, unique among the user's peers; "" if it has not signed in since level 5
+    password_hash: str = ""  # hex SHA-256 of a password that only this computer has; "" if it has none
+    keeps_account_password: bool = False  # its home stores the random password of the account
+    copy_of: str = ""  # the peer from whose home this one's was copied
+    run: int = 0  # the run that has the peer's key: the revision at which it began
+    copy_run: int = 0  # the latest run that began while an earlier one went on
+    machine: str = ""  # the id of its computer, as the peer announced it; "" if it is not known
+    off_since_ms: int = 0  # when its lease ended last; 0 if not since level 5
+
+
+class DeviceLink(Row, frozen=True, gc=False):
+    """A link with which one more computer can sign in as a user. Its key is the SHA-256 of its secret."""
+
+    expires_ms: int
+    copy_of: str = ""  # for the new peer's row
 
 
 class Quarantine(Row, frozen=True, gc=False):
@@ -199,6 +273,14 @@ def file_key(group: str, name: str) -> str:
     return f"{group}/{name}"
 
 
+def author_key(group: str, user: str) -> str:
+    return f"{group}/{user}"
+
+
+def keeper_key(group: str, peer_id: str) -> str:
+    return f"{group}/{peer_id}"
+
+
 def swarm_key(group: str, name: str, manifest_id: str) -> str:
     """Name one version of a file. Each version has a swarm of its own."""
     return f"{group}/{name}/{manifest_id}"
@@ -213,6 +295,17 @@ def split_swarm_key(key: str) -> tuple[str, str, str]:
 def group_link_id(secret_hash: str) -> str:
     """Return the name of a link for people. It says nothing about the secret."""
     return secret_hash[:8]
+
+
+def computer_session_id(peer_id: str, password_hash: str, random_part: str) -> str:
+    """Name a session that a computer began with its own password. Other session ids have no "."."""
+    return f"{peer_id}.{password_hash[:16]}.{random_part}"
+
+
+def peer_of_session(session_id: str) -> str | None:
+    """Return the peer with whose own password a session began; None if it began with that of the account."""
+    peer_id, dot, _ = session_id.partition(".")
+    return peer_id if dot else None
 
 
 def revocation_key(user: str, manifest_id: str) -> str:

@@ -26,7 +26,7 @@ from zlib import crc32
 
 import msgspec
 
-from state_machine.levels import FIRST_LEVEL, LEVEL, NewerLogError
+from state_machine.levels import COMPUTERS_LEVEL, FIRST_LEVEL, LEVEL, NewerLogError
 
 from .answered_requests import AnsweredRequest
 from .state import TABLES, State
@@ -35,7 +35,10 @@ from .tables import NestedTable, Table
 MAGIC: Final = b"trimaran state 1\n"
 FRAME_BYTES_MAX: Final = 64 << 20
 SLICE_ROWS: Final = 1000
-_GROUP_LOG_ROWS: Final = 125  # rows of other tables that take as long as one group log, which is a long list
+_LONG_TABLES: Final = ("group_logs", "removed_files")  # each of their rows may be a long list
+_LONG_ROW_ROWS: Final = 125  # rows of other tables that take as long as one of those
+# By table. Below level 5, nodes of earlier builds must get the same digest of the rows.
+_FIELDS_AT_LEVEL_4: Final = {"groups": 9, "holdings": 6, "peers": 6}
 _HEADER: Final = Struct(">II")
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -96,12 +99,13 @@ class StateSnapshot:
         """Yield all rows with their keys, in any order."""
         yield self._scalars
         for name, is_nested, shards in self._tables:
+            fields = _FIELDS_AT_LEVEL_4.get(name) if self._scalars.level < COMPUTERS_LEVEL else None
             for shard in shards:
                 for key, row in shard.items():
                     if is_nested:
-                        yield from ((name, key, inner, inner_row) for inner, inner_row in row.items())
+                        yield from ((name, key, inner, _cut(each, fields)) for inner, each in row.items())
                     else:
-                        yield name, key, row
+                        yield name, key, _cut(row, fields)
         yield from self._requests
 
     def slices(self, rows_max: int = SLICE_ROWS) -> Iterator[bytes]:
@@ -109,7 +113,7 @@ class StateSnapshot:
         yield MAGIC + encode_frame("state", _encoder.encode(self._scalars))
         row_count = 0
         for name, is_nested, shards in self._tables:
-            table_rows_max = max(1, rows_max // _GROUP_LOG_ROWS) if name == "group_logs" else rows_max
+            table_rows_max = max(1, rows_max // _LONG_ROW_ROWS) if name in _LONG_TABLES else rows_max
             for rows, body in (_nested_table_bodies if is_nested else _table_bodies)(shards, table_rows_max):
                 row_count += rows
                 yield encode_frame(name, _encoder.encode(body))
@@ -118,6 +122,10 @@ class StateSnapshot:
             row_count += len(batch)
             yield encode_frame("requests", _encoder.encode(batch))
         yield encode_frame("end", _encoder.encode(row_count))
+
+
+def _cut(row: Any, fields: int | None) -> object:
+    return row if fields is None else msgspec.structs.astuple(row)[:fields]
 
 
 def _batches(rows: Mapping[str, Any], rows_max: int) -> Iterator[Mapping[str, Any]]:
@@ -296,6 +304,11 @@ class SnapshotLoader:
                 put(state, outer, share(inner, inner), row)
 
 
+def _put_version(state: State, file_key: str, _number: str, row: Any) -> None:
+    group, name = file_key.split("/")
+    state.put_version(group, name, row)
+
+
 def _put_old_version(state: State, file_key: str, manifest_id: str, row: Any) -> None:
     group, name = file_key.split("/")
     state.put_old_version(group, name, manifest_id, row)
@@ -311,6 +324,8 @@ _PUT_NESTED: Final[dict[str, Callable[[State, str, str, Any], None]]] = {
     "members": State.put_member,
     "join_requests": State.put_join_request,
     "files": State.put_file,
+    "versions": _put_version,
     "old_versions": _put_old_version,
     "holdings": State.put_holding,
+    "removed_files": State.put_removed_file,
 }

@@ -19,6 +19,8 @@ from state_machine.levels import FIRST_LEVEL
 
 from .answered_requests import AnsweredRequests
 from .rows import (
+    Claim,
+    DeviceLink,
     File,
     Group,
     GroupLink,
@@ -26,20 +28,25 @@ from .rows import (
     Holding,
     Invitation,
     JoinRequest,
+    Keeper,
     Member,
+    OfflineTime,
     OldVersion,
     Operator,
     OperatorAct,
     Peer,
     Quarantine,
     Rejection,
+    RemovedFile,
     Revocation,
     RevokedSession,
     SigningKey,
     TrackerOwner,
     User,
     Witnesses,
+    author_key,
     file_key,
+    keeper_key,
     split_swarm_key,
     swarm_key,
 )
@@ -69,6 +76,7 @@ class State:
         self.users: Table[User] = Table()
         self.invitations: Table[Invitation] = Table(16)
         self.revoked_sessions: NestedTable[RevokedSession] = NestedTable()  # user, session id
+        self.device_links: NestedTable[DeviceLink] = NestedTable()  # user, hash of the secret
         self.session_floors: Table[int] = Table()  # user: sessions that expire until then (ms) have ended
         self.groups: Table[Group] = Table()
         self.members: NestedTable[Member] = NestedTable()  # group, user
@@ -77,13 +85,20 @@ class State:
         self.group_links: NestedTable[GroupLink] = NestedTable()  # group, hash of the secret
         self.group_logs: Table[GroupLog] = Table()
         self.files: NestedTable[File] = NestedTable()  # group, name
+        self.versions: NestedTable[File] = NestedTable()  # file key, number: the earlier versions
+        self.last_numbers: NestedTable[int] = NestedTable()  # group, name that no file has any more
         self.old_versions: NestedTable[OldVersion] = NestedTable()  # file key, manifest id
         self.holdings: NestedTable[Holding] = NestedTable()  # swarm key, peer id
+        self.keepers: NestedTable[Keeper] = NestedTable()  # group, peer id
+        self.claims: NestedTable[Claim] = NestedTable()  # keeper key, file name
+        self.removed_files: NestedTable[RemovedFile] = NestedTable()  # group, revision; the oldest first
         self.peers: Table[Peer] = Table()
         self.leases: Table[int] = Table()  # peer id: renewal counter, which is a revision
         self.quarantines: NestedTable[Quarantine] = NestedTable()  # group, peer id
         self.witnesses: NestedTable[Witnesses] = NestedTable()  # group, peer id
         self.revocations: NestedTable[Revocation] = NestedTable()  # group, revocation key
+        self.offline_times: Table[OfflineTime] = Table(16)  # by group
+        self.heard_epochs: Table[int] = Table()  # peer id: the latest revocation that it has confirmed
         self.signing_keys: Table[SigningKey] = Table(16)
         self.operators: Table[Operator] = Table(16)  # by key
         self.operator_acts: Table[OperatorAct] = Table(16)  # by number, modulo their largest number of rows
@@ -104,6 +119,9 @@ class State:
         self.hidden_swarms_by_peer: Index = {}  # swarm keys in which the peer is hidden
         self.swarm_counts: dict[str, SwarmCount] = {}  # by swarm key
         self.manifest_uses: dict[str, dict[str, int]] = {}  # group: manifest id: versions with that manifest
+        self.numbers_by_swarm: Index = {}  # swarm key: numbers of the earlier versions with that manifest
+        self.version_counts: dict[str, int] = {}  # by group, and by author key
+        self.removed_version_counts: dict[str, int] = {}  # by group
         self.next_act = 0  # the number of the next operator's act
 
     def quota(self, name: limits.Quota) -> int:
@@ -130,12 +148,18 @@ class State:
             self.drop_file(name, file_name)
         for user in (*self.members.rows(name), *self.join_requests.rows(name)):
             _discard(self.groups_by_user, user, name)
+        for key in list(self.removed_files.rows(name)):
+            self.drop_removed_file(name, key)
+        self.keepers.drop_all(name)
+        self.last_numbers.drop_all(name)
         self.members.drop_all(name)
         self.join_requests.drop_all(name)
         self.rejections.drop_all(name)
         self.group_links.drop_all(name)
         self.quarantines.drop_all(name)
         self.witnesses.drop_all(name)
+        if name in self.offline_times:
+            self.offline_times.drop(name)
         if name in self.group_logs:
             self.group_logs.drop(name)
 
@@ -171,18 +195,35 @@ class State:
         self.next_act = max(self.next_act, act.number + 1)
 
     def drop_invitations(self) -> int:
-        """Remove all invitations. Return how many."""
-        return self.invitations.drop_where(lambda _key, _invitation: True)
+        """Remove all invitations and device links, which both lead to an account. Return how many."""
+        links = len(self.device_links)
+        for user in [user for user, _ in self.device_links.items()]:
+            self.device_links.drop_all(user)
+        return links + self.invitations.drop_where(lambda _key, _invitation: True)
 
     # --- files ----------------------------------------------------------------------------------
 
     def put_file(self, group: str, name: str, file: File) -> None:
-        """Set the current version. To keep the version it replaces, call `put_old_version` first."""
+        """Set the current version. To keep the version it replaces, call `put_version` first."""
         before = self.files.get(group, name)
         if before is not None:
-            self._drop_manifest_use(group, before.manifest_id)
-        _increment(self.manifest_uses.setdefault(group, {}), file.manifest_id)
+            self._uncount_version(group, before)
+        self._count_version(group, file)
         self.files.put(group, name, file)
+
+    def put_version(self, group: str, name: str, version: File) -> None:
+        """Add an earlier version to the file's history."""
+        key, number = file_key(group, name), str(version.number)
+        assert self.versions.get(key, number) is None
+        self._count_version(group, version)
+        self.numbers_by_swarm.setdefault(swarm_key(group, name, version.manifest_id), {})[number] = None
+        self.versions.put(key, number, version)
+
+    def drop_version(self, group: str, name: str, number: int) -> None:
+        """Remove an earlier version, but not its swarm."""
+        version = self.versions.drop(file_key(group, name), str(number))
+        self._uncount_version(group, version)
+        _discard(self.numbers_by_swarm, swarm_key(group, name, version.manifest_id), str(number))
 
     def put_old_version(self, group: str, name: str, manifest_id: str, version: OldVersion) -> None:
         assert self.old_versions.get(file_key(group, name), manifest_id) is None
@@ -195,29 +236,91 @@ class State:
         self._drop_manifest_use(group, manifest_id)
 
     def drop_file(self, group: str, name: str) -> list[str]:
-        """Remove the file with its old versions and all their swarms. Return the manifest ids, sorted."""
-        old = sorted(self.old_versions.rows(file_key(group, name)))
-        for manifest_id in old:
+        """Remove the file with all its versions, swarms and claims. Return the manifest ids, sorted."""
+        for key in self.claims_to(group, name):
+            self.claims.drop(key, name)
+        manifest_ids = self._manifest_ids(group, name)
+        for manifest_id in manifest_ids:
             self.drop_swarm(swarm_key(group, name, manifest_id))
+        for manifest_id in list(self.old_versions.rows(file_key(group, name))):
             self.drop_old_version(group, name, manifest_id)
-        manifest_id = self.files.drop(group, name).manifest_id
-        self._drop_manifest_use(group, manifest_id)
-        self.drop_swarm(swarm_key(group, name, manifest_id))
-        return sorted([*old, manifest_id])
+        for version in self.history(group, name)[:-1]:
+            self.drop_version(group, name, version.number)
+        self._uncount_version(group, self.files.drop(group, name))
+        return manifest_ids
 
-    def piece_count(self, group: str, name: str, manifest_id: str) -> int | None:
-        """Return the number of pieces of a current or old version; None when there is no such version."""
+    def move_file(self, group: str, name: str, new_name: str, history: list[File]) -> None:
+        """Move a file with its swarms and claims to a free name, under which it has these versions."""
+        for key, claim in self.claims_to(group, name).items():
+            self.claims.put(key, new_name, claim)
+        for version in history[:-1]:
+            self.put_version(group, new_name, version)
+        self.put_file(group, new_name, history[-1])
+        for manifest_id, old in self.old_versions.rows(file_key(group, name)).items():
+            self.put_old_version(group, new_name, manifest_id, old)
+        for manifest_id in self._manifest_ids(group, name):
+            for peer_id, holding in self.holdings.rows(swarm_key(group, name, manifest_id)).items():
+                self.put_holding(swarm_key(group, new_name, manifest_id), peer_id, holding)
+        self.drop_file(group, name)
+
+    def claims_to(self, group: str, name: str) -> dict[str, Claim]:
+        """Return the claims to a file, by the keys of their keepers."""
+        keys = (keeper_key(group, peer_id) for peer_id in self.keepers.rows(group))
+        return {key: claim for key in keys if (claim := self.claims.get(key, name)) is not None}
+
+    def put_removed_file(self, group: str, key: str, file: RemovedFile) -> None:
+        self.removed_files.put(group, key, file)
+        self.removed_version_counts[group] = self.removed_version_counts.get(group, 0) + len(file.versions)
+
+    def drop_removed_file(self, group: str, key: str) -> None:
+        _decrement(self.removed_version_counts, group, len(self.removed_files.drop(group, key).versions))
+
+    def _manifest_ids(self, group: str, name: str) -> list[str]:
+        listed = {version.manifest_id for version in self.history(group, name)}
+        return sorted(listed.union(self.old_versions.rows(file_key(group, name))))
+
+    def history(self, group: str, name: str) -> list[File]:
+        """Return the listed versions by number, so the current one is the last. Empty if there is no such file."""
         file = self.files.get(group, name)
         if file is None:
-            return None
-        if file.manifest_id == manifest_id:
-            return file.pieces
-        old = self.old_versions.get(file_key(group, name), manifest_id)
-        return None if old is None else old.pieces
+            return []
+        earlier = self.versions.rows(file_key(group, name)).values()
+        return [*sorted(earlier, key=lambda version: version.number), file]
+
+    def version(self, group: str, name: str, number: int) -> File | None:
+        file = self.files.get(group, name)
+        if file is None or file.number == number:
+            return file
+        return self.versions.get(file_key(group, name), str(number))
+
+    def version_with(self, group: str, name: str, manifest_id: str) -> File | None:
+        """Return the newest listed version that has this manifest."""
+        file = self.files.get(group, name)
+        if file is None or file.manifest_id == manifest_id:
+            return file
+        numbers = self.numbers_by_swarm.get(swarm_key(group, name, manifest_id))
+        return None if numbers is None else self.version(group, name, max(map(int, numbers)))
+
+    def piece_count(self, group: str, name: str, manifest_id: str) -> int | None:
+        """Return the number of pieces of a version that can have a swarm; None when there is no such version."""
+        version = self.version_with(group, name, manifest_id) or self.old_versions.get(
+            file_key(group, name), manifest_id
+        )
+        return None if version is None else version.pieces
 
     def shares_manifest(self, group: str, manifest_id: str) -> bool:
         """Whether any version of any file in the group has this manifest."""
         return manifest_id in self.manifest_uses.get(group, ())
+
+    def _count_version(self, group: str, version: File) -> None:
+        _increment(self.manifest_uses.setdefault(group, {}), version.manifest_id)
+        _increment(self.version_counts, group)
+        _increment(self.version_counts, author_key(group, version.shared_by))
+
+    def _uncount_version(self, group: str, version: File) -> None:
+        self._drop_manifest_use(group, version.manifest_id)
+        _decrement(self.version_counts, group)
+        _decrement(self.version_counts, author_key(group, version.shared_by))
 
     def _drop_manifest_use(self, group: str, manifest_id: str) -> None:
         uses = self.manifest_uses[group]
@@ -317,10 +420,17 @@ class State:
             assert before.user == peer.user, "a peer always belongs to the same user"
         self.peers.put(peer_id, peer)
 
+    def peers_of(self, user: str) -> dict[str, Peer]:
+        """Return the user's peers in the order of their ids."""
+        ids = sorted(self.peers_by_user.get(user, ()))
+        return {peer_id: peer for peer_id in ids if (peer := self.peers.get(peer_id)) is not None}
+
     def drop_peer(self, peer_id: str) -> None:
         """Forget a peer that is in no swarm and has no lease."""
         assert peer_id not in self.swarms_by_peer and peer_id not in self.leases
         _discard(self.peers_by_user, self.peers.drop(peer_id).user, peer_id)
+        if peer_id in self.heard_epochs:
+            self.heard_epochs.drop(peer_id)
 
     # --- the end --------------------------------------------------------------------------------
 
@@ -343,6 +453,9 @@ class State:
             self.swarm_counts,
             self.hidden_swarms_by_peer,
             self.manifest_uses,
+            self.numbers_by_swarm,
+            self.version_counts,
+            self.removed_version_counts,
         )
         for index in derived:
             while index:
@@ -357,6 +470,7 @@ TABLES: Final[dict[str, type[object]]] = {
     "users": User,
     "invitations": Invitation,
     "revoked_sessions": RevokedSession,
+    "device_links": DeviceLink,
     "session_floors": int,
     "groups": Group,
     "members": Member,
@@ -365,13 +479,20 @@ TABLES: Final[dict[str, type[object]]] = {
     "group_links": GroupLink,
     "group_logs": GroupLog,
     "files": File,
+    "versions": File,
+    "last_numbers": int,
     "old_versions": OldVersion,
     "quarantines": Quarantine,
     "witnesses": Witnesses,
     "peers": Peer,
     "leases": int,
     "holdings": Holding,
+    "keepers": Keeper,
+    "claims": Claim,
+    "removed_files": RemovedFile,
     "revocations": Revocation,
+    "offline_times": OfflineTime,
+    "heard_epochs": int,
     "signing_keys": SigningKey,
     "operators": Operator,
     "operator_acts": OperatorAct,
@@ -388,9 +509,9 @@ def _increment(counts: dict[str, int], key: str) -> None:
     counts[key] = counts.get(key, 0) + 1
 
 
-def _decrement(counts: dict[str, int], key: str) -> None:
-    """Subtract one; remove the key at zero."""
-    remaining = counts[key] - 1
+def _decrement(counts: dict[str, int], key: str, count: int = 1) -> None:
+    """Remove the key at zero."""
+    remaining = counts[key] - count
     if remaining:
         counts[key] = remaining
     else:

@@ -1,31 +1,64 @@
-"""Manifests and unfinished downloads of random content, for tests of what is stored on the disk."""
+"""Versions made of plain dictionaries, for tests of what is stored on the disk."""
 
 from __future__ import annotations
 
+import io
 import os
+from collections.abc import Mapping
 from pathlib import Path
+from typing import TypeAlias
 
-from peer.manifest import FileEntry, Layout, Manifest, piece_digest
-from peer.storage.part_store import PartStore, new_part_paths
+from peer.chunks import cut
+from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.paths import is_own_name
 
 PIECE = 256 << 10
 
-
-def random_folder(sizes: list[int], chance: int) -> tuple[Manifest, bytes]:
-    """A folder with files of these sizes: its manifest and its bytes."""
-    data = (bytes([chance % 251 + 1]) + os.urandom(1)) * (sum(sizes) // 2 + 1)
-    data = data[: sum(sizes)]
-    entries = [
-        FileEntry(f"{number % 3}/{number:02}", size, executable=number == 1)
-        for number, size in enumerate(sizes)
-    ]
-    layout = Layout.of("folder", "sha256", entries, ["hollow"])
-    digest = piece_digest("sha256")
-    hashes = b"".join(digest(data[at : at + PIECE]) for at in range(0, len(data), PIECE))
-    return layout.with_hashes(hashes), data
+# By path: the bytes of a file, the target of a link, or None for an empty folder. The path "" makes it a single file.
+Content: TypeAlias = Mapping[str, bytes | str | None]
 
 
-def new_store(manifest: Manifest, target: Path, maps: Path) -> PartStore:
-    """A new download for `target`, with its piece map in the folder `maps`."""
-    part, map_file = new_part_paths(manifest.id, target, maps)
-    return PartStore.create(manifest, part, target, map_file)
+class Shared:
+    """Content with its manifest and chunk lists. Files whose names end with ".sh" are executable."""
+
+    def __init__(self, content: Content) -> None:
+        self.content = content
+        files = {path: data for path, data in sorted(content.items()) if isinstance(data, bytes)}
+        self.joined = memoryview(b"".join(files.values()))
+        self.lists = [cut(io.BytesIO(data), len(data)) for data in files.values()]
+        self.manifest = Manifest.of(
+            "file" if "" in content else "folder",
+            (
+                FileEntry(path, chunks.size_bytes, chunks.file_hash, path.endswith(".sh"), 10**18)
+                for path, chunks in zip(files, self.lists, strict=True)
+            ),
+            (path for path, data in content.items() if data is None),
+            (LinkEntry(path, target) for path, target in content.items() if isinstance(target, str)),
+        )
+
+
+def write_content(root: Path, content: Content) -> Path:
+    for name, data in content.items():
+        path = root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if data is None:
+            path.mkdir()
+        elif isinstance(data, str):
+            path.symlink_to(data)
+        else:
+            path.write_bytes(data)
+    return root
+
+
+def read_content(root: Path) -> dict[str, bytes | str | None]:
+    """Return what is at a path, without the folders that Trimaran uses itself."""
+    if root.is_symlink():
+        return {"": os.readlink(root)}  # noqa: PTH115 - a Path would drop "./"
+    if not root.is_dir():
+        return {"": root.read_bytes()} if root.exists() else {}
+    return {
+        f"{inner.name}/{path}".rstrip("/"): data
+        for inner in root.iterdir()
+        if not is_own_name(inner.name)
+        for path, data in (read_content(inner) or {"": None}).items()
+    }

@@ -22,6 +22,12 @@ from testkit.peers.processes import PASSWORD
 
 READ_BYTES = 32 * 1024
 AGAIN_SECONDS = 0.02
+WHOLE_PIECE = b"\x80"  # the body of a request for all chunks of a piece: an empty msgpack map
+
+
+def chunks_in(answer: bytes) -> bytes:
+    """Return the content in the answer with a piece, without the ranges after it."""
+    return answer[: -4 - int.from_bytes(answer[-4:])]
 
 
 class Member:
@@ -113,17 +119,18 @@ class PieceRequester:
                 )
                 while True:
                     inside = False
-                    path = f"/v1/swarms/{self._manifest_id}/pieces/{next(self._indexes)}"
+                    path = f"/v2/swarms/{self._manifest_id}/pieces/{next(self._indexes)}"
                     head = (
-                        f"GET {path} HTTP/1.1\r\nHost: peer\r\nAuthorization: Bearer {self._token()}\r\n\r\n"
+                        f"POST {path} HTTP/1.1\r\nHost: peer\r\nAuthorization: Bearer {self._token()}\r\n"
+                        f"Content-Length: {len(WHOLE_PIECE)}\r\n\r\n"
                     )
-                    writer.write(head.encode())
+                    writer.write(head.encode() + WHOLE_PIECE)
                     lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").lower().split("\r\n")
                     status = int(lines[0].split()[1])
                     self.answers[status] += 1
                     self.last_status = status
                     left = next(int(line[15:]) for line in lines if line.startswith("content-length:"))
-                    inside = status in (200, 206)
+                    inside = status == 200
                     while left:
                         data = await reader.read(min(left, READ_BYTES))
                         if not data:

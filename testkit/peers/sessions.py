@@ -14,6 +14,7 @@ from peer.home.state_db import StateDatabase
 from peer.process.serving import ServingHost
 from peer.session.local import LocalSession
 from peer.settings import FollowOptions, PeerSettings
+from peer.sharing.choices import Given
 from peer.verbs import files
 from testkit.trackers.in_memory import PASSWORD, Trackers
 from trimaran.protocol import Lifetime
@@ -45,7 +46,8 @@ class Session(LocalSession):
 
     async def share(self, path: Path, group: str, name: str | None, **options: Any) -> ShareReport:
         """Unlike the verb, this creates no group."""
-        return await (await self.start_engine()).publisher.share(path, group, name, **options)
+        given = Given(**{each: options.pop(each) for each in Given.__struct_fields__ if each in options})
+        return await (await self.start_engine()).publisher.share(path, group, name, given=given, **options)
 
     async def get(
         self, group: str, name: str, to: Path, *, on_progress: OnProgress, **choices: Any
@@ -186,9 +188,7 @@ class Peers:
 
 
 async def share(session: Session, path: Path, name: str | None = None, **options: object) -> ShareReport:
-    return await session.share(
-        path, "boats", name, replace=bool(options.get("replace")), algorithm=None, on_progress=ignore
-    )
+    return await session.share(path, "boats", name, **{"replace": False, **options}, on_progress=ignore)
 
 
 async def get(

@@ -22,6 +22,7 @@ from cluster.service.settings import ServiceSettings
 from state_machine.commands import RaiseLevel
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
+from state_machine.new_cluster import begin_new_cluster
 from testkit.trackers.memory_consensus import MemoryCluster, MemoryConsensus
 from testkit.waiting import until
 
@@ -115,6 +116,19 @@ class Trackers:
             method, self.nodes[node].url + path, data=data, headers=sent, allow_redirects=False
         ) as response:
             return Reply(response.status, response.headers, await response.read())
+
+    def restore(self, snapshot: bytes) -> None:
+        """Give all nodes the state with which a new cluster begins that is restored from a snapshot."""
+        now_ms = self.nodes[0].service.wall_ms()
+        for node in self.nodes:
+            loader = node.machine.loader()
+            loader.feed(snapshot)
+            loader.finish()
+            keys = list(node.machine.state.signing_keys.items())
+            begin_new_cluster(node.machine.state, node.consensus.node_id, now_ms)
+            for key_id, key in keys:  # here the nodes stay
+                node.machine.state.signing_keys.put(key_id, key)
+            node.service.hub.restored()
 
     async def user(self, name: str, *, node: int = 0) -> str:
         """Register and sign in; the session."""

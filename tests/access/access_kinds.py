@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 
 import aiohttp
+import msgspec
 import pytest
 from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
 
@@ -18,11 +19,12 @@ from cluster.api.group_links import hash_of, new_secret
 from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from peer.trackerless.fallback import load_fallback
-from testkit.peers.piece_requester import Member
+from peer.home.device_links import new_computer_body
+from peer.home.kept_account import KeptAccount
+from peer.swarm.messages import ListsBody
+from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
 from testkit.peers.sessions import host_of, options_of
-from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran_cli.client import CommandClient
 
@@ -36,20 +38,27 @@ async def session(world: World) -> Probe:
 
 
 async def token(world: World) -> Probe:
-    return lambda: _is_served(world, world.ana, world.laptop)
+    return lambda: is_served(world, world.ana, world.laptop)
 
 
 async def serving(world: World) -> Probe:
-    return lambda: _is_served(world, world.ben, world.cho)
+    return lambda: is_served(world, world.ben, world.cho)
 
 
-async def _is_served(world: World, peer: ServingPeer, member: Member) -> bool:
-    """Whether the member gets a piece or the manifest."""
-    swarm = f"https://{peer.session.listen_address}/v1/swarms/{world.file.manifest_id}"
+async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
+    """Whether the member gets a piece, chunk lists or the manifest."""
+    swarm = f"https://{peer.session.listen_address}/v2/swarms/{world.file.manifest_id}"
     headers, tls = {"Authorization": f"Bearer {member.token}", "Connection": "close"}, member.tls()
-    for part in ("pieces/0", "manifest"):
+    lists = msgspec.msgpack.encode(ListsBody([0]))
+    for method, part, body in (
+        ("POST", "pieces/0", WHOLE_PIECE),
+        ("POST", "lists", lists),
+        ("GET", "manifest", None),
+    ):
         with suppress(aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):  # the answer was cut
-            async with world.http.get(f"{swarm}/{part}", headers=headers, ssl=tls) as answer:
+            async with world.http.request(
+                method, f"{swarm}/{part}", data=body, headers=headers, ssl=tls
+            ) as answer:
                 if answer.ok:
                     return True
                 assert answer.status in (401, 403, 404)
@@ -65,6 +74,36 @@ async def group_link(world: World) -> Probe:
     return lambda: is_accepted(
         world.stranger.register_by_link(GROUP, secret, f"new{next(numbers)}", PASSWORD)
     )
+
+
+async def _new_device_link(world: World) -> str:
+    secret = new_secret()
+    body = t.DeviceLinkBody(secret_hash=hash_of(secret), valid_seconds=3600)
+    await world.laptop.trackers.create_device_link(world.laptop.peer_id, body)
+    return secret
+
+
+async def device_link(world: World) -> Probe:
+    """The probe asks with the key of ana's peer, so that it does not use the link up."""
+    body = new_computer_body(
+        await _new_device_link(world), KeptAccount("ben", new_secret()), world.ana.session.identity.key
+    )
+    world.revokers.insert(0, world.laptop.trackers.revoke_device_links)  # before the laptop signs out
+
+    async def probe() -> bool:
+        with pytest.raises(ApiProblem) as refusal:
+            await world.stranger.use_device_link(body)
+        return {409: True, 403: False}[refusal.value.status]
+
+    return probe
+
+
+async def computers_password(world: World) -> Probe:
+    own = KeptAccount("ben", new_secret())
+    await world.stranger.use_device_link(
+        new_computer_body(await _new_device_link(world), own, certificates.new_key())
+    )
+    return lambda: is_accepted(world.stranger.login(own.user, own.password))
 
 
 async def tracker_link(world: World) -> Probe:
@@ -174,29 +213,17 @@ async def _new_operator(world: World, name: str) -> TrackerClient:
     return operators
 
 
-async def fallback_secret(world: World) -> Probe:
-    """Whether ana would meet ben with the secret that he has now, if the trackers were lost."""
-
-    def secret_of(peer: ServingPeer) -> bytes | None:
-        with suppress(TrimaranError):
-            return load_fallback(peer.home, peer.user, GROUP)[0].secret
-        return None
-
-    await until(lambda: secret_of(world.ben), WAIT_SECONDS, "ben has the secret")
-    bens = secret_of(world.ben)
-    return lambda: asyncio.to_thread(lambda: secret_of(world.ana) == bens)
-
-
 KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "session": session,
     "token": token,
     "group link": group_link,
+    "device link": device_link,
+    "computer's password": computers_password,
     "tracker link": tracker_link,
     "invitation": invitation,
     "guest link": guest_link,
     "relay connection": relay_connection,
     "page's token": pages_token,
     "operator": operator,
-    "fallback secret": fallback_secret,
     "serving": serving,
 }

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 MEMBERSHIP = ("kick", "leave", "group deleted")
-SIGN_IN = ("disable", "password change", "password reset", "peer remove")
-ACTS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "CA rotation", "revoke")
+SIGN_IN = ("disable", "password change", "password reset", "peer remove", "operator's link")
+ACTS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "CA rotation", "revoke")
 
 # Of the peers that serve, at the time of the act.
 STATES = ("running", "off", "signed out")
@@ -27,13 +27,16 @@ TABLE = {
     "session": Row(ends=(*SIGN_IN, "revoke")),
     "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=("file removed", "signed out")),
     "group link": Row(ends=(*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke")),
+    "device link": Row(ends=(*SIGN_IN, "CA rotation", "revoke")),
+    "computer's password": Row(ends=SIGN_IN[1:], pauses=("disable",)),
     "tracker link": Row(ends=("CA rotation", "revoke")),
     "invitation": Row(ends=("CA rotation", "revoke")),
-    "guest link": Row(ends=(*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "revoke", "signed out")),
+    "guest link": Row(
+        ends=(*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "revoke", "signed out")
+    ),
     "relay connection": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke")),
     "page's token": Row(ends=(*SIGN_IN, "off", "signed out")),
     "operator": Row(ends=("revoke",)),
-    "fallback secret": Row(ends=(*MEMBERSHIP, *SIGN_IN), pauses=("signed out",)),
     "serving": Row(ends=("group deleted", "file removed"), pauses=("kick", "leave", *SIGN_IN, "signed out")),
 }
 

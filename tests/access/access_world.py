@@ -129,7 +129,7 @@ class World:
     async def _create_group(self) -> None:
         await self.owner.create_group(GROUP)
         await self.owner.allow_guest_links(GROUP, True)
-        await self.owner.allow_fallback(GROUP, True)
+        await self.owner.set_offline_time(GROUP, 3 * 86_400)
         await self.cho.join(GROUP, self.owner)
         await self._admit_ben()
 
@@ -169,10 +169,16 @@ class World:
             case "peer remove":
                 for peer in (await bens_phone.list_peers()).peers:
                     await bens_phone.remove_peer(peer.peer_id)
+            case "operator's link":
+                await self.operator.recover_user(
+                    "ben", t.RecoveryBody(secret_hash="0" * 64, valid_seconds=60)
+                )
             case "links off":
                 await self.owner.allow_guest_links(GROUP, False)
             case "file removed":
                 await self.owner.remove_file(GROUP, FILE)
+            case "rename":
+                await self.owner.rename_file(GROUP, FILE, "keel.bin")
             case "CA rotation":
                 key_pem = (await self.operator.next_ca(self.url)).key_pem
                 for publish in (False, True):
@@ -193,7 +199,11 @@ class World:
                 await self._publish()
             case "disable":
                 await self.operator.enable_user("ben")
+            case "operator's link":
+                await self.operator.reset_password("ben", self.ben.password)
             case "links off":
                 await self.owner.allow_guest_links(GROUP, True)
             case "file removed":
                 await self._publish()
+            case "rename":
+                await self.owner.rename_file(GROUP, "keel.bin", FILE)

@@ -11,13 +11,15 @@ import os
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import aiohttp
 import pytest
-from access_kinds import KINDS, Probe
+from access_kinds import KINDS, Probe, is_served
 from access_table import ACTS, STATES, TABLE, markdown
-from access_world import FILE, GROUP, WAIT_SECONDS, World, is_accepted
+from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
 from fastbencode import bdecode
 
 from peer.home.identity import load_sign_in
@@ -32,7 +34,7 @@ ALL = list(itertools.product(ACTS, STATES))
 SAMPLE = list(zip(ACTS, itertools.cycle(("off", "signed out", "off", "running", "running"))))
 # A tracker refuses at once. These kinds end a moment later: a running peer must hear of the act first.
 BY_PEERS = {"token", "serving", "guest link"}
-BY_NEWS = {"page's token", "fallback secret", "relay connection"}  # even if the peer has just started
+BY_NEWS = {"page's token", "relay connection"}  # even if the peer has just started
 
 
 @pytest.fixture
@@ -170,3 +172,46 @@ async def test_a_peer_that_starts_with_the_new_ca_serves_members_of_the_old_one(
     await world.ben.stop()
     await world.ben.start()
     await expect({"serving": await KINDS["serving"](world)}, set(), "after the start")
+
+
+async def test_without_trackers_guests_keep_half_an_hour_and_members_the_offline_time(world: World) -> None:
+    probes = {kind: await KINDS[kind](world) for kind in ("token", "serving", "guest link")}
+    await expect(probes, set(), "at first")
+    await world.tracker.aclose()
+
+    async def works_after(minutes: int) -> set[str]:
+        for peer in world.peers:
+            (await peer.session.start_engine()).agent.clock.ahead_ms = -minutes * 60_000
+        return {kind for kind, probe in probes.items() if await probe()}
+
+    assert await works_after(20) == probes.keys()
+    assert await works_after(31) == {"token", "serving"}
+    assert await works_after(71 * 60) == {"token", "serving"}
+    assert await works_after(72 * 60 + 1) == set()
+
+
+async def test_only_the_peers_that_a_kick_names_serve_the_removed_member_without_trackers(
+    world: World,
+) -> None:
+    """Ben's peer is off during the kick. Ana's hears of it, and must still know it after a restart."""
+    probes = {peer.user: partial(is_served, world, peer, world.cho) for peer in world.peers}
+    assert [await probe() for probe in probes.values()] == [True, True]
+    await world.ben.stop()
+    await world.owner.set_offline_time(GROUP, 60)  # cho's token still has three days
+    await world.owner.remove_member(GROUP, "cho")
+
+    async def is_named(peer: ServingPeer) -> bool:
+        answer = await world.owner.list_unaware_peers(GROUP, "cho")
+        assert datetime.fromisoformat(answer.until or "") > datetime.now(UTC) + timedelta(days=3)
+        return peer.session.identity.peer_id in [each.peer_id for each in answer.peers]
+
+    async def has_ana_confirmed() -> bool:
+        return not await is_named(world.ana)
+
+    await until(has_ana_confirmed, WAIT_SECONDS)
+    assert await is_named(world.ben)
+    await world.tracker.aclose()
+    await world.ana.stop()
+    for peer in world.peers:
+        await peer.start()
+    assert {user: await probe() for user, probe in probes.items()} == {"ana": False, "ben": True}

@@ -48,6 +48,7 @@ def test_the_demo_does_what_it_tells(tmp_path: Path) -> None:
     assert told["seeder_killed"] == "ben"
     assert {each["user"] for each in told["sources"]} == {"ana", "ben"}
     assert isinstance(told["refused_after_kick_seconds"], float)
+    assert told["got_after_sharer_was_lost"] is True
     pids = [int(pid) for pid in re.findall(r"process (\d+)", story)]
     assert len(pids) == 6
     assert all(gone(pid) for pid in pids)

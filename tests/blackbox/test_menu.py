@@ -298,8 +298,9 @@ def test_the_menu_offers_to_replace(
     get(of_ben)
     of_ben.expect("Replace the existing content")
     of_ben.type("y")
-    of_ben.expect("is kept as")
-    assert (got.read_text(), got.with_name("letter.old").read_text()) == ("second", "ben's own")
+    of_ben.expect("went to the trash, with your changes")
+    assert got.read_text() == "second"
+    assert "ben's own" in [path.read_text() for path in got.parent.glob(".trimaran/trash/*")]
 
 
 def test_ctrl_c_leaves_the_menu(cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path) -> None:

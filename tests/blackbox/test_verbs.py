@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import socket
 import subprocess
 from collections.abc import Callable
@@ -100,7 +101,7 @@ def test_groups(person: MakePerson) -> None:
     dan.ok("group", "join", "sailors")
     ana.ok("group", "reject", "sailors", dan.name)
     ana.refused(3, "group", "accept", "sailors", dan.name)
-    assert "may ask again after" in dan.refused(4, "group", "join", "sailors")["message"]
+    assert "may ask again in 24 hours" in dan.refused(4, "group", "join", "sailors")["message"]
     ben.ok("group", "join", "sailors")
     ana.ok("group", "accept", "sailors", ben.name)
     ben.refused(5, "group", "join", "sailors")
@@ -207,9 +208,17 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     )
     wait_for(lambda: ana.ok("info", shared)["seeders"] == 2, "the second seeder")
     ben.refused(5, "share", str(second), "--group", "files", "--name", source.name)
-    replaced = ana.ok("share", str(second), "--group", "files", "--name", source.name, "--replace")
+    replaced = ana.ok(
+        "share", str(second), "--group", "files", "--name", source.name, "--replace", "-m", "short"
+    )
     assert replaced["manifest_id"] != report["manifest_id"]
     assert ben.ok("info", shared)["manifest_id"] == replaced["manifest_id"]
+    assert [(each["version"], each["message"]) for each in ben.ok("versions", shared)] == [
+        (1, ""),
+        (2, "short"),
+    ]
+    assert ana.ok("group", "editors", "files", "all") == {"editors": "all"}
+    ben.refused(4, "remove", f"{shared}@1")
 
     # ps, unshare, remove
     row = ana.row("files", "second")
@@ -375,7 +384,7 @@ def test_a_get_goes_on_when_the_command_that_served_it_ends(person: MakePerson, 
     ana.start_peer()
     gets = []
     for name, down in (("one", "100K"), ("two", "1M")):
-        (tmp_path / name).write_bytes(name.encode() * (2 << 20))
+        (tmp_path / name).write_bytes(os.urandom(6 << 20))
         ana.ok("share", str(tmp_path / name), "--group", "handed")
         gets.append(
             subprocess.Popen(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+import msgspec
 from aiohttp import WSMsgType, web
 
 from cluster.api import certificates
@@ -23,9 +24,9 @@ class Liar:
     async def start(self) -> None:
         """Serve, and tell the trackers."""
         app = web.Application()
-        swarm = f"/v1/swarms/{self.manifest.id}"
+        swarm = f"/v2/swarms/{self.manifest.id}"
         app.router.add_get(f"{swarm}/manifest", self._manifest)
-        app.router.add_get(swarm + r"/pieces/{index:\d+}", self._piece)
+        app.router.add_post(swarm + r"/pieces/{index:\d+}", self._piece)
         app.router.add_post(f"{swarm}/next", self._next)
         app.router.add_get(f"{swarm}/link", self._connection)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.2)
@@ -59,8 +60,10 @@ class Liar:
         return web.Response(status=204)
 
     def _wrong(self, index: int) -> web.Response:
-        length = self.manifest.layout.piece_length(index)
-        return web.Response(body=os.urandom(length), headers={"Trimaran-Piece": str(index)})
+        start, end = self.manifest.stretch(index)
+        table = msgspec.msgpack.encode([(start, end)])
+        body = os.urandom(end - start) + table + len(table).to_bytes(4)
+        return web.Response(body=body, headers={"Trimaran-Piece": str(index)})
 
     async def _connection(self, request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse(compress=False)

@@ -2,30 +2,37 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from chaos_tests.downloads.campaign import Violation, run_seeds
-from peer.storage.part_store import PartStore
+from chaos_tests.downloads.unreliable_disk import UnreliableDisk
+from peer.storage import update
+from peer.storage.staging import Staging
 
 
 def test_downloads_survive_an_unreliable_disk() -> None:
     run_seeds(range(25))
 
 
-@pytest.mark.parametrize("defect", ["pieces are not hashed again", "a failed sync is forgotten"])
+DEFECTS = {
+    "chunks are not hashed again": (
+        Staging,
+        "_hash_again",
+        lambda _, __, chunks, ___: bytearray(len(chunks)),
+    ),
+    "all chunks are fetched again": (
+        Staging,
+        "_hash_again",
+        lambda _, __, chunks, ___: bytearray([1] * len(chunks)),
+    ),
+    "nothing is synced": (Staging, "sync", lambda _: None),
+    "the cache is trusted after a failed sync": (UnreliableDisk, "_drop_cache", lambda *_: None),
+    "the old file is overwritten": (update, "exchange", lambda new, old: not update._move_to_trash(new, old)),
+}
+
+
+@pytest.mark.parametrize("defect", DEFECTS)
 def test_the_campaign_finds_a_defect(monkeypatch: pytest.MonkeyPatch, defect: str) -> None:
-    def trust(store: PartStore, _: object) -> None:
-        store.sync()
-
-    def sync_again(store: Any) -> None:
-        store.map.sync(store._files.sync)
-
-    if defect == "pieces are not hashed again":
-        monkeypatch.setattr(PartStore, "_hash_again", trust)
-    else:
-        monkeypatch.setattr("peer.storage.piece_map.PieceMap.sync", lambda _, sync_data: sync_data())
-        monkeypatch.setattr(PartStore, "sync", sync_again)
+    monkeypatch.setattr(*DEFECTS[defect])
     with pytest.raises(Violation):
-        run_seeds(range(60))
+        run_seeds(range(100))

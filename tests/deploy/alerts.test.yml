@@ -169,3 +169,22 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
             exp_annotations: {summary: The nodes do not hold the same data. See trimaran cluster status.}
+  - name: a new file may be at risk for a while, and a keeper may sleep
+    interval: 1m
+    input_series:
+      - {series: 'trimaran_files_at_risk{job="trimaran",instance="n1"}', values: '1x30 0x30 3x90'}
+      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="off"}', values: '1x150'}
+      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="silent"}', values: '0x60 1x90'}
+    alert_rule_test:
+      - {eval_time: 70m, alertname: TrimaranFilesAtRisk, exp_alerts: []}
+      - {eval_time: 50m, alertname: TrimaranKeeperNeedsHelp, exp_alerts: []}
+      - eval_time: 140m
+        alertname: TrimaranFilesAtRisk
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trimaran}
+            exp_annotations: {summary: "In groups with keepers, 3 files are on fewer than two computers."}
+      - eval_time: 140m
+        alertname: TrimaranKeeperNeedsHelp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trimaran, state: silent}
+            exp_annotations: {summary: A keeper is silent.}

@@ -63,4 +63,4 @@ def test_a_folder_and_its_new_version_reach_another_peer(people: list[Person], t
     got = ben.answer("get", "crew/album", "-o", str(tmp_path / "got"), "--replace")
     assert content(tmp_path / "got/album") == content(album)
     assert got["reused_bytes"] >= 4 * MIB
-    assert set((tmp_path / "calls").read_text().split()) == {"F_FULLFSYNC", "renamex_np"}
+    assert set((tmp_path / "calls").read_text().split()) == {"F_FULLFSYNC", "RENAME_EXCL", "RENAME_SWAP"}

@@ -1,48 +1,101 @@
-"""Manifests: the same content has the same id, and an invalid manifest is refused with the path at fault."""
+"""Manifests, chunk lists and pieces: the same content has the same id, and an attack gets a clear error."""
 
 from __future__ import annotations
 
-import hashlib
-import time
+import io
+import struct
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 import msgspec
 import pytest
+from blake3 import blake3
 from hypothesis import given
 from hypothesis import strategies as st
 
+from peer.chunks import (
+    FILE_BYTES_MAX,
+    SMALL_BYTES_MAX,
+    ChunkList,
+    ChunkListError,
+    chunk_bytes_max,
+    cut,
+    hash_of,
+)
+from peer.compression import DecompressionError, compress, decompress, zstd
 from peer.manifest import (
-    DIGEST_BYTES,
     GIB,
     KIB,
+    MANIFEST_BYTES_MAX,
     MIB,
-    PIECE_BYTES_LEAST,
-    PIECES_MAX,
     SIZE_BYTES_MAX,
     FileEntry,
-    Layout,
+    LinkEntry,
     Manifest,
     ManifestError,
+    OtherManifestError,
     piece_bytes_for,
 )
+from peer.swarm.pieces import PieceError, unpack
+from state_machine.limits import PIECES_PER_FILE_MAX
+from testkit.peers.manifests import Content, Shared
+
+HASH = b"h" * 32
+NOISE = blake3(b"noise").digest(MIB)
 
 
-def folder(*files: tuple[str, int], empty: tuple[str, ...] = ()) -> Manifest:
-    layout = Layout.of("folder", "sha256", [FileEntry(path, size) for path, size in files], empty)
-    return layout.with_hashes(b"h" * DIGEST_BYTES * layout.pieces)
+def file(path: object, size_bytes: object = 5, file_hash: object = HASH) -> list[object]:
+    return [path, size_bytes, file_hash, False, 0]
 
 
 def forged(**changes: object) -> bytes:
     """The bytes of a manifest with some fields replaced, unchecked."""
-    fields: dict[str, object] = {
-        "version": 1,
-        "kind": "folder",
-        "algorithm": "sha256",
-        "piece_bytes": 256 * KIB,
-        "files": [["a", 5, False]],
-        "empty_folders": [],
-        "hashes": b"h" * 32,
-    }
+    fields = {"format": 2, "kind": "folder", "files": [file("a")], "empty_folders": [], "links": []}
     return msgspec.msgpack.encode(list((fields | changes).values()))
+
+
+def decode(encoded: bytes) -> Manifest:
+    """Decode bytes that a member has shared, so that they have the right id."""
+    return Manifest.decode(compress(encoded), hash_of(encoded).hex())
+
+
+@contextmanager
+def memory_below(size_bytes: int) -> Iterator[None]:
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < size_bytes
+    finally:
+        tracemalloc.stop()
+
+
+# --- what must never change -----------------------------------------------------------------------
+
+
+def test_the_cut_points_are_pinned() -> None:
+    """If another release of the library cut elsewhere, each large file would be fetched anew."""
+    chunks = cut(io.BytesIO(NOISE), MIB)
+    assert [chunks[number].length for number in range(len(chunks))] == [
+        74076, 101526, 32578, 48426, 83135, 41775, 40289, 102718, 58575, 52916, 40424, 115622, 67724, 122128, 66664
+    ]  # fmt: skip
+    assert chunks.file_hash.hex() == "4e9ae7077f945ab6765b1efcb4f5651c669a8344fb50e93eabbfc0eca405f33c"
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "first"),
+    [(3 * 10**9, 74076), (3 * 10**9 + 1, 208180), (300 * 10**9, 208180), (300 * 10**9 + 1, 4344738)],
+)
+def test_the_cut_points_of_huge_files_are_pinned(size_bytes: int, first: int) -> None:
+    assert cut(io.BytesIO(blake3(b"noise").digest(17 * MIB)), size_bytes)[0].length == first
+
+
+def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
+    content: Content = {"b/ü.sh": b"text", "a": b"", "film": NOISE, "z": None, "y": None, "link": "b"}
+    manifest = Shared(content).manifest
+    assert manifest.id == "806234d5f966a63999399fff2042ce47947d49c554564f65cde8be2dad23de1b"
+    assert manifest.id == blake3(zstd.decompress(manifest.encode())).hexdigest()
+    assert manifest.id == Manifest.of("folder", manifest.files[::-1], ["z", "y"], manifest.links).id
 
 
 @pytest.mark.parametrize(
@@ -50,10 +103,9 @@ def forged(**changes: object) -> bytes:
     [
         (0, 256 * KIB),
         (32 * MIB, 256 * KIB),
-        (128 * MIB, 256 * KIB),
-        (128 * MIB + 1, 512 * KIB),
+        (32 * MIB + 1, 512 * KIB),
+        (128 * MIB, 1 * MIB),
         (256 * MIB, 2 * MIB),
-        (1 * GIB - 1, 2 * MIB),
         (1 * GIB, 4 * MIB),
         (512 * GIB, 4 * MIB),
         (1024 * GIB, 8 * MIB),
@@ -62,160 +114,126 @@ def forged(**changes: object) -> bytes:
 )
 def test_the_piece_size_follows_from_the_total_size(size_bytes: int, piece_bytes: int) -> None:
     assert piece_bytes_for(size_bytes) == piece_bytes
-    assert -(-size_bytes // piece_bytes) <= PIECES_MAX
+    assert -(-size_bytes // piece_bytes) <= PIECES_PER_FILE_MAX
 
 
-def test_one_tebibyte_has_a_manifest_of_four_mebibytes() -> None:
-    layout = Layout.of("file", "sha256", [FileEntry("", 1024 * GIB)])
-    manifest = layout.with_hashes(bytes(DIGEST_BYTES * layout.pieces))
-    assert layout.pieces == 131_072
-    assert len(manifest.encode()) < 4 * MIB + 100
-    assert Manifest.decode(manifest.encode(), manifest.id).size_bytes == 1024 * GIB
+# --- manifests ------------------------------------------------------------------------------------
 
 
-def test_the_id_is_the_hash_of_the_bytes_and_depends_on_content_alone() -> None:
-    one = folder(("b/ü.txt", 7), ("a", 0), empty=("z", "y"))
-    two = folder(("a", 0), ("b/ü.txt", 7), empty=("y", "z"))
-    assert one.id == two.id == hashlib.sha256(one.encode()).hexdigest()
-    assert one.id != folder(("a", 0), ("b/ü.txt", 7), empty=("y",)).id
-    executable = Layout.of("folder", "sha256", [FileEntry("a", 0, True)]).with_hashes(b"")
-    assert executable.id != folder(("a", 0)).id
+def test_the_manifest_of_one_tebibyte_is_small() -> None:
+    manifest = Manifest.of("file", [FileEntry("", 1024 * GIB, HASH)])
+    assert manifest.pieces == 131_072
+    assert len(manifest.encode()) < 100
 
 
-names = st.text(st.characters(codec="utf-8", exclude_characters='/\\.: "'), min_size=1, max_size=8)
+def test_only_the_times_do_not_count_as_content() -> None:
+    def of(entry: FileEntry, *folders: str) -> Manifest:
+        return Manifest.of("folder", [entry], folders)
+
+    plain = of(FileEntry("a", 5, HASH))
+    assert plain.has_content_of(of(FileEntry("a", 5, HASH, mtime_ns=7)))
+    for other in (
+        of(FileEntry("b", 5, HASH)),
+        of(FileEntry("a", 5, bytes(32))),
+        of(FileEntry("a", 5, HASH, executable=True)),
+        of(FileEntry("a", 5, HASH), "hollow"),
+        Manifest.of("folder", plain.files, (), [LinkEntry("link", "a")]),
+    ):
+        assert not plain.has_content_of(other)
+
+
+names = st.text("aA.\\ é\u0301日🐙\n", min_size=1, max_size=8)
+paths = st.lists(names, min_size=1, max_size=3).map("/".join)
+
+
+@given(st.dictionaries(paths, st.binary(max_size=3) | names | st.none(), max_size=8))
+def test_decoding_returns_what_was_encoded(content: Content) -> None:
+    try:
+        manifest = Shared(content).manifest
+    except ManifestError:
+        return  # paths that cannot be shared
+    assert vars(Manifest.decode(manifest.encode(), manifest.id)) == vars(manifest)
 
 
 @given(
-    st.dictionaries(st.lists(names, min_size=1, max_size=3).map("/".join), st.integers(0, MIB), max_size=12),
-    st.lists(st.booleans(), min_size=12, max_size=12),
+    st.lists(st.sampled_from([0, 0, 1, 5, 65_536, 65_537, 262_143, 262_144, 262_145, 700_000]), max_size=8)
 )
-def test_decoding_returns_what_was_encoded(files: dict[str, int], executable: list[bool]) -> None:
-    entries = [
-        FileEntry(path, size, bit) for (path, size), bit in zip(files.items(), executable, strict=False)
+def test_each_chunk_is_in_exactly_one_piece(sizes: list[int]) -> None:
+    shared = Shared({f"f{number}": NOISE[:size] for number, size in enumerate(sizes)})
+    manifest, found = shared.manifest, []
+    for index in range(manifest.pieces):
+        for number, start, end in manifest.files_in(*manifest.stretch(index)):
+            assert index in manifest.pieces_of_file(number)
+            found += [(number, each) for each in shared.lists[number].beginning_in(start, end)]
+    assert found == [
+        (number, each) for number, chunks in enumerate(shared.lists) for each in range(len(chunks))
     ]
-    try:
-        layout = Layout.of("folder", "blake3", entries)
-    except ManifestError:
-        return  # paths that `Layout.of` refuses
-    manifest = layout.with_hashes(bytes(range(32)) * layout.pieces)
-    again = Manifest.decode(manifest.encode(), manifest.id)
-    assert again.layout.files == layout.files
-    assert again.id == manifest.id
-    assert again.encode() == manifest.encode()
-
-
-@given(st.lists(st.sampled_from([0, 0, 1, 5, 100_000, 262_143, 262_144, 262_145, 700_000]), max_size=12))
-def test_spans_cover_every_byte_once_and_in_order(sizes: list[int]) -> None:
-    layout = Layout.of("folder", "sha256", [FileEntry(f"f{i:02}", size) for i, size in enumerate(sizes)])
-    naive = [(file, offset) for file, size in enumerate(sizes) for offset in range(0, size, 50_000)]
-    starts = {}
-    position = 0
-    for index in range(layout.pieces):
-        assert sum(length for _, _, length in layout.spans(index)) == layout.piece_length(index)
-        for file, offset, length in layout.spans(index):
-            assert length > 0 and offset + length <= sizes[file]
-            assert position == sum(sizes[:file]) + offset
-            starts[(file, offset)] = length
-            assert index in layout.pieces_of_file(file)
-            position += length
-    assert position == sum(sizes)
-    for file, offset in naive:
-        assert any(f == file and o <= offset < o + length for (f, o), length in starts.items())
 
 
 @pytest.mark.parametrize(
     "path",
     [
-        "../x",
-        "a/../../x",
-        "/etc/passwd",
-        "//host/share",
-        "C:/windows",
-        "c:evil",
-        "a\\..\\b",
-        "a\0b",
-        "a\nb",
-        "a\u202etxt.exe",
-        ".",
-        "./a",
-        "a/./b",
-        "",
-        "a//b",
-        "a/",
-        "CON",
-        "nul.txt",
-        "dir/LPT1.log",
-        "com¹",
-        "x" * 256,
-        "x" * 300,
-        "ü" * 128,
-        "a/" * 600 + "b",
-        "a/" * 64 + "b",
-        "dot.",
-        "space ",
-        "dir. /a",
+        "../x", "a/../../x", "/etc/passwd", "//host/share", "a\0b", "a\nb", "a\u202etxt.exe", ".", "./a", "a/./b", "",
+        "a//b", "a/", "x" * 256, "ü" * 128, "a/" * 64 + "b", ".trimaran", "a/.TRIMARAN/trash/x",
+        ".trimaran-0123456789abcdef-01234567.part/x",
     ],
-)
+)  # fmt: skip
 def test_hostile_paths_are_refused_at_share_and_at_download(path: str) -> None:
     with pytest.raises(ManifestError) as refused:
-        Layout.of("folder", "sha256", [FileEntry(path, 5)])
+        Manifest.of("folder", [FileEntry(path, 5, HASH)])
     assert refused.value.path == path
-    with pytest.raises(ManifestError) as refused:
-        Manifest.decode(forged(files=[[path, 5, False]]))
-    assert refused.value.path == path
-    with pytest.raises(ManifestError):
-        Manifest.decode(forged(files=[], hashes=b"", empty_folders=[path]))
+    for changes in ({"files": [file(path)]}, {"empty_folders": [path]}, {"links": [[path, "x"]]}):
+        with pytest.raises(ManifestError) as refused:
+            decode(forged(**{"files": [], **changes}))
+        assert refused.value.path == path
+
+
+def test_names_in_any_script_and_of_any_system_stay_unchanged() -> None:
+    allowed = [
+        "ファイル.txt", "café", "cafe\u0301", "naïve/Ωmega", "emoji 🐙", ".hidden", "a b", "x" * 255, "12:00", "a..b",
+        "A", "a", "CON", "nul.txt", "dot.", "space ", "a\\..\\b",
+    ]  # fmt: skip
+    assert decode(forged(files=[file(path) for path in sorted(allowed)])).paths() == sorted(allowed)
 
 
 @pytest.mark.parametrize(
-    "path",
+    ("files", "empty", "links"),
     [
-        "ファイル.txt",
-        "café",
-        "cafe\u0301",
-        "naïve/Ωmega",
-        "emoji 🐙",
-        ".hidden",
-        "a b",
-        "x" * 255,
-        "12:00",
-        "..."[:0] + "a..b",
+        (["a", "a"], [], []),
+        (["a", "a/b"], [], []),
+        (["a"], ["a"], []),
+        (["a/b"], ["a"], []),
+        ([], ["a", "a/b"], []),
+        (["a"], [], ["a"]),
+        (["a/b/c"], [], ["a"]),
+        ([], ["a/b"], ["a"]),
+        ([], [], ["a", "a/b"]),
     ],
 )
-def test_names_in_any_script_stay_unchanged(path: str) -> None:
-    manifest = folder((path, 5))
-    assert Manifest.decode(manifest.encode()).layout.files[0].path == path
+def test_paths_that_cannot_exist_together_are_refused(
+    files: list[str], empty: list[str], links: list[str]
+) -> None:
+    with pytest.raises(ManifestError) as refused:
+        decode(
+            forged(files=list(map(file, files)), empty_folders=empty, links=[[path, "x"] for path in links])
+        )
+    assert refused.value.path == "a"
 
 
 @pytest.mark.parametrize(
-    ("files", "empty"),
-    [
-        (["a", "a"], []),
-        (["A", "a"], []),
-        (["dir/x", "DIR/y"], []),
-        (["é", "e\u0301"], []),
-        (["ß", "ss"], []),
-        (["a", "a/b"], []),
-        (["a"], ["a"]),
-        (["a/b"], ["a"]),
-        ([], ["a", "a/b"]),
-        (["A/b"], ["a"]),
-    ],
+    "target",
+    ["/etc", "../..", "../../x", "./.././../x", "x/..", "../sub/../..", "", "a\0b", "a\x1bb", "ü" * 600],
 )
-def test_paths_that_cannot_exist_together_are_refused(files: list[str], empty: list[str]) -> None:
+def test_links_that_could_lead_out_are_refused(target: str) -> None:
+    decode(forged(links=[["sub/link", "../a"]]))
     with pytest.raises(ManifestError) as refused:
-        Layout.of("folder", "sha256", [FileEntry(path, 0) for path in files], empty)
-    assert refused.value.path is not None
-    encoded = forged(
-        files=[[path, 0, False] for path in sorted(files)], empty_folders=sorted(empty), hashes=b""
-    )
-    with pytest.raises(ManifestError):
-        Manifest.decode(encoded)
+        decode(forged(links=[["sub/link", target]]))
+    assert refused.value.path == "sub/link"
 
 
 def test_a_name_that_is_not_utf8_is_refused_at_share() -> None:
     with pytest.raises(ManifestError, match="UTF-8"):
-        Layout.of("folder", "sha256", [FileEntry("bad\udcff", 5)])
+        Manifest.of("folder", [FileEntry("bad\udcff", 5, HASH)])
 
 
 @pytest.mark.parametrize(
@@ -227,86 +245,199 @@ def test_a_name_that_is_not_utf8_is_refused_at_share() -> None:
         b"\x91" * 5000,
         forged()[:-1],
         forged() + b"\0",
-        forged(version=2),
-        forged(version="1"),
+        forged(more=1),
+        forged(format=1),
+        forged(format=3),
+        forged(format="2"),
         forged(kind="link"),
-        forged(algorithm="md5"),
-        forged(piece_bytes=0),
-        forged(piece_bytes=1),
-        forged(piece_bytes=512 * KIB),
-        forged(piece_bytes=1 << 62),
-        forged(files=[["a", -5, False]], hashes=b""),
-        forged(files=[["a", 1 << 62, False]]),
-        forged(files=[["a", (1 << 63) - 1, False], ["b", (1 << 63) - 1, False]]),
-        forged(files=[["a", 5]]),
-        forged(files=[["a", 5, False, 1]]),
-        forged(files=[[b"a", 5, False]]),
-        forged(files=[["a", 5, 1]]),
-        forged(files=[["b", 1, False], ["a", 4, False]]),
-        forged(hashes=b""),
-        forged(hashes=b"h" * 31),
-        forged(hashes=b"h" * 64),
+        forged(files=[file("a", -5)]),
+        forged(files=[file("a", FILE_BYTES_MAX + 1)]),
+        forged(files=[file("a", (1 << 64) - 1)]),
+        forged(files=[file(name, FILE_BYTES_MAX) for name in "abcde"]),
+        forged(files=[file("a", 0)]),
+        forged(files=[file("a", 5, hash_of(b""))]),
+        forged(files=[file("a", 5), file("b", 6)]),
+        forged(files=[file("a", 5, HASH[1:])]),
+        forged(files=[file("a")[:3]]),
+        forged(files=[[*file("a"), 1]]),
+        forged(files=[["a", 5, HASH, 1, 0]]),
+        forged(files=[["a", 5, HASH, False, -1]]),
+        forged(files=[["a", 5, HASH, False, 1 << 63]]),
+        forged(files=[file(b"a")]),
+        forged(files=[file("a/" * 600 + "b")]),
+        forged(files=[file("b"), file("a")]),
+        forged(empty_folders=["c", "b"]),
+        forged(links=[["c", "a"], ["b", "a"]]),
         forged(kind="file"),
-        forged(kind="file", files=[["", 2, False], ["", 3, False]]),
-        forged(kind="file", files=[["", 5, False]], empty_folders=["a"]),
-        forged(kind="file", files=[], hashes=b""),
-        forged(files=[[f"f{i:06}", 0, False] for i in range(200_001)], hashes=b""),
+        forged(kind="file", files=[]),
+        forged(kind="file", files=[file(""), file("")]),
+        forged(kind="file", files=[file("")], empty_folders=["a"]),
+        forged(kind="file", files=[file("")], links=[["a", "b"]]),
+        forged(empty_folders=[f"f{number:06}" for number in range(200_000)]),
+        forged().replace(b"\xa1a", b"\xa1\xff"),
         # the same content in another encoding: a five as a 64-bit number
-        forged().replace(b"\xa1a\x05", b"\xa1a\xcf" + (5).to_bytes(8, "big")),
+        forged().replace(b"\xa1a\x05", b"\xa1a\xcf" + (5).to_bytes(8)),
     ],
+    ids=lambda encoded: hash_of(encoded).hex()[:6],
 )
 def test_invalid_manifests_are_refused(encoded: bytes) -> None:
-    Manifest.decode(forged())  # without changes, the manifest is valid
+    decode(forged())  # without changes, the manifest is valid
     with pytest.raises(ManifestError):
-        Manifest.decode(encoded)
+        decode(encoded)
 
 
-@given(st.binary(max_size=200))
-def test_random_bytes_raise_only_manifest_errors(noise: bytes) -> None:
-    with pytest.raises(ManifestError):
-        Manifest.decode(noise)
+@given(st.integers(0, 60), st.binary(max_size=8), st.integers(0, 8))
+def test_changed_bytes_raise_only_manifest_errors(at: int, noise: bytes, length: int) -> None:
+    with suppress(ManifestError):
+        decode(forged()[:at] + noise + forged()[at + length :])
 
 
-def test_bytes_with_another_id_are_refused() -> None:
-    manifest = folder(("a", 5))
-    with pytest.raises(ManifestError, match="not of"):
-        Manifest.decode(manifest.encode(), "0" * 64)
+def test_bytes_with_another_id_are_the_fault_of_their_sender() -> None:
+    for body in (compress(forged(files=[])), forged(), b""):
+        with pytest.raises(OtherManifestError):
+            Manifest.decode(body, hash_of(forged()).hex())
 
 
-def test_a_manifest_that_contradicts_the_groups_entry_is_refused() -> None:
-    manifest = folder(("a", 300_000))
-    facts = {
-        "kind": "folder",
-        "size_bytes": 300_000,
-        "pieces": 2,
-        "piece_bytes": 256 * KIB,
-        "algorithm": "sha256",
-    }
-    manifest.check_entry(**facts)  # type: ignore[arg-type]
-    for name, other in (
-        ("kind", "file"),
-        ("size_bytes", 1),
-        ("pieces", 3),
-        ("piece_bytes", 1),
-        ("algorithm", "blake3"),
-    ):
-        with pytest.raises(ManifestError):
-            manifest.check_entry(**(facts | {name: other}))  # type: ignore[arg-type]
+@pytest.mark.parametrize("count", [(1 << 32) - 1, 4 * MIB])
+def test_a_list_that_claims_many_entries_costs_no_memory(count: int) -> None:
+    encoded = b"\x95\x02\xa6folder\x90\xdd" + count.to_bytes(4) + b"\xa2ab" * (4 * MIB) + b"\x90"
+    with memory_below(4 * len(encoded)), pytest.raises(ManifestError):
+        decode(encoded)
 
 
-def test_a_manifest_costs_its_reader_little_however_deep_its_folders_are() -> None:
-    """Each path has 59 folders of its own, with names that must be normalized."""
+def test_a_manifest_cannot_have_endless_folders() -> None:
+    """Each path has 59 folders of its own."""
     tail = "/".join(["é"] * 58)
-    paths = [f"{number:06}é/{tail}/x" for number in range(20_000)]
-    layout = Layout("folder", "sha256", PIECE_BYTES_LEAST, tuple(FileEntry(path, 0) for path in paths), ())
-    encoded = Manifest(layout, b"").encode()
-    began = time.process_time()
     with pytest.raises(ManifestError, match="more than 200000 folders"):
-        Manifest.decode(encoded)
-    assert time.process_time() - began < 3
+        decode(forged(files=[file(f"{number:06}é/{tail}/x") for number in range(20_000)]))
 
 
 def test_many_files_in_one_deep_folder_are_allowed() -> None:
     folder = "/".join(["é"] * 60)
-    layout = Layout.of("folder", "sha256", [FileEntry(f"{folder}/{number}", 0) for number in range(5000)])
-    assert layout.with_hashes(b"").encode()
+    assert Manifest.of(
+        "folder", [FileEntry(f"{folder}/{number}", 5, HASH) for number in range(5000)]
+    ).encode()
+
+
+# --- chunk lists ----------------------------------------------------------------------------------
+
+
+def chunk_list(*lengths: int) -> bytes:
+    return b"".join(struct.pack(">I32s", length, HASH) for length in lengths)
+
+
+def test_any_cuts_within_the_limits_are_accepted() -> None:
+    assert len(ChunkList.decode(chunk_list(37_855, chunk_bytes_max(300_000), 1), 300_000)) == 3
+
+
+@pytest.mark.parametrize(
+    "encoded",
+    [
+        b"",
+        chunk_list(150_000, 150_000)[:-1],
+        chunk_list(150_000, 149_999),
+        chunk_list(150_000, 150_001),
+        chunk_list(150_000, 0, 150_000),
+        chunk_list(150_000, 1, 149_999),
+        chunk_list(300_000),
+        chunk_list((1 << 32) - 1, 300_001),
+        chunk_list(1) * 300_000,
+    ],
+    ids=lambda encoded: hash_of(encoded).hex()[:6],
+)
+def test_a_chunk_list_that_cannot_describe_its_file_is_refused(encoded: bytes) -> None:
+    with memory_below(MIB), pytest.raises(ChunkListError):
+        ChunkList.decode(encoded, 300_000)
+
+
+def test_a_small_file_with_the_bytes_of_a_chunk_list_has_another_hash() -> None:
+    large = cut(io.BytesIO(NOISE), MIB)
+    assert len(large.encoded) <= SMALL_BYTES_MAX
+    assert cut(io.BytesIO(large.encoded), len(large.encoded)).file_hash != large.file_hash
+
+
+# --- zstd frames and pieces -----------------------------------------------------------------------
+
+
+def bomb(size_bytes: int, window_log: int = 20) -> bytes:
+    """A frame of zeros that does not tell its size (RFC 8878): blocks that repeat one byte 128 Ki times."""
+    block = (128 * KIB << 3 | 2).to_bytes(3, "little") + b"\0"
+    return (
+        b"\x28\xb5\x2f\xfd\0"
+        + bytes([window_log - 10 << 3])
+        + block * (size_bytes // (128 * KIB))
+        + b"\1\0\0"
+    )
+
+
+@pytest.mark.parametrize(
+    ("frame", "reason"),
+    [
+        (bomb(16 * GIB), "more than"),
+        (bomb(MIB + 128 * KIB), "more than"),
+        (bomb(MIB, window_log=30), "not a zstd frame"),
+        (b"no frame", "not a zstd frame"),
+        (b"", "not one whole"),
+        (bomb(MIB)[:-1], "not one whole"),
+        (compress(b"one") + compress(b"two"), "not one whole"),
+    ],
+    ids=lambda each: each if isinstance(each, str) else len(each),
+)
+def test_hostile_frames_are_refused_in_bounded_memory(frame: bytes, reason: str) -> None:
+    assert decompress(bomb(MIB), MIB) == bytes(MIB)
+    with memory_below(4 * MIB), pytest.raises(DecompressionError, match=reason):
+        decompress(frame, MIB)
+
+
+def test_a_bomb_is_no_manifest_and_no_piece() -> None:
+    frame = bomb(16 * GIB)
+    with memory_below(3 * MANIFEST_BYTES_MAX), pytest.raises(OtherManifestError, match="more than"):
+        Manifest.decode(frame, "0" * 64)
+    with memory_below(4 * MIB), pytest.raises(PieceError, match="more than"):
+        unpack(memoryview(frame), decode(forged()), is_compressed=True)
+
+
+def piece(data: bytes, ranges: object) -> bytes:
+    table = ranges if isinstance(ranges, bytes) else msgspec.msgpack.encode(ranges)
+    return data + table + len(table).to_bytes(4)
+
+
+def test_a_piece_is_its_bytes_and_their_ranges() -> None:
+    body = piece(b"abc", [[0, 1], [3, 5]])
+    for sent, is_compressed in ((body, False), (compress(body), True)):
+        assert unpack(memoryview(sent), decode(forged()), is_compressed=is_compressed) == [
+            (0, b"a"),
+            (3, b"bc"),
+        ]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"",
+        b"\x90",
+        b"\x90\xff\xff\xff\xff",
+        piece(b"abc", []),
+        piece(b"abc", [[0, 2]]),
+        piece(b"abc", [[0, 4]]),
+        piece(b"abc", [[0, 1 << 40]]),
+        piece(b"abc", [[-1, 2]]),
+        piece(b"abc", [[3, 5], [0, 1]]),
+        piece(b"abc", [[0, 2], [1, 2]]),
+        piece(b"abc", [[0, 4], [5, 4]]),
+        piece(b"abc", [[0, 3, 4]]),
+        piece(b"abc", {"a": 1}),
+        piece(b"", b"\x91" * 5000),
+        piece(b"", b"\xdd\xff\xff\xff\xff"),
+    ],
+    ids=lambda body: hash_of(body).hex()[:6],
+)
+def test_hostile_pieces_are_refused_in_bounded_memory(body: bytes) -> None:
+    with memory_below(MIB), pytest.raises(PieceError):
+        unpack(memoryview(body), decode(forged()), is_compressed=False)
+
+
+@given(st.binary(max_size=30), st.booleans())
+def test_random_bytes_raise_only_piece_errors(noise: bytes, is_compressed: bool) -> None:
+    with suppress(PieceError):
+        unpack(memoryview(piece(b"abc", noise)), decode(forged()), is_compressed=is_compressed)

@@ -15,6 +15,8 @@ from collections import Counter
 from types import SimpleNamespace as Record
 from typing import Any
 
+from msgspec.structs import asdict
+
 from state_machine import commands as c
 from state_machine import limits
 
@@ -78,7 +80,7 @@ class NaiveModel:
             return {}
         held = {h.manifest for h in self.holdings if (h.group, h.name) == (group, name)}
         old = {v.manifest: v.pieces for v in file.old if v.manifest in held}
-        return {**old, file.manifest: file.pieces}
+        return old | {v.manifest: v.pieces for v in [*file.earlier, file]}
 
     def in_group(self, group: str, manifest: str) -> bool:
         return any(manifest in self.versions(group, name) for name in self.groups[group].files)
@@ -88,7 +90,15 @@ class NaiveModel:
             for name, file in row.files.items():
                 file.old = [v for v in file.old if v.manifest in self.versions(group, name)]
 
+    def offline(self, group: str) -> int:
+        return self.groups[group].offline
+
+    def tokens_end(self, group: str, token_expiry_ms: int) -> int:
+        return max([token_expiry_ms + self.offline(group) * 1000, *self.groups[group].earlier_ends])
+
     def revoke(self, group: str, user: str, manifest: str, expires_ms: int) -> None:
+        if group in self.groups:
+            expires_ms = self.tokens_end(group, expires_ms)
         same = [r for r in self.revocations if (r.group, r.user, r.manifest) == (group, user, manifest)]
         expires_ms = max([expires_ms] + [r.expires for r in same])
         self.revocations = [r for r in self.revocations if r not in same]
@@ -234,10 +244,15 @@ class NaiveModel:
             files={},
             guest_links=False,
             fallback=False,
+            offline=0,
+            earlier_ends=[],
+            all_edit=False,
+            numbers={},  # the last one of each name
         )
         self.log(x, x.actor, "create", x.group)
 
     def delete(self, group: str, token_expiry_ms: int) -> None:
+        token_expiry_ms = self.tokens_end(group, token_expiry_ms)
         del self.groups[group]
         self.holdings = [h for h in self.holdings if h.group != group]
         self.quarantine = [q for q in self.quarantine if q[0] != group]
@@ -518,6 +533,8 @@ class NaiveModel:
             return "invalid"
         files = self.groups[x.group].files
         old = files.get(x.name)
+        if self.level >= 4:
+            return self.PublishVersion(c.PublishVersion(**asdict(x)))
         if old is not None:
             if old.manifest == x.manifest_id:
                 return None
@@ -540,6 +557,7 @@ class NaiveModel:
         files[x.name] = Record(
             kind=x.kind, size=x.size_bytes, pieces=x.pieces, manifest=x.manifest_id,
             by=x.actor, at=x.at_ms, revision=self.next, old=versions,
+            number=1, owner=x.actor, earlier=[], message="", watch=False, format=1,
         )  # fmt: skip
         self.revocations = [
             r for r in self.revocations if not (r.group == x.group and r.manifest == x.manifest_id)
@@ -554,19 +572,163 @@ class NaiveModel:
         if x.name not in files:
             return "not_found"
         file = files[x.name]
-        if x.actor != file.by and role == "member":
+        if x.actor != file.owner and role == "member":
             return "denied"
-        if len([r for r in self.revocations if r.group == x.group]) >= limits.REVOCATIONS_PER_GROUP_MAX:
+        if self.revocation_room(x) < 1 + len(file.earlier):
             return "over_limit"
         gone = list(self.versions(x.group, x.name))
         del files[x.name]
+        if self.level >= 4:
+            self.groups[x.group].numbers[x.name] = file.number
         self.holdings = [h for h in self.holdings if (h.group, h.name) != (x.group, x.name)]
         for manifest in gone:
             if not self.in_group(x.group, manifest):
                 self.revoke(x.group, "", manifest, x.token_expiry_ms)
-        if x.actor != file.by:
+        if x.actor != file.owner:
             self.log(x, x.actor, "remove file", x.name)
         return None
+
+    def revocation_room(self, x: Any) -> int:
+        factor = 2 if self.offline(x.group) and self.role(x.group, x.actor) != "member" else 1
+        return factor * limits.REVOCATIONS_PER_GROUP_MAX - len(
+            [r for r in self.revocations if r.group == x.group]
+        )
+
+    def SetOfflineTime(self, x: c.SetOfflineTime) -> str | None:
+        if self.role(x.group, x.actor) != "owner":
+            return "denied"
+        if not 60 <= x.seconds <= 3 * 86_400:
+            return "invalid"
+        if self.offline(x.group) != x.seconds:
+            self.groups[x.group].earlier_ends.append(self.tokens_end(x.group, x.token_expiry_ms))
+            self.groups[x.group].offline = x.seconds
+            self.log(x, x.actor, "offline", f"{x.seconds}s")
+
+    def NoteHeard(self, x: c.NoteHeard) -> None:
+        peer = self.peers.get(x.peer_id)
+        if peer and peer.user == x.user and peer.heard < x.epoch <= self.revision:
+            peer.heard = x.epoch
+
+    # --- history (all times of the model lie in one hour; `test_state_history.py` has longer ones) ----
+
+    def SetEditors(self, x: c.SetEditors) -> str | None:
+        if self.role(x.group, x.actor) != "owner":
+            return "denied"
+        if self.groups[x.group].all_edit != x.all_edit:
+            self.groups[x.group].all_edit = x.all_edit
+            self.log(x, x.actor, "editors", "all" if x.all_edit else "sharers")
+
+    def manages(self, x: Any) -> bool:
+        return self.groups[x.group].files[x.name].owner == x.actor or self.role(x.group, x.actor) != "member"
+
+    def history_fault(self, x: Any) -> str | None:
+        if self.level < 4:
+            return "conflict"
+        if self.role(x.group, x.actor) is None:
+            return "denied"
+        return None if x.name in self.groups[x.group].files else "not_found"
+
+    def PublishVersion(self, x: c.PublishVersion) -> str | None:
+        if (fault := self.history_fault(x)) not in (None, "not_found"):
+            return fault
+        group = self.groups[x.group]
+        if old := group.files.get(x.name):
+            if old.manifest == x.manifest_id:
+                return None
+            if not x.replace and x.replaces is None:
+                return "conflict"
+            if not (self.manages(x) or group.all_edit):
+                return "denied"
+        if x.replaces is not None and (old is None or old.number != x.replaces):
+            return "conflict"
+        if not old and len(group.files) >= self.quotas.get("files_per_group", limits.FILES_PER_GROUP_MAX):
+            return "over_limit"
+        content = Record(
+            kind=x.kind, size=x.size_bytes, pieces=x.pieces, manifest=x.manifest_id, format=x.format
+        )
+        return self.add_version(x, content, x.is_watch)
+
+    def add_version(self, x: Any, content: Record, watch: bool) -> str | None:
+        group = self.groups[x.group]
+        old = group.files.get(x.name)
+        new = copy.copy(content)
+        new.by, new.at, new.revision, new.message, new.watch = x.actor, x.at_ms, self.next, x.message, watch
+        new.number, new.owner, new.earlier, new.old = group.numbers.get(x.name, 0) + 1, x.actor, [], []
+        if old:
+            listed = [*old.earlier, old]
+            own = [v for v in listed if v.by == x.actor]
+            thinned = [v.number for v in own if v.watch][: -limits.WATCH_VERSIONS_KEPT]
+            is_full = (
+                len(own) >= limits.HISTORY_PER_FILE_AND_MEMBER_MAX
+                or len(listed) >= limits.HISTORY_PER_FILE_MAX
+            )
+            if is_full and not thinned:
+                return "over_limit"
+            new.number, new.owner = old.number + 1, old.owner
+            new.earlier = [v for v in listed if v.number not in thinned]
+            new.old = [v for v in old.old if v.manifest != new.manifest]
+            old.earlier = []
+        group.files[x.name] = new
+        self.end_unlisted_swarms()
+        self.revocations = [r for r in self.revocations if (r.group, r.manifest) != (x.group, new.manifest)]
+
+    def end_unlisted_swarms(self) -> None:
+        self.holdings = [h for h in self.holdings if h.manifest in self.versions(h.group, h.name)]
+
+    def numbered(self, x: Any) -> Record | None:
+        file = self.groups[x.group].files[x.name]
+        return next((v for v in [*file.earlier, file] if v.number == x.version), None)
+
+    def RevertFile(self, x: c.RevertFile) -> str | None:
+        if fault := self.history_fault(x):
+            return fault
+        if not (self.manages(x) or self.groups[x.group].all_edit):
+            return "denied"
+        if (version := self.numbered(x)) is None:
+            return "not_found"
+        if version.manifest == self.groups[x.group].files[x.name].manifest:
+            return None
+        if not any(
+            whole and not apart
+            for _, _, whole, apart in self.view_file(x.group, x.name)["swarms"][version.manifest]
+        ):
+            return "conflict"
+        return self.add_version(x, version, False) or self.log(x, x.actor, "revert", f"{x.name}@{x.version}")
+
+    def RemoveVersion(self, x: c.RemoveVersion) -> str | None:
+        if fault := self.history_fault(x):
+            return fault
+        file, version = self.groups[x.group].files[x.name], self.numbered(x)
+        if version is None:
+            return "not_found"
+        if version.by != x.actor and not self.manages(x):
+            return "denied"
+        if version is file:
+            return "conflict"
+        if self.revocation_room(x) < 1:
+            return "over_limit"
+        file.earlier.remove(version)
+        self.end_unlisted_swarms()
+        if not self.in_group(x.group, version.manifest):
+            self.revoke(x.group, "", version.manifest, x.token_expiry_ms)
+        self.log(x, x.actor, "remove version", f"{x.name}@{x.version}")
+
+    def RenameFile(self, x: c.RenameFile) -> str | None:
+        if fault := self.history_fault(x):
+            return fault
+        group = self.groups[x.group]
+        if not self.manages(x):
+            return "denied"
+        if x.new_name in group.files:
+            return "conflict"
+        file = group.files[x.new_name] = group.files.pop(x.name)
+        group.numbers[x.name], last = file.number, group.numbers.get(x.new_name, 0)
+        for version in [*file.earlier, file]:
+            version.number = last = max(version.number, last + 1)
+        for h in self.holdings:
+            if (h.group, h.name) == (x.group, x.name):
+                h.name = x.new_name
+        self.log(x, x.actor, "rename", f"{x.name} to {x.new_name}")
 
     # --- peers and swarms -------------------------------------------------------------------------
 
@@ -584,9 +746,10 @@ class NaiveModel:
             silent = [p for p in own if self.peers[p].counter is None]
             if not silent:
                 return "over_limit"
-            del self.peers[min(silent, key=lambda p: self.peers[p].bound)]
+            self.gone(oldest := min(silent, key=lambda p: self.peers[p].bound))
+            del self.peers[oldest]
         self.peers[x.peer_id] = Record(
-            user=x.user, addresses=(), whole=False, counter=None, bound=self.next, session=session
+            user=x.user, addresses=(), whole=False, counter=None, bound=self.next, session=session, heard=0
         )
         return None
 
@@ -606,6 +769,15 @@ class NaiveModel:
         self.forget_empty_versions()
         self.peers[peer_id].counter = None
 
+    def off(self, peer_id: str) -> None:
+        """From level 5 on, what it has completely stays known."""
+        copies = [h for h in self.holdings if h.peer == peer_id and h.complete and self.level >= 5]
+        self.holdings = [h for h in self.holdings if h.peer != peer_id or h in copies]
+        for h in copies:
+            h.hidden = True
+        self.forget_empty_versions()
+        self.peers[peer_id].counter = None
+
     def AnnouncePeers(self, x: c.AnnouncePeers) -> None:
         for announcement in x.announcements:
             before = copy.deepcopy(self.__dict__)
@@ -618,7 +790,7 @@ class NaiveModel:
         if peer is None or peer.user != a.user:
             return None
         if a.leaving:
-            return self.gone(a.peer_id)
+            return self.off(a.peer_id) if peer.counter is not None else None
         before = copy.deepcopy((self.holdings, self.peers))
         if peer.counter is None:
             peer.whole = False
@@ -680,7 +852,7 @@ class NaiveModel:
     def ExpirePeers(self, x: c.ExpirePeers) -> None:
         for peer_id, counter in x.peers:
             if peer_id in self.peers and self.peers[peer_id].counter == counter:
-                self.gone(peer_id)
+                self.off(peer_id)
 
     def ReportPeer(self, x: c.ReportPeer) -> str | None:
         if self.member(x.group, x.actor) is None:
@@ -806,6 +978,7 @@ class NaiveModel:
         return {
             "owner": [m.user for m in row.members if m.role == "owner"],
             "guest links": row.guest_links,
+            "editors": "all" if row.all_edit else "sharers",
             "members": {m.user: (m.role, m.since, m.epoch) for m in row.members},
             "requests": [(r.user, r.at) for r in row.requests],
             "links": [
@@ -834,4 +1007,8 @@ class NaiveModel:
             "seeders": sum(h[2] for h in counted),
             "leechers": sum(not h[2] for h in counted),
             "swarms": swarms,
+            "versions": [
+                (v.number if self.level >= 4 else 0, v.manifest, v.by, v.message, v.format)
+                for v in [*file.earlier, file]
+            ],
         }

@@ -72,6 +72,9 @@ def derived(state: State) -> dict[str, Any]:
         "hidden_of": {key: sorted(row) for key, row in state.hidden_swarms_by_peer.items()},
         "counts": {key: msgspec.structs.astuple(row) for key, row in state.swarm_counts.items()},
         "manifest_uses": state.manifest_uses,
+        "numbers_of": {key: sorted(row) for key, row in state.numbers_by_swarm.items()},
+        "version_counts": state.version_counts,
+        "removed_version_counts": state.removed_version_counts,
         "next_act": state.next_act,
         "sizes": {name: len(getattr(state, name)) for name in TABLES},
         "requests": (len(state.requests), state.requests.kept_bytes),
@@ -142,6 +145,7 @@ def _view_group(state: State, group: queries.GroupInfo) -> dict[str, Any]:
     return {
         "owner": [group.owner],
         "guest links": queries.allows_guest_links(state, name),
+        "editors": queries.editors(state, name),
         "members": {user: (m.role, m.since_ms, m.epoch) for user, m in members.items()},
         "requests": [(user, r.requested_ms) for user, r in queries.list_join_requests(state, name).items()],
         "links": [
@@ -172,6 +176,10 @@ def _view_file(state: State, file: FileInfo) -> dict[str, Any]:
         "seeders": file.seeders,
         "leechers": file.leechers,
         "swarms": swarms,
+        "versions": [
+            (v.version, v.manifest_id, v.shared_by, v.message, v.format)
+            for v in queries.list_versions(state, file.group, file.name)
+        ],
     }  # fmt: skip
 
 
@@ -220,6 +228,12 @@ def _publish(group: str, name: str, manifest: str, replace: bool, user: str, at:
     )  # fmt: skip
 
 
+def as_version(plain: c.PublishFile, **more: Any) -> c.PublishVersion:
+    return c.PublishVersion(**msgspec.structs.asdict(plain), **more)
+
+
+_numbers = st.integers(0, 4)
+_messages = st.sampled_from(["", "better"])
 _faults = st.sampled_from(["bad_piece", "unreachable", "stalled"])
 
 COMMANDS: st.SearchStrategy[c.AnyCommand] = st.one_of(
@@ -264,6 +278,20 @@ COMMANDS: st.SearchStrategy[c.AnyCommand] = st.one_of(
     st.builds(c.RegisterByLink, _users, st.just("h"), _groups, st.sampled_from(HASHES), _times),
     st.builds(_publish, _groups, _names, _manifests, st.booleans(), _users, _times),
     st.builds(_publish, _groups, _names, _manifests, st.booleans(), _users, _times),
+    st.builds(
+        as_version,
+        st.builds(_publish, _groups, _names, _manifests, st.booleans(), _users, _times),
+        format=st.integers(1, 2),
+        replaces=st.none() | _numbers,
+        message=_messages,
+        is_watch=st.booleans(),
+    ),
+    st.builds(c.RevertFile, _groups, _names, _numbers, _messages, _users, _times),
+    st.builds(c.RemoveVersion, _groups, _names, _numbers, _users, _times, _times),
+    st.builds(c.RenameFile, _groups, _names, _names, _users, _times),
+    st.builds(c.SetEditors, _groups, st.booleans(), _users, _times),
+    st.builds(c.SetOfflineTime, _groups, st.sampled_from([0, 60, 3600]), _users, _times, _times),
+    st.builds(c.NoteHeard, _peers, _users, _counters),
     st.builds(c.RemoveFile, _groups, _names, _users, _times, _times),
     st.builds(c.PutPeer, _peers, _users, _times, st.sampled_from(["", *SESSIONS])),
     st.builds(c.RemovePeer, _peers, _users, _times, _times, _times),

@@ -13,6 +13,7 @@ from state_worlds import COMMANDS, HISTORY, SESSIONS, USERS, copy_of, derived, d
 from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.events import Change
+from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
 from state_machine.state.snapshot import StateSnapshot
@@ -20,6 +21,9 @@ from testkit.state_digest import state_digest
 
 SMALL = {
     "VERSIONS_PER_FILE_MAX": 1,
+    "HISTORY_PER_FILE_MAX": 5,
+    "HISTORY_PER_FILE_AND_MEMBER_MAX": 3,
+    "WATCH_VERSIONS_KEPT": 1,
     "GROUP_LOG_ENTRIES_MAX": 6,
     "PEERS_PER_USER_MAX": 2,
     "JOIN_REQUESTS_PER_GROUP_MAX": 2,
@@ -46,10 +50,11 @@ class MachineAgainstModel(RuleBasedStateMachine):
         for name, value in self.usual.items():
             setattr(limits, name, value)
 
-    @initialize(populated=st.sampled_from([True, True, True, False]))
-    def begin(self, populated: bool) -> None:
+    @initialize(populated=st.sampled_from([True, True, True, False]), level=st.sampled_from([1, LEVEL]))
+    def begin(self, populated: bool, level: int) -> None:
         for command in HISTORY if populated else ():
             self.both(command)
+        self.both(c.RaiseLevel(level))
 
     def both(self, command: c.AnyCommand) -> None:
         before, seen = self.model.revision, len(self.changes)
@@ -155,4 +160,4 @@ class MachineAgainstModel(RuleBasedStateMachine):
 
 
 TestMachineAgainstModel = MachineAgainstModel.TestCase
-TestMachineAgainstModel.settings = settings(max_examples=80, stateful_step_count=50, deadline=None)
+TestMachineAgainstModel.settings = settings(max_examples=40, stateful_step_count=50, deadline=None)

@@ -22,6 +22,7 @@ from state_worlds import (
     PIECES,
     SESSIONS,
     USERS,
+    as_version,
     copy_of,
     derived,
     digest_of,
@@ -40,6 +41,9 @@ pytestmark = pytest.mark.slow
 
 SMALL = {
     "VERSIONS_PER_FILE_MAX": 2,
+    "HISTORY_PER_FILE_MAX": 6,
+    "HISTORY_PER_FILE_AND_MEMBER_MAX": 4,
+    "WATCH_VERSIONS_KEPT": 1,
     "GROUP_LOG_ENTRIES_MAX": 6,
     "PEERS_PER_USER_MAX": 3,
     "JOIN_REQUESTS_PER_GROUP_MAX": 3,
@@ -147,6 +151,10 @@ class Walker:
                 peers.append((peer, seen))
         return c.ExpirePeers(tuple(peers))
 
+    def number(self, group: str, name: str) -> int:
+        file = self.model.groups[group].files.get(name) if group in self.model.groups else None
+        return self.rng.choice([each.number for each in [*file.earlier, file]]) if file else 1
+
     def publish(self, group: str, at: int) -> c.PublishFile:
         manifest, name = self.rng.choice(MANIFESTS), self.rng.choice(NAMES)
         return c.PublishFile(
@@ -161,6 +169,7 @@ class Walker:
         name = self.name(group)
         policy: Any = rng.choice(["open", "open", "invitation"])
         # (how often, what)
+        number = self.number(group, name)
         choices: list[tuple[float, Any]] = [
             (2, lambda: c.RegisterUser(rng.choice(USERS[:-1]), "h", at, rng.choice(HASHES))),
             (2, lambda: c.ChangePassword(anyone, rng.choice(["h1", "h2"]), at, rng.choice([0, 0, 1, 2]), at)),
@@ -191,6 +200,20 @@ class Walker:
             (4, lambda: c.EnterGroup(group, self.secret(group), anyone, at)),
             (4, lambda: c.RegisterByLink(USERS[-1], "h", group, self.secret(group), at)),
             (12, lambda: self.publish(group, at)),
+            (
+                10,
+                lambda: as_version(
+                    self.publish(group, at),
+                    replaces=rng.choice([None, None, number]),
+                    is_watch=rng.random() < 0.6,
+                ),
+            ),
+            (5, lambda: c.RevertFile(group, name, number, "back", member, at)),
+            (6, lambda: c.RemoveVersion(group, name, number, member, at, at + 10)),
+            (3, lambda: c.RenameFile(group, name, rng.choice(NAMES), member, at)),
+            (1, lambda: c.SetEditors(group, rng.random() < 0.7, owner, at)),
+            (0.1, lambda: c.SetOfflineTime(group, rng.choice([60, 3600]), owner, at, at + 10)),
+            (0.5, lambda: c.NoteHeard(rng.choice(PEERS), anyone, self.model.revision)),
             (3, lambda: c.RemoveFile(group, name, member, at, at + 10)),
             (4, lambda: c.PutPeer(rng.choice(PEERS), anyone, at, rng.choice(["", *SESSIONS]))),
             (1, lambda: self.remove_peer(at)),
@@ -219,7 +242,7 @@ class Walker:
         return command
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3))])
 def test_a_long_walk(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for limit, value in SMALL.items():
         monkeypatch.setattr(limits, limit, value)
@@ -233,6 +256,21 @@ def test_a_long_walk(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     # The model has no nodes. See `test_state_tracker_owners.py` and `tests/cluster/node/test_joining.py`.
     names -= {"CreateNodeInvite", "UseNodeInvite", "EndNodeInvites", "ForgetNode", "ClaimTracker"}
     names -= {"EndLinksAndInvitations"}  # nor a CA; see `tests/access/`
+    names -= {
+        "SetCopies",
+        "PutKeeper",
+        "AcceptKeeper",
+        "RemoveKeeper",
+        "ChangeClaims",
+    }  # `test_state_keepers.py`
+    names -= {"RestoreFile", "PurgeFile"}
+    names -= {
+        "CreateDeviceLink",
+        "EndDeviceLinks",
+        "RecoverUser",
+        "UseDeviceLink",
+        "ClaimRun",
+    }  # nor computers
     for step in range(5 * STEPS):
         if (
             step >= STEPS and names == walker.applied

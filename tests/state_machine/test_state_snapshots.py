@@ -182,6 +182,23 @@ def test_a_snapshot_holds_the_rows_of_every_table() -> None:
         c.RemoveFile("g", "y", "ann", 9, 99),
         c.PublishFile("g", "x", "file", 2, 2, 16384, "sha256", second, True, "bob", 9, 99),
         c.RaiseLevel(LEVEL),
+        c.PublishFile("g", "x", "file", 2, 2, 16384, "sha256", MANIFESTS[2], True, "bob", 9, 99),
+        c.RenameFile("g", "x", "z", "bob", 9),
+        c.PutKeeper("g", PEERS[0], "ann", 9),
+        *(
+            c.PublishFile("g", name, "file", 2, 2, 16384, "sha256", second, True, "bob", 9, 99)
+            for name in "vw"
+        ),
+        c.AnnouncePeers(
+            (
+                c.Announcement(
+                    PEERS[0], "ann", (), tuple(c.Fact("g", n, second, 2, True, kept=True) for n in "vw")
+                ),
+            ),
+            9,
+        ),
+        c.ChangeClaims("g", PEERS[0], (("v", 1), ("w", 1)), (), False, 99, "ann", 9),
+        c.RemoveFile("g", "w", "ann", 9, 99),
         c.EndAct(0, True),
         c.NoteCa("8" * 64, 9),
         c.RevokeSession("bob", "s2", 1),
@@ -189,7 +206,10 @@ def test_a_snapshot_holds_the_rows_of_every_table() -> None:
         c.RegisterUser("fay", "h", 9),
         c.RequestJoin("g", "fay", 9),
         c.RejectRequest("g", "fay", "ann", 9),
+        c.SetOfflineTime("g", 60, "ann", 9, 99),
+        c.NoteHeard(PEERS[0], "ann", 1),
         c.SetQuota("users", 100),
+        c.CreateDeviceLink(PEERS[0], "7" * 64, 99, False, False, "ann", 9),
         c.CreateNodeInvite("7" * 64, NodeInvite("node n1", None, "n1", "pin", 99, ("n2", "h:1"))),
         c.ClaimTracker("n1", "gus", True, "7" * 64),
         c.SetPolicy("invitation"),

@@ -83,6 +83,7 @@ def ben(ana: Person, python: Path, tmp_path: Path) -> Iterator[Programmer]:
     for module in ("cluster", "peer", "state_machine", "aiohttp", "trimaran_cli"):
         (folder / f"{module}.py").write_text(f"open({str(folder / 'ran')!r}, 'w')")
     yield Programmer(person, python, folder)
+    ana.run("remove", "crew/model")
     person.run("stop")
     Person(folder / "home-of-ben").run("stop")
 

@@ -147,7 +147,7 @@ def test_closed_streams_cause_no_crash(
 def test_every_command_of_the_contract_exists() -> None:
     app = build_app()
     contract = """
-        demo register login logout whoami passwd share unshare remove files info get ps pause resume cancel verify
+        demo register login logout whoami passwd share unshare remove files versions info get ps pause resume cancel verify
         group/create group/list group/show group/join group/leave group/withdraw group/requests group/accept
         group/reject group/members group/kick group/promote group/demote group/transfer group/delete group/log
         peer/run peer/limits tracker/local tracker/init tracker/invite tracker/run

@@ -65,7 +65,7 @@ def test_no_punctuation_is_pasted_with_a_command() -> None:
         if isinstance(node, ast.JoinedStr)
         for part, after in zip(node.values, node.values[1:], strict=False)
         if isinstance(part, ast.FormattedValue) and is_hinted(part.value)
-        if not (isinstance(after, ast.Constant) and str(after.value).startswith(("`", "  ", " > ")))
+        if not (isinstance(after, ast.Constant) and str(after.value).startswith(("`", "  ", " > ", "\n")))
     ] == []
 
 

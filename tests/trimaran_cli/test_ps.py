@@ -29,6 +29,7 @@ def row(
         rate_bytes_per_second=rate,
         peers=0,
         manifest_id=manifest * 64,
+        version=int(manifest, 16),
         path=path,
     )
 
@@ -42,16 +43,16 @@ def test_versions_of_one_file_are_distinguished(capsys: pytest.CaptureFixture[st
     ]
     print_rows(Output(), rows)
     table, _, versions = capsys.readouterr().out.partition("\n\n")
-    assert [line.split()[1:3] for line in table.splitlines()[1:]] == [
-        ["crew/tree", "(aaaaaaaa)"],
-        ["crew/tree", "(bbbbbbbb)"],
-        ["crew/tree", "(cccccccc)"],
-        ["crew/other", "100%"],
+    assert [line.split()[1] for line in table.splitlines()[1:]] == [
+        "crew/tree@10",
+        "crew/tree@11",
+        "crew/tree@12",
+        "crew/other",
     ]
-    assert [line.split()[1:] for line in versions.splitlines()[2:]] == [
-        ["(aaaaaaaa)", "/ana/tree"],
-        ["(bbbbbbbb)", "/ana/tree"],
-        ["(cccccccc)", "/ana/downloads/tree"],
+    assert [line.split() for line in versions.splitlines()[2:]] == [
+        ["crew/tree@10", "/ana/tree"],
+        ["crew/tree@11", "/ana/tree"],
+        ["crew/tree@12", "/ana/downloads/tree"],
     ]
 
 

@@ -7,7 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trimaran.errors import Exit, TrimaranError
-from trimaran.values import parse_host_port, parse_path_in_group, parse_rate, parse_shared_name, parse_urls
+from trimaran.values import (
+    parse_host_port,
+    parse_path_in_group,
+    parse_rate,
+    parse_shared_name,
+    parse_urls,
+    split_version,
+)
 
 
 @pytest.mark.parametrize(
@@ -72,3 +79,20 @@ def test_a_path_in_a_group_may_lead_into_a_folder() -> None:
     assert parse_path_in_group("crew/tree/a/") == ("crew", "tree", "a")
     with pytest.raises(TrimaranError, match="does not name"):
         parse_path_in_group("crew//a")
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("x@3", ("x", 3)),
+        ("x@@3", ("x", 3)),
+        ("x@@@3", ("x@", 3)),
+        ("x@3@4", ("x@3", 4)),
+        ("x@3@", ("x@3", None)),
+        ("x@3@@", ("x@3@", None)),
+        ("x@@3@", ("x@@3", None)),
+        *((name, (name, None)) for name in ("x", "x@", "@3", "x@0", "x@03", "icon@2x.png", "x@" + "9" * 19)),
+    ],
+)
+def test_versions_in_names(typed: str, meant: tuple[str, int | None]) -> None:
+    assert split_version(typed) == meant

@@ -43,8 +43,19 @@ class Account(Subject):
 class Peers(Subject):
     @verb(repeatable=True)
     def remove(self, peer_id: str) -> r.Done:
-        """Remove one of your peers, such as that of a stolen machine. Its session and its transfers end at once."""
+        """Remove one of your computers, by its name or its peer's id. It is locked out at once.
+
+        So are the homes that were copied from it, except this one. Your unused links end.
+        """
 
     @verb(repeatable=True)
     def list(self) -> list[r.OwnPeer]:
-        """List your peers: the homes in which you have signed in."""
+        """List your peers: the homes in which you have signed in, with the names of their computers."""
+
+    @verb()
+    def create_link(self, *, valid_seconds: int = 900) -> r.DeviceLink:
+        """Make a link with which your next computer signs in as you (`join`). It works once."""
+
+    @verb(repeatable=True)
+    def revoke_links(self) -> r.LinksEnded:
+        """End your unused links for a next computer."""

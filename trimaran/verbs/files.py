@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import builtins
+
 from trimaran import reports as r
 from trimaran.verbs.groups import WEEK_SECONDS
 from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
@@ -22,7 +24,42 @@ class Files(Subject):
 
     @verb(repeatable=True)
     def remove(self, shared: str) -> r.Done:
-        """Remove a file from its group (who shared it, and admins). No copy is deleted."""
+        """Remove a file from its group (who shared it, and admins). With GROUP/NAME@N, withdraw only that earlier
+        version (also its author). Members' copies stay, and keepers hold it for 30 days."""
+
+    @verb(repeatable=True)
+    def removed(self, group: str) -> list[r.RemovedFile]:
+        """List the removed files that the keepers of a group still hold, the oldest first."""
+
+    @verb(repeatable=True)
+    def restore(self, shared: str, *, file_id: int | None = None, forgotten: bool = False) -> r.SharedFile:
+        """Bring back a removed file with its history: the latest of its name, or the one with `file_id` (admins).
+
+        With `forgotten`, publish the versions that this peer keeps and the trackers have forgotten.
+        """
+
+    @verb()
+    def purge(self, shared: str, *, file_id: int | None = None, forgotten: bool = False) -> r.Done:
+        """Let the keepers delete a removed file now (admins). If several have had its name, give its `file_id`.
+
+        With `forgotten`, let go the versions that this peer keeps and the trackers have forgotten.
+        """
+
+    @verb(repeatable=True)
+    def versions(self, shared: str) -> list[r.SharedFile]:
+        """List the versions of a file, the oldest first."""
+
+    @verb(repeatable=True)
+    def diff(self, shared: str, other: str | None = None) -> list[r.Difference]:
+        """List the files in which two versions (GROUP/NAME@N) differ. Without `other`, compare with the current one."""
+
+    @verb(repeatable=True)
+    def revert(self, shared: str, *, message: str = "") -> r.SharedFile:
+        """Publish the content of GROUP/NAME@N as a new version. Refused unless a running peer has all of it."""
+
+    @verb(repeatable=True)
+    def rename(self, shared: str, new_name: str) -> r.SharedFile:
+        """Give a file another name in its group (who shared it, and admins). Followers rename their copies."""
 
     @verb()
     def forget(self, group: str) -> int:
@@ -49,7 +86,24 @@ class Downloads(Subject):
 
     @verb(repeatable=True)
     def verify(self, shared: str) -> r.PsRow:
-        """Read a share or download again, and check every piece. Raises `IntegrityError` if it has changed."""
+        """Read a share or download again, and check every byte. Raises `IntegrityError` if it has changed."""
+
+
+class Trash(Subject):
+    """What new versions have replaced or dropped on this computer. It stays for 30 days."""
+
+    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    def list(self, below: AnyPath | None = None) -> list[r.Trashed]:
+        """List the trash, the oldest first; with `below`, what was at or below that path."""
+
+    @verb(asks=Asks.ANY_CLUSTER)
+    def restore(self, what: AnyPath, to: AnyPath | None = None) -> builtins.list[r.Trashed]:
+        """Move the thing with this id out of the trash, or the newest of each file at or below this path. It goes where it
+        was, or into the folder `to`. Nothing is overwritten. `stored_at` says where each is now."""
+
+    @verb(asks=Asks.EACH_CLUSTER)
+    def empty(self, below: AnyPath | None = None) -> builtins.list[r.Trashed]:
+        """Delete what is in the trash for good, and return it."""
 
 
 class GuestLinks(Subject):

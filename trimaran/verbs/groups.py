@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Literal
 
 from trimaran import reports as r
-from trimaran.verbs.verb import Asks, Runs, Subject, verb
+from trimaran.verbs.verb import Asks, Subject, verb
 
 WEEK_SECONDS = 7 * 86_400
 
@@ -53,7 +54,11 @@ class Groups(Subject):
 
     @verb(page=True, repeatable=True)
     def kick(self, group: str, user: str) -> r.LinksEnded:
-        """Remove another member, and end all links to the group (admins). Transfers to that user stop at once."""
+        """Remove another member, and end all links to the group (admins). Running peers stop sending to that user at once."""
+
+    @verb(repeatable=True)
+    def unaware_peers(self, group: str, user: str) -> r.UnawarePeers:
+        """List the peers that have not confirmed the removal of a user (admins). Running ones get three seconds."""
 
     @verb(repeatable=True)
     def promote(self, group: str, user: str) -> r.Done:
@@ -92,22 +97,12 @@ class Groups(Subject):
         """Let the members make guest links, or end all of them for good (owner)."""
 
     @verb(repeatable=True)
-    def allow_fallback(self, group: str, allowed: bool) -> r.Done:
-        """Let the members exchange the group's files if the trackers are ever lost for good (owner)."""
+    def set_editors(self, group: str, editors: Literal["all", "sharers"]) -> r.Done:
+        """Let all members replace and revert files, or only those who shared them, and admins (owner)."""
 
-    @verb(runs=Runs.APART)
-    def serve(
-        self,
-        group: str,
-        *,
-        meeting: r.Meeting = r.NO_MEETING,
-        on_ready: Callable[[str], None] | None = None,
-        on_note: r.OnNote | None = None,
-    ) -> None:
-        """Serve your files of a group whose trackers are lost, until Ctrl-C. Raises `ConflictError` when they are back.
-
-        `on_ready` gets the HOST:PORT at which the peer accepts connections.
-        """
+    @verb(repeatable=True)
+    def set_offline_time(self, group: str, seconds: int) -> r.Done:
+        """Choose how long members get files from each other while no tracker answers: a minute to three days (owner)."""
 
     @verb(repeatable=True)
     def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
@@ -115,7 +110,8 @@ class Groups(Subject):
 
     @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def list(self, *, own: bool = False) -> list[r.Group]:
-        """List all groups. With `own`, only those that you are in, or ask to join."""
+        """List all groups. With `own`, only those that you are in, or ask to join; while no tracker answers, those that
+        the peer knew."""
 
 
 class GroupLinks(Subject):

@@ -27,7 +27,7 @@ but resumable, 8 integrity, 9 no space, 130 interrupted.
 # list of commands loads none of their modules. A test compares the two.
 COMMANDS: dict[Group, dict[str, str]] = {
     Group("Try it", sort_key=0): {
-        "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this machine.",
+        "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this computer.",
     },
     Group("First steps", sort_key=1): {
         "start first_steps.start:start": "Keep this home's peer running in the background, until `trimaran stop`.",
@@ -49,10 +49,15 @@ COMMANDS: dict[Group, dict[str, str]] = {
     Group("Files", sort_key=3): {
         "share files:share": "Share files or folders with a group.",
         "unshare files:unshare": "Stop sharing a file from this peer. No copy is deleted.",
-        "remove files:remove": "Remove a shared file from its group. No copy is deleted.",
-        "files files:files": "List the files of a group, with their seeders and leechers.",
+        "remove files:remove": "Remove a shared file, or one version of it, from its group.",
+        "files files:files": "List the files of a group, and how many computers have each.",
+        "versions files:versions": "List the versions of a shared file, the oldest first.",
+        "diff versions:diff": "List the files in which two versions differ.",
+        "revert versions:revert": "Publish the content of an earlier version as a new one.",
+        "rename versions:rename": "Give a shared file another name in its group.",
+        "trash versions:trash": "List what new versions have replaced or dropped on this computer.",
         "info files:info": "Show a shared file and the peers that have it.",
-        "get get:get": "Download shared files, each from all its peers at once. Every piece is verified.",
+        "get get:get": "Download shared files, each from all its peers at once. Every byte is verified.",
         "link links.guests:link": "Make a link with which anybody can fetch a shared file, without Trimaran and without an account.",
         "links links.guests:links": "List the guest links of this peer.",
         "unlink links.guests:unlink": "End a guest link, and the transfers that use it. What was fetched already stays with whoever has it.",
@@ -61,13 +66,20 @@ COMMANDS: dict[Group, dict[str, str]] = {
         "pause downloads:pause": "Pause a download. Complete pieces are kept, and stay shared.",
         "resume downloads:resume": "Resume a paused download.",
         "cancel downloads:cancel": "Cancel a download, and delete its unfinished file.",
-        "verify downloads:verify": "Read a share or download again, and check every piece.",
+        "verify downloads:verify": "Read a share or download again, and check every byte.",
     },
-    Group("Groups", sort_key=4): {
+    Group("Copies", sort_key=4): {
+        "keep copies:keep": "Make this computer a keeper, so that the group can lose another one.",
+        "unkeep copies:unkeep": "Stop keeping a group. The files stay.",
+        "removed copies:removed": "List the removed files that keepers still hold.",
+        "restore copies:restore": "Bring a removed file back from the keepers, with its history (admins).",
+        "purge copies:purge": "Let the keepers delete a removed file now (admins).",
+    },
+    Group("Groups", sort_key=5): {
         "group groups:app": "Create, join and manage groups.",
     },
-    Group("Peers and the cluster", sort_key=5): {
-        "peer peer:app": "Run a peer, limit its bandwidth, and remove your other peers.",
+    Group("Peers and the cluster", sort_key=6): {
+        "peer peer:app": "Run a peer, limit its bandwidth, and remove your other computers.",
         "tracker operating.tracker:app": "Create a cluster of trackers, and run its nodes.",
         "cluster operating.cluster:app": "Show the state of the cluster, and manage it as an operator.",
         "completion completion:completion": "Print a script with which a shell completes commands and options.",

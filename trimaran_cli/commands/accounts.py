@@ -7,7 +7,8 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from peer.settings import peer_settings
-from trimaran.errors import TrimaranError
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.hints import NEXT_COMPUTER
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -24,7 +25,7 @@ def register(
     invitation: Annotated[
         str,
         Parameter(
-            help="The invitation, if the cluster requires one. Other users of this machine can see it here, and not in TRIMARAN_INVITATION."
+            help="The invitation, if the cluster requires one. Other users of this computer can see it here, and not in TRIMARAN_INVITATION."
         ),
     ] = "",
     common: CommonOptions = DEFAULTS,
@@ -46,9 +47,12 @@ def login(
 ) -> None:
     """Sign in on this peer. It shares again what you shared before.
 
-    You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin.
+    You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin. On a new computer, use `trimaran join` with a
+    link from `trimaran invite --device`.
     """
     out, report = Output.of(common), None
+    if not common.tracker_urls:
+        raise usage_error("No tracker is known.", f"A new computer signs in with a link. {NEXT_COMPUTER}")
     with CommandClient(common) as client:
         try:
             if not is_password_given(password_stdin):
@@ -56,6 +60,7 @@ def login(
         except TrimaranError as error:
             if error.code == "bad-credentials":
                 out.note(f"The password that this home keeps for {user} no longer works.")
+                out.note(f"If you know no other, a link signs you in. {NEXT_COMPUTER}")
             elif error.code != "password-needed":
                 raise
         report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
@@ -91,5 +96,16 @@ def passwd(*, password_stdin: PasswordFromStdin = False, common: CommonOptions =
         if (saved := client.account.saved()).user is None:
             client.account.whoami()  # says what to do, before a password is typed
         password = None if saved.keeps_password else current_password(password_stdin, "Current password: ")
-        done = client.account.change_password(new_password(password_stdin), password=password)
+        new = new_password(password_stdin)
+        try:
+            done = client.account.change_password(new, password=password)
+        except TrimaranError as error:
+            if error.code != "bad-credentials" or password is not None:
+                raise
+            # This computer came by a link, and the account has a password that the user chose.
+            if password_stdin:
+                password, new = new, new_password(password_stdin)
+            else:
+                password = current_password(password_stdin, "Current password: ")
+            done = client.account.change_password(new, password=password)
     Output.of(common).answer(done, "The password is changed.")

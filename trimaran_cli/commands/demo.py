@@ -21,15 +21,15 @@ async def demo(
         Parameter(
             name="--kill",
             negative="--no-kill",
-            help="Kill the leader and a seeder during the download (default).",
+            help="Kill the leader, a seeder and a sharer (default).",
         ),
     ] = True,
     picture: Annotated[str, Parameter(metavar="SVG", help="Write the printed text to a picture, too.")] = "",
     common: CommonOptions = DEFAULTS,
 ) -> int:
-    """Watch a download survive the loss of a tracker and a seeder, on this machine.
+    """Watch a download survive the loss of a tracker and a seeder, on this computer.
 
     The demo starts three trackers and three peers in a temporary folder, shares a file, and compares the copy with the
-    original. At the end it stops all processes and removes the folder.
+    original. Then it destroys a sharer's computer, whose file a keeper has. At the end it stops all processes and removes the folder.
     """
     return await run_demo(file=file, keep=keep, kill=kill, picture=picture, common=common)

@@ -38,7 +38,7 @@ def ps(
     """List the downloads and shares of this peer.
 
     [D] is running. [C] is complete, and is shared while the peer runs. For other states, the reason is printed below
-    the list. If there are several versions of one file, the list shows the beginning of each manifest's id, and the
+    the list. If there are several versions of one file, the list shows their numbers, and the
     path of each is printed below.
     """
     out = Output.of(common)
@@ -81,7 +81,7 @@ def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
 
 
 def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Read a share or download again, and check every piece. The exit code is 8 if the content has changed."""
+    """Read a share or download again, and check every byte. The exit code is 8 if the content has changed."""
     with CommandClient(common) as client:
         row = client.downloads.verify(shared)
     Output.of(common).answer(
@@ -95,7 +95,7 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
     repeated = [row for row in rows if versions[row.group, row.name] > 1]
 
     def name_of(row: PsRow) -> str:
-        return f"{row.group}/{row.name}" + (f" ({row.manifest_id[:8]})" if row in repeated else "")
+        return f"{row.group}/{row.name}" + (f"@{row.version}" if row in repeated else "")
 
     out.table(
         ("STATE", "NAME", "DONE", "SIZE", "DOWN", "UP", "SENT", "PEERS"),
@@ -134,7 +134,10 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
 
 def new_version_line(row: PsRow) -> str:
     shared = f"{row.group}/{row.name}"
-    command = command_line("get", shared, replace=True, output=Path(row.path).parent)
+    path = Path(row.path)
+    command = command_line(
+        "get", shared, replace=True, output=path if row.is_source and path.name != row.name else path.parent
+    )
     return f"{shared} has a new version. To get it: {command}"
 
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated
 
 from cyclopts import Parameter
 
 from peer.settings import PeerOptions, peer_settings
 from trimaran.errors import Exit, TrimaranError, usage_error
-from trimaran.formatting import format_count, format_size
+from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line, shell_line
 from trimaran.reports import ShareReport
-from trimaran.values import parse_shared_name
+from trimaran.values import parse_shared_name, parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -29,6 +29,7 @@ from .arguments import (
     check_name,
     check_not_empty,
 )
+from .copies import copies_text, warn_of_last_copies
 from .questions import confirm
 
 
@@ -49,6 +50,12 @@ def share(
     replace: Annotated[
         bool, Parameter(help="Replace different content that is shared under this name.")
     ] = False,
+    force: Annotated[
+        bool, Parameter(help="Replace it even if that undoes a newer version of another member.")
+    ] = False,
+    message: Annotated[
+        str, Parameter(name=["--message", "-m"], help="One line about this version, for its history.")
+    ] = "",
     exclude: Annotated[
         tuple[str, ...],
         Parameter(
@@ -65,9 +72,16 @@ def share(
             help="Share it again whenever it has changed and then been quiet for a while.",
         ),
     ] = None,
-    algorithm: Annotated[
-        Literal["sha256", "blake3"] | None, Parameter(help="The hash algorithm for pieces (sha256).")
+    dereference: Annotated[
+        bool | None,
+        Parameter(
+            negative="--no-dereference", help="Share what links point to, if they lead out of the folder."
+        ),
     ] = None,
+    wait: Annotated[bool, Parameter(help="End only when the group's keepers have it.")] = False,
+    timeout: Annotated[
+        str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
+    ] = "",
     listen: Listen = "",
     advertise: Advertise = "",
     up: UploadLimit = "",
@@ -83,6 +97,8 @@ def share(
     serves the file until Ctrl-C. If the group already has the same content under this name, this peer becomes one more
     seeder. A group that does not exist yet is created; if you have other groups, you are asked first.
 
+    While no tracker answers, the share waits in the peer, also across restarts. `status` shows it, and `unshare` ends it.
+
     Files that editors and systems leave behind in folders (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are left out;
     `--exclude '!NAME'` takes them again. If a folder has files that look secret (`.env`, `.ssh`, `.git`, private keys,
     files that only you may read), they are named, and nothing is shared without `--all`.
@@ -90,9 +106,16 @@ def share(
     A new version keeps the name and the options of the earlier one, and the command says which. `--exclude` adds to the
     patterns. To take a choice back, use `--exclude '!PATTERN'`, `--no-all` or `--no-watch`.
 
-    A symbolic link in a folder is shared as the file that it points to. A file outside the folder is shared only if
-    all users of this machine may read it.
+    A relative symbolic link that stays inside the folder arrives as a link. Any other needs `--dereference`.
+
+    `--watch` publishes each file when it has been quiet for 10 seconds. If most of the content is gone, it waits until you
+    share the folder again with `--replace`.
+
+    `--wait` needs a keeper on another computer (`trimaran keep`). When it ends, you can switch this computer off.
     """
+    if timeout and not wait:
+        raise usage_error("--timeout is for --wait.", "Add: --wait")
+    timeout_seconds = parse_time(timeout) if timeout else None
     if name is not None and len(paths) > 1:
         raise usage_error("--name is for one path.", "Share each path with a command of its own.")
     if len({path.absolute().name for path in paths}) < len(paths):
@@ -103,7 +126,7 @@ def share(
     peer_settings(common)  # without trackers, all paths would fail alike
     for path in paths:
         path.expanduser().stat()  # a name with spaces and without quotes must share nothing
-    out, errors = Output.of(common), []
+    out, errors, is_waiting = Output.of(common), [], False
     with CommandClient(common, PeerOptions(listen=listen, advertise=advertise, up=up)) as client:
         group = group or client.only_group()
 
@@ -115,13 +138,17 @@ def share(
                         group,
                         name=name,
                         replace=replace,
+                        force=force,
+                        message=message,
                         exclude=exclude,
                         takes_secrets=bool(all_files)
                         if len(paths) > 1 and path.is_file()
                         else all_files,  # `*` is no choice
                         watch=watch,
-                        algorithm=algorithm,
+                        dereference=dereference,
                         creates_group=creates_group,
+                        wait=wait,
+                        timeout_seconds=timeout_seconds,
                         on_progress=display.update,
                     )
             except TrimaranError as error:
@@ -132,13 +159,28 @@ def share(
 
         for path in paths:
             try:
-                _print_share(out, share_one(path, creates_group=yes or not sys.stdin.isatty()))
+                _print_share(out, report := share_one(path, creates_group=yes or not sys.stdin.isatty()))
+                is_waiting |= report.is_waiting
+                if watch and not out.json:
+                    out.note("It is watched: changes are published by themselves.")
             except TrimaranError as error:
-                if len(paths) == 1 or error.code in ("declined", "unauthenticated", "cluster-unavailable"):
+                if len(paths) == 1 or error.code in (
+                    "declined",
+                    "unauthenticated",
+                    "cluster-unavailable",
+                    "no-keeper",
+                    "timeout",
+                ):
                     raise
                 out.error(error)
                 errors.append(error)
-        if len(errors) < len(paths):
+        if wait and not errors and not out.json:
+            out.lines("You can switch this computer off.")
+        if (
+            len(errors) < len(paths)
+            and (watch or not wait)
+            and not (is_waiting and client.has_lasting_peer(group))
+        ):
             client.serve_unless_peer_runs(group, out)
     return errors[0].exit_code if errors else Exit.DONE
 
@@ -147,7 +189,15 @@ def _print_share(out: Output, report: ShareReport) -> None:
     if report.is_group_new:
         out.note(f"There was no group {report.group}, so it is created. You own it.")
     size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
-    out.answer(report, f"Sharing {report.group}/{report.name}: {size}.")
+    shared = f"{report.group}/{report.name}"
+    waits = f"No tracker answers, so {shared} ({size}) waits. When one is back, this peer shares it as it is then."
+    out.answer(report, waits if report.is_waiting else f"Sharing {shared}: {size}.")
+    for warning in report.warnings:
+        out.note(warning)
+    if report.version > 1 and not out.json:
+        out.note(f"This is version {report.version}.")
+    if report.keepers and not out.json:
+        out.note(f"{format_count(report.keepers, 'keeper')} {'has' if report.keepers == 1 else 'have'} it.")
     if report.kept:
         out.note(f"Kept from the earlier version: {shell_line(*report.kept)}")
     if report.left_out:
@@ -169,18 +219,28 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
                 {"removed": count}, f"Removed {format_count(count, 'row')} of {shared}. The files stay."
             )
         else:
+            group, name = parse_shared_name(shared)
+            if warn_of_last_copies(client, out, [group], name=name):
+                confirm("Nobody else can get it afterwards. Stop sharing it?", yes=yes)
             out.answer(client.files.unshare(shared), f"{shared} is no longer shared from this peer.")
 
 
 def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
-    """Remove a shared file from its group. No copy is deleted.
+    """Remove a shared file, or one version of it, from its group.
 
-    The user who shared the file may do this, and so may the group's admins.
+    The user who shared the file may do this, and so may the group's admins. Members keep their copies. Keepers hold a removed
+    file for 30 days, in which an admin can bring it back with `trimaran restore`.
+
+    GROUP/NAME@3 withdraws only version 3, which its author may do, too. It must not be the current version. If a file is
+    called NAME@3 as well, write NAME@@3 for the version and NAME@3@ for that file.
     """
     parse_shared_name(shared)  # a wrong name needs no question
     confirm(f"Remove {shared} from the group, for all members?", yes=yes)
     with CommandClient(common) as client:
-        Output.of(common).answer(client.files.remove(shared), f"{shared} is removed from the group.")
+        Output.of(common).answer(
+            client.files.remove(shared),
+            f"{shared} is removed from the group. Members keep what they have fetched of it.",
+        )
 
 
 def files(
@@ -195,9 +255,11 @@ def files(
     *,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """List the files of a group, with their seeders and leechers.
+    """List the files of a group, and how many computers have each.
 
-    With GROUP/FOLDER, list the files in a shared folder.
+    COPIES also counts computers that are off. A file is at risk unless two computers that were on within a day have it.
+
+    With GROUP/FOLDER, list the files in a shared folder. While no tracker answers, list those that this peer knew.
     """
     out = Output.of(common)
     with CommandClient(common) as client:
@@ -213,13 +275,54 @@ def files(
         files = client.files.list(group)
     out.answer_table(
         files,
-        ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "SHARED BY"),
+        ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "COPIES", "SHARED BY"),
         [
-            (f.name, f.kind, format_size(f.size_bytes), f.pieces, f.seeders, f.leechers, f.shared_by)
+            (
+                f.name,
+                f.kind,
+                format_size(f.size_bytes),
+                f.pieces,
+                f.seeders,
+                f.leechers,
+                copies_text(f.copies),
+                f.shared_by,
+            )
             for f in files
         ],
         empty=f"{group} has no files yet. To share one: {command_line('share', 'PATH', group=group)}",
     )
+    _note_if_old(out, files[0].as_of if files else None)
+
+
+def _note_if_old(out: Output, as_of: str | None) -> None:
+    if as_of is not None:
+        out.note(
+            f"No tracker answers, so this is old: it is what this computer knew on {format_time(as_of)}."
+        )
+
+
+def versions(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List the versions of a shared file, the oldest first.
+
+    AVAILABLE says whether a running peer has all of a version. A replaced version stays listed for at least 30 days,
+    but those of `share --watch` are thinned: to one for each hour, and after a day to one for each day.
+    """
+    with CommandClient(common) as client:
+        listed = client.files.versions(shared)
+    rows = [
+        (
+            each.version or "-",
+            each.shared_by,
+            format_time(each.shared_at),
+            format_size(each.size_bytes),
+            "yes" if each.seeders else "no",
+            copies_text(each.copies),
+            each.message,
+        )
+        for each in listed
+    ]
+    columns = ("VERSION", "SHARED BY", "WHEN", "SIZE", "AVAILABLE", "COPIES", "MESSAGE")
+    Output.of(common).answer_table(listed, columns, rows, empty=f"{shared} has no versions.")
 
 
 def info(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
@@ -232,7 +335,7 @@ def info(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         pieces = f"{format_count(file.pieces, 'piece')} of {format_size(file.piece_bytes)}"
         out.lines(
             f"{file.group}/{file.name}  ({file.kind}, shared by {file.shared_by})",
-            f"{format_size(file.size_bytes)} in {pieces}, {file.algorithm}",
+            f"{format_size(file.size_bytes)} in {pieces}",
             f"manifest {file.manifest_id}",
         )
         out.table(
@@ -243,5 +346,14 @@ def info(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
             ],
             empty="At the moment no peer has it.",
         )
+        if file.copies is not None:
+            kept = f"{file.copies.kept} of {format_count(file.copies.wanted, 'keeper')}"
+            out.lines(
+                f"Copies: {copies_text(file.copies)}. {f'Held by {kept}.' if file.copies.wanted else 'No keeper.'}"
+            )
+        for each in file.holders:
+            state = f"off since {format_time(each.off_since)}" if each.off_since else "online"
+            out.lines(f"  {each.user}/{each.computer}: {state}{', keeper' if each.kept else ''}")
 
     out.answer(file, print_for_people)
+    _note_if_old(out, file.as_of)

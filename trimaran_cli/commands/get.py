@@ -15,7 +15,7 @@ from peer.settings import PeerOptions
 from trimaran.client import own_umask
 from trimaran.connection import has_background_peer
 from trimaran.errors import Exit, TrimaranError, usage_error
-from trimaran.formatting import format_count, format_duration, format_rate, format_size
+from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
 from trimaran.reports import GetChoices, GetReport, Meeting
 from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
@@ -62,19 +62,16 @@ def get(
     seed: Annotated[bool, Parameter(help="When complete, go on sharing until Ctrl-C.")] = False,
     replace: Annotated[
         bool,
-        Parameter(help="Replace what is in the folder under this name. Changes of yours are kept beside it."),
+        Parameter(help="Replace what is in the folder under this name. Changes of yours go to the trash."),
     ] = False,
     checksum: Annotated[bool, Parameter(help="Print the SHA-256 of the whole file, too.")] = False,
     listen: Listen = "",
     advertise: Advertise = "",
     up: UploadLimit = "",
-    without_trackers: Annotated[
-        bool, Parameter(help="The trackers are lost: download from members who run `trimaran group serve`.")
-    ] = False,
     meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> int:
-    """Download shared files, each from all its peers at once. Every piece is verified.
+    """Download shared files, each from all its peers at once. Every byte is verified.
 
     After any interruption, run the same command again: it downloads only what is missing. A file gets its name when it
     is complete. If several downloads fail, the exit code is that of the first.
@@ -85,7 +82,7 @@ def get(
     from this peer any more.
 
     Magnet links and torrent files are downloaded by BitTorrent, which is public: everyone who takes part sees this
-    machine's address. They need the extra `torrent`. In your clone: `pipx install --force '.[torrent]'`.
+    computer's address. They need the extra `torrent`. In your clone: `pipx install --force '.[torrent]'`.
     """
     out, rate = Output.of(common), parse_rate(down or "0")
     source, *others = {source_of(each) for each in shared}
@@ -116,11 +113,6 @@ def get(
         else:
             selected = _selected(shared, only)
             group, *other_groups = dict.fromkeys(name.partition("/")[0] for name in selected)
-            if without_trackers and (other_groups or seed):
-                raise usage_error(
-                    "Without trackers, a command downloads from one group, and then ends.",
-                    f"To go on sharing: {command_line('group serve', group)}",
-                )
             if seed and any(client.home_of(other) != client.home_of(group) for other in other_groups):
                 raise usage_error("--seed is for groups of one cluster.", "Run one command for each group.")
             with ProgressDisplay(out) as display:
@@ -130,10 +122,7 @@ def get(
                     replace=replace,
                     checksum=checksum,
                     down_bytes_per_second=rate,
-                    without_trackers=without_trackers,
-                    meeting=meeting.places,
                     on_progress=display.update,
-                    on_note=out.note,
                 )
                 calls: list[Callable[[], GetReport]] = [
                     partial(get_one, name, only=patterns) for name, patterns in selected.items()
@@ -222,7 +211,7 @@ def _get_torrent(
     """Download a magnet link or torrent file. With a group, share it there when it is complete."""
     if group:
         client.files.list(group)  # fails if the user is no member
-    out.note("BitTorrent is public: everyone who takes part in this download sees this machine's address.")
+    out.note("BitTorrent is public: everyone who takes part in this download sees this computer's address.")
     with ProgressDisplay(out) as display:
         report = client.get_torrent(source, to, down_bytes_per_second=rate, on_progress=display.update)
     document = msgspec.to_builtins(report)
@@ -236,7 +225,8 @@ def _get_torrent(
         with ProgressDisplay(out) as display:
             shared = client.share(report.path, group, on_progress=display.update)
         document |= {"group": shared.group, "name": shared.name, "manifest_id": shared.manifest_id}
-        lines.append(f"  shared as {shared.group}/{shared.name}")
+        when = " when a tracker answers" if shared.is_waiting else ""
+        lines.append(f"  shared as {shared.group}/{shared.name}{when}")
     out.answer(document, lambda: out.lines(*lines))
 
 
@@ -250,13 +240,22 @@ def _print_report(out: Output, report: GetReport) -> None:
     if report.is_own_copy and report.group:
         sharing = command_line("share", report.path, group=report.group)
         lines.append(f"  It was here already, and is not offered to the group. To offer it: {sharing}")
-    if report.kept_path:
-        lines.append(f"  what was there before is kept as {report.kept_path}")
+    if report.trashed:
+        yours = (
+            f", with your changes to {format_names(report.trashed_changes)}" if report.trashed_changes else ""
+        )
+        listing = command_line("trash", report.path)
+        lines.append(f"  {format_count(report.trashed, 'file')} went to the trash{yours}. To list: {listing}")
+    if report.outdated_files:
+        whole = command_line("get", f"{report.group}/{report.name}", replace=True)
+        lines.append(
+            f"  The folder has {format_count(report.outdated_files, 'file')} of another version. To update all: {whole}"
+        )
     if report.received_bytes and report.seconds > 0:
         rate = format_rate(report.received_bytes / report.seconds)
         lines.append(f"  received {format_size(report.received_bytes)} at {rate}")
     if report.reused_bytes:
-        lines.append(f"  reused {format_size(report.reused_bytes)} from files on this machine")
+        lines.append(f"  reused {format_size(report.reused_bytes)} from files on this computer")
     for source in sorted(report.sources, key=lambda source: -source.bytes):
         percentage = f"{source.bytes / max(1, report.received_bytes):.0%}"
         lines.append(

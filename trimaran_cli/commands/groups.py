@@ -8,18 +8,18 @@ from typing import Annotated, Literal, TypeVar
 
 from cyclopts import App, Parameter
 
-from peer.settings import PeerOptions
-from trimaran.errors import usage_error
-from trimaran.formatting import format_count, format_time
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.formatting import format_count, format_names, format_period, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Group, GroupInfo
+from trimaran.values import parse_time
 from trimaran.verbs.groups import Groups
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
-from .arguments import Advertise, GroupName, Listen, UploadLimit, UserName, Yes
-from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
+from . import copies
+from .arguments import GroupName, UserName, Yes
 from .questions import confirm
 
 R = TypeVar("R")
@@ -94,10 +94,14 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
     If you are the owner, the member who has been admin for longest becomes the owner, or the member who joined first
     if there is no admin. If you are the last member, the group is deleted.
     """
-    confirm(
-        f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?", yes=yes
-    )
-    Output.of(common).answer(_call(common, lambda groups: groups.leave(group)), f"You left {group}.")
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        copies.warn_of_last_copies(client, out, [group], computer="all")
+        confirm(
+            f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?",
+            yes=yes,
+        )
+        out.answer(client.groups.leave(group), f"You left {group}.")
 
 
 @app.command
@@ -145,9 +149,25 @@ def reject(
 
 @app.command
 def kick(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Remove a member from a group (admins). The other members' peers stop sending to that user at once."""
-    done, out = _call(common, lambda groups: groups.kick(group, user)), Output.of(common)
-    out.answer({"revision": done.revision}, f"{user} is no longer a member of {group}.")
+    """Remove a member from a group (admins). The other members' running peers stop sending to that user at once.
+
+    It names the peers that have not confirmed this. They stop when they reach a tracker, at the latest after the group's
+    offline time.
+    """
+    out, unaware = Output.of(common), None
+    with CommandClient(common) as client:
+        done = client.groups.kick(group, user)
+        with suppress(TrimaranError):  # the member is removed anyway
+            unaware = client.groups.unaware_peers(group, user)
+    out.answer({"revision": done.revision, "unaware": unaware}, f"{user} is no longer a member of {group}.")
+    if unaware is None:
+        out.note("The trackers did not say which peers have not heard of it yet.")
+    elif unaware.peers and unaware.until:
+        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unaware.peers], shown=10)
+        out.note(
+            f"These peers have not heard of it: {names}. Until they reach a tracker they may send files to {user}, "
+            f"at the longest until {format_time(unaware.until)}."
+        )
     if done.links_ended:
         links = format_count(done.links_ended, "link")
         out.note(
@@ -184,7 +204,7 @@ def transfer(
 
 @app.command
 def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
-    """Delete a group with its list of files (owner). Downloaded copies stay on the members' machines."""
+    """Delete a group with its list of files (owner). Downloaded copies stay on the members' computers."""
     confirm(f"Delete the group {group} for all members, with its list of files?", yes=yes)
     Output.of(common).answer(
         _call(common, lambda groups: groups.delete(group)), f"The group {group} is deleted."
@@ -256,59 +276,57 @@ def quarantine(
     out.answer_table(peers, ("PEER", "USER", "REPORTED BY"), rows, empty="No peer is in quarantine.")
 
 
+app.command(copies.copies)
+app.command(copies.keepers)
+
+
 @app.command
-def fallback(
+def editors(
     group: GroupName,
-    allowed: Annotated[
-        Literal["on", "off"] | None, Parameter(name="on|off", help="Without it, show what is set.")
+    who: Annotated[
+        Literal["all", "sharers"] | None, Parameter(name="all|sharers", help="Without it, show what is set.")
     ] = None,
     /,
     *,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Let the members exchange the group's files if the trackers are ever lost for good (owner).
+    """Let all members replace the files of a group, or only those who shared them (owner).
 
-    It is off until you allow it, because no member can be removed without trackers. See `trimaran group serve`.
+    Admins always may. Who replaces a file does not get the right to remove or rename it.
     """
     with CommandClient(common) as client:
-        if allowed is not None:
-            client.groups.allow_fallback(group, allowed == "on")
-        is_on = client.groups.settings(group).fallback
+        if who is not None:
+            client.groups.set_editors(group, who)
+        who = client.groups.settings(group).editors
     Output.of(common).answer(
-        {"fallback": is_on},
-        f"If the trackers are lost, members can go on with: {command_line('group serve', group)}"
-        if is_on
-        else f"The fallback of {group} is off.",
+        {"editors": who},
+        f"All members of {group} may replace its files."
+        if who == "all"
+        else f"A file of {group} may be replaced by the member who shared it, and by admins.",
     )
 
 
 @app.command
-def serve(
+def offline(
     group: GroupName,
+    time: Annotated[str | None, Parameter(help="From 1m to 3d. Without it, show what is set.")] = None,
     /,
     *,
-    listen: Listen = "",
-    advertise: Advertise = "",
-    up: UploadLimit = "",
-    meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Serve your files of a group whose trackers are lost, until Ctrl-C or until the trackers are back.
+    """Choose how long members get files from each other while no tracker answers (owner).
 
-    The owner must have allowed this before: `trimaran group fallback GROUP on`. Run `trimaran stop` first, because the
-    members look for this peer at its usual port. They run: `trimaran get GROUP/NAME --without-trackers`
+    It is three days in a cluster that `trimaran start` made, and usually 30 minutes in others. For as long, a peer that
+    has not heard of a removal may send to the removed member. A shorter time does not shorten the tokens that exist.
     """
-    out = Output.of(common)
-
-    def report_ready(address: str) -> None:
-        out.answer(
-            {"group": group, "listen": address},
-            f"Serving until Ctrl-C. Members type: {command_line('get', f'{group}/NAME', without_trackers=True)}",
-        )
-
-    peer_options = PeerOptions(listen=listen, advertise=advertise, up=up)
-    with CommandClient(common, peer_options) as client, suppress(KeyboardInterrupt):
-        client.groups.serve(group, meeting=meeting.places, on_ready=report_ready, on_note=out.note)
+    with CommandClient(common) as client:
+        if time is not None:
+            client.groups.set_offline_time(group, parse_time(time, "a group"))
+        seconds = client.groups.settings(group).offline_seconds
+    Output.of(common).answer(
+        {"offline_seconds": seconds},
+        f"While no tracker answers, the members of {group} get files from each other for {format_period(seconds)}.",
+    )
 
 
 def _call(common: CommonOptions, call: Callable[[Groups], R]) -> R:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Annotated
 
 from cyclopts import App, Parameter
 
 from peer.settings import PeerOptions
+from trimaran.errors import TrimaranError
 from trimaran.formatting import format_rate, format_time
 from trimaran.protocol import Lifetime
 from trimaran.values import parse_rate
@@ -17,11 +19,12 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
+from .copies import warn_of_last_copies
 from .first_steps.status import request_line
 from .links.options import NO_GUEST_OPTIONS, GuestOptions
 from .questions import confirm
 
-app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other peers.")
+app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other computers.")
 
 
 @app.command
@@ -83,38 +86,46 @@ def answer(*, common: CommonOptions = DEFAULTS) -> Awaitable[None]:
 
 @app.command(name="list")
 def list_peers(*, common: CommonOptions = DEFAULTS) -> None:
-    """List your peers: the homes in which you have signed in."""
+    """List your computers: the homes in which you have signed in."""
     with CommandClient(common) as client:
         peers = client.peers.list()
+    names = {peer.peer_id: peer.name or peer.peer_id for peer in peers}
     rows = [
         (
-            peer.peer_id,
+            names[peer.peer_id] + (f" (copy of {names[peer.copy_of]})" if peer.copy_of in names else ""),
             format_time(peer.since),
-            "this peer" if peer.current else "running" if peer.running else "stopped",
+            "this computer" if peer.current else "running" if peer.running else "stopped",
             ", ".join(peer.addresses),
         )
         for peer in peers
     ]
     Output.of(common).answer_table(
-        peers, ("PEER", "SINCE", "STATE", "ADDRESSES"), rows, empty="You have no peers."
+        peers, ("COMPUTER", "SINCE", "STATE", "ADDRESSES"), rows, empty="You have no computers."
     )
 
 
 @app.command
 def remove(
-    peer: Annotated[str, Parameter(help="The peer's id, from `trimaran peer list`.")],
+    peer: Annotated[str, Parameter(help="The computer's name from `trimaran peer list`, or its peer's id.")],
     /,
     *,
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Remove one of your peers, such as that of a stolen machine. Its session and its transfers end at once.
+    """Remove one of your computers, such as a stolen one. Its session, its password and its transfers end at once.
 
-    What it has downloaded stays on its disk.
+    So do the homes that were copied from it, except this one, and your unused links. What it has downloaded stays on its
+    disk.
     """
-    confirm(f"Remove the peer {peer}, and end its session?", yes=yes)
+    out = Output.of(common)
     with CommandClient(common) as client:
-        Output.of(common).answer(client.peers.remove(peer), f"The peer {peer} is removed.")
+        with suppress(TrimaranError):  # the removal says what is wrong
+            groups = [each.name for each in client.groups.list(own=True) if each.role]
+            for each in client.peers.list():
+                if peer == each.name or each.peer_id.startswith(peer):
+                    warn_of_last_copies(client, out, groups, computer=each.peer_id)
+        confirm(f"Remove the computer {peer}, and the homes that were copied from it?", yes=yes)
+        out.answer(client.peers.remove(peer), f"The computer {peer} is removed.")
 
 
 @app.command

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from trimaran.errors import TrimaranError, UsageError, usage_error
 from trimaran.formatting import printable
+from trimaran.hints import NEXT_COMPUTER
 from trimaran_cli.common_options import login_name
 from trimaran_cli.signals import while_typing
 
@@ -19,12 +20,13 @@ def confirm(question: str, *, yes: bool) -> None:
 
     `yes` is the option `--yes`. A script is not asked, because it has no terminal.
     """
-    if (
-        not yes
-        and sys.stdin.isatty()
-        and ask_text(f"{printable(question)} [y/N] ").lower() not in ("y", "yes")
-    ):
+    if not yes and sys.stdin.isatty() and not agrees(question):
         raise UsageError("Nothing was done.", code="declined")
+
+
+def agrees(question: str) -> bool:
+    """Ask on the terminal. Enter alone means no."""
+    return ask_text(f"{printable(question)} [y/N] ").lower() in ("y", "yes")
 
 
 def ask_name(question: str, default: str) -> str:
@@ -54,6 +56,9 @@ def with_name(name: str | None, call: Callable[[str | None], R]) -> R:
             if error.code == "name-needed" and name is None:
                 name = ask_name("Your name", login_name())
             elif error.code == "conflict" and name is not None and not is_given and sys.stdin.isatty():
+                sys.stderr.write(
+                    f"If {printable(name)} is you, press Ctrl-C: you need another link. {NEXT_COMPUTER}\n"
+                )
                 name = ask_name(f"{name} is taken here. Another name", f"{name}2")
             else:
                 raise

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -53,9 +54,16 @@ class Network:
         self.peers[user] = self._command(
             *("peer", "run", "--home", options.home, "--listen", "127.0.0.1:0"),
             log=f"{user}.log",
-            environment=options.cluster_environment(),
+            environment=options.cluster_environment()
+            | {"TRIMARAN_MACHINE": user},  # as if on a computer of its own
         )
         await asyncio.to_thread(self.peers[user].wait_until_ready)
+
+    async def create_group(self, group: str, owner: str, members: Iterable[str]) -> None:
+        await self.call(owner, lambda client: client.groups.create(group))
+        for user in members:
+            await self.call(user, lambda client: client.groups.join(group))
+            await self.call(owner, partial(_accept, group=group, user=user))
 
     async def share(self, user: str, group: str, file: Path, on_progress: Callable[[Progress], None]) -> int:
         """Share a file from the user's peer. Returns its size in bytes."""
@@ -129,6 +137,10 @@ class Network:
         return HomeOptions(
             home=str(self.folder / user), trackers=",".join(node["http"] for node in self.nodes), ca=self._ca
         )
+
+
+def _accept(admin: Client, group: str, user: str) -> None:
+    admin.groups.accept(group, user)
 
 
 def _on_this_loop(on_progress: Callable[[Progress], None]) -> Callable[[Progress], None]:

@@ -1,4 +1,4 @@
-"""The last step of the demo: a member is removed from the group during a download, and gets nothing more.
+"""A step of the demo: a member is removed from the group during a download, and gets nothing more.
 
 `story.py` calls it.
 """

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from trimaran.client import Client
 from trimaran.errors import NotFoundError
 from trimaran.formatting import format_count, format_rate, format_size
 from trimaran.reports import GetReport, Progress
@@ -20,6 +18,7 @@ from trimaran_cli.progress import ProgressDisplay
 
 from .files import make_library_archive, sha256_of
 from .kills import Kills
+from .lost_computer import lose_the_sharers_computer
 from .narrator import Narrator
 from .network import Network
 from .revocation import remove_member_during_download
@@ -45,12 +44,14 @@ class Story:
         report, killed = await self._download(file.name, size_bytes)
         sha256_source, sha256_copy = await self._compare(file, Path(report.path))
         revocation_seconds = await remove_member_during_download(self.network, self.narrator, GROUP)
+        is_kept = await lose_the_sharers_computer(self.network, self.narrator) if self.kill else None
         return {
             "path": str(file),
             "size_bytes": size_bytes,
             "sha256_source": sha256_source,
             "sha256_copy": sha256_copy,
-            "equal": sha256_source == sha256_copy,
+            "equal": sha256_source == sha256_copy and is_kept is not False,
+            "got_after_sharer_was_lost": is_kept,
             "seconds": report.seconds,
             "received_bytes": report.received_bytes,
             "sources": report.sources,
@@ -71,7 +72,7 @@ class Story:
         await self.network.start_trackers()
         status = await self.network.status()
         self.narrator.tell(
-            f"Three trackers run on this machine. Their leader is {status.leader}.",
+            f"Three trackers run on this computer. Their leader is {status.leader}.",
             *(f"{node['id']}  {node['http']}  process {node['pid']}" for node in self.network.nodes),
         )
 
@@ -84,10 +85,7 @@ class Story:
         )
 
     async def _create_group(self) -> None:
-        await self.network.call("ana", lambda ana: ana.groups.create(GROUP))
-        for user in USERS[1:]:
-            await self.network.call(user, lambda client: client.groups.join(GROUP))
-            await self.network.call("ana", partial(_accept, user=user))
+        await self.network.create_group(GROUP, "ana", USERS[1:])
         self.narrator.tell(f"ana created the group {GROUP}, and accepted ben and cho as members.")
 
     async def _share(self, file: Path) -> int:
@@ -138,7 +136,3 @@ class Story:
             style="green" if of_source == of_copy else "red",
         )
         return of_source, of_copy
-
-
-def _accept(admin: Client, user: str) -> None:
-    admin.groups.accept(GROUP, user)

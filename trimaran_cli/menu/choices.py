@@ -136,7 +136,7 @@ SIGNED_OUT: tuple[Section, ...] = (
             Choice("Create an account", lambda ask: ["register", ask.text("Your user name")]),
             Choice("Sign in", lambda ask: ["login", ask.text("Your user name")]),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),
-            Choice("Watch the demo (half a minute, on this machine only)", lambda _: ["demo"]),
+            Choice("Watch the demo (half a minute, on this computer only)", lambda _: ["demo"]),
         ),
     ),
 )

@@ -132,7 +132,7 @@ def _choose_cluster(console: Console, background: BackgroundProcesses, dispatch:
     """Ask how a home without a cluster gets one. Returns False if the user quits."""
     console.print(
         "\nHow do you want to begin?\n\n"
-        "   1  Share files from this machine\n"
+        "   1  Share files from this computer\n"
         "   2  Join a group: I was sent a link\n"
         "   3  Use an existing cluster: I have the addresses of its trackers\n"
         "   4  Watch the demo first (half a minute)\n"

@@ -1,6 +1,6 @@
 /* Shifts the wall clock of one process, live, and nothing else: CLOCK_REALTIME, gettimeofday, time.
  *
- * Preloaded; the offset in nanoseconds is an int64 in the file named by TRIMARAN_RIG_WALL_CLOCK, mapped, so that
+ * Preloaded; the offset in nanoseconds is an int64 in the file named by RIG_WALL_CLOCK, mapped, so that
  * the rig can change it while the process runs. Monotonic clocks and sleeps are left alone.
  * cc -shared -fPIC -O2 -o wall_clock.so wall_clock.c -ldl
  */
@@ -19,7 +19,7 @@ static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void open_offset(void) {
     real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
-    const char *path = getenv("TRIMARAN_RIG_WALL_CLOCK");
+    const char *path = getenv("RIG_WALL_CLOCK");
     if (path == NULL) return;
     int file = open(path, O_RDONLY | O_CLOEXEC);
     if (file < 0) return;

@@ -57,7 +57,7 @@ async def check_operator(service: Service, request: Request) -> Operator:
     if service.authority is None:
         if service.settings.insecure and _is_local_program(request.http_request):
             return LOCAL_PROGRAM
-        raise ProblemError(kinds.OPERATORS_ONLY, "This needs a program on the node's own machine.")
+        raise ProblemError(kinds.OPERATORS_ONLY, "This needs a program on the node's own computer.")
     transport = request.http_request.transport
     connection = transport.get_extra_info("ssl_object") if transport is not None else None
     if connection is None:
@@ -154,7 +154,7 @@ async def create_operator(service: Service, request: Request) -> t.OperatorAnswe
     if service.authority is None:
         raise ProblemError(
             kinds.UNSUPPORTED,
-            "This cluster runs without certificates (--insecure), so every program on a node's machine is an operator.",
+            "This cluster runs without certificates (--insecure), so every program on a node's computer is an operator.",
         )
     body: t.OperatorBody = request.body
     # After an upgrade, each node lists the operator in its own folder. No node would list one in another folder.

@@ -60,7 +60,8 @@ async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
         files=[
             as_view(file, t.FileView)
             for group in user.groups
-            for file in queries.list_files(state, group)
+            for current in queries.list_files(state, group)
+            for file in queries.list_versions(state, group, current.name)
             if file.shared_by == name
         ],
         logs={

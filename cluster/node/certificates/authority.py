@@ -37,7 +37,7 @@ from cluster.api.certificate_authority import (
     root_certificate,
     utc_now,
 )
-from cluster.api.certificates import NODE_URI, OPERATOR_URI, CertificateError, SSLInfo
+from cluster.api.certificates import CA_NAME, NODE_URI, OPERATOR_URI, CertificateError, SSLInfo
 from cluster.api.durable_files import write_durably
 from cluster.node.data_folder import DataFolder
 from cluster.service.authority import AuthorityError, Operator
@@ -57,7 +57,7 @@ class ClusterAuthority(CertificateAuthority):
         key = certificates.new_key()
         begin = now or utc_now()
         root = root_certificate(
-            f"Trimaran cluster {cluster_id}", key, begin - CLOCK_SKEW, begin + timedelta(days=CA_DAYS)
+            CA_NAME + cluster_id, key, begin - CLOCK_SKEW, begin + timedelta(days=CA_DAYS)
         )
         return cls(root, key)
 

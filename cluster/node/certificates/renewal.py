@@ -11,7 +11,6 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from datetime import datetime
 
 from cluster.api import certificates
@@ -19,7 +18,7 @@ from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
 from cluster.node.certificates import authority as tls
-from cluster.node.config import NodeConfig, http_address, load_config, render
+from cluster.node.config import NodeConfig
 from cluster.service.authority import AuthorityError
 
 _log = logging.getLogger("trimaran.renewal")
@@ -61,21 +60,6 @@ def _renew_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority,
     write_durably(folder.certificate, pem.encode())
 
 
-def change_host(config: NodeConfig, host: str, names: Sequence[str] = ()) -> NodeConfig:
-    """Give a node that does not run another host in both of its addresses, and a certificate that names it. `names`
-    replace the further hosts in the certificate.
-
-    Returns the new settings. Raises `ConfigError`, and `AuthorityError` without the CA's key.
-    """
-    flags = {"http": f"{host}:{http_address(config.http).port}", "raft": f"{host}:{config.raft.port}"}
-    changed = replace(
-        load_config(config.data_dir, flags=flags, environment={}), names=tuple(dict.fromkeys(names))
-    )
-    _renew_node_certificate(changed, tls.load_cluster_authority(changed.folder), utc_now())
-    write_durably(changed.folder.settings, render(changed).encode(), mode=0o600)
-    return changed
-
-
 class CertificateRenewal:
     """The hourly check in a running node, and the node's part in a rotation of the CA. Calls `on_renewed` after a renewal."""
 
@@ -100,6 +84,11 @@ class CertificateRenewal:
         while True:
             await self.check()
             await asyncio.sleep(CHECK_SECONDS)
+
+    async def follow(self, config: NodeConfig) -> None:
+        """Let the certificate name the hosts of these settings from now on."""
+        self._config = config
+        await self.check()
 
     async def check(self) -> bool:
         """Renew what is due, unless this node's clock is wrong. Return whether certificates were renewed."""

@@ -33,6 +33,7 @@ from cluster.node.recovery.saved_state import SavedState, interrupted_recovery, 
 from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
+from state_machine.limits import OFFLINE_SECONDS_MAX
 from state_machine.new_cluster import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
@@ -138,7 +139,9 @@ async def _begin(
         _make_first_operator(config, authority, state)
     cluster_id = secrets.token_hex(8)
     settings = service_settings(config, cluster_id)
-    tokens_end_ms = round(time.time() * 1000 + (settings.token_seconds + settings.skew_seconds) * 1000)
+    # A group may have got an offline time after the state was saved.
+    token_seconds = max(settings.token_seconds, OFFLINE_SECONDS_MAX)
+    tokens_end_ms = round(time.time() * 1000 + (token_seconds + settings.skew_seconds) * 1000)
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
     try:
         await write_folder(

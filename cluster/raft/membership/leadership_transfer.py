@@ -1,7 +1,8 @@
 """Leadership transfer (Raft thesis, 3.10): the leader hands over to another voter.
 
-`operator_requests.py` starts a transfer. While it runs, the leader appends no new proposals, so that the other node can
-catch up. Then the leader tells it to start an election at once.
+`operator_requests.py` starts a transfer. The leader pauses new proposals for a moment, so that the other node can
+catch up. Then it tells that node to start an election at once. The election needs two writes to disks, which may be
+slow. So the caller waits for its result for longer than the pause lasts.
 """
 
 from __future__ import annotations
@@ -19,9 +20,13 @@ The outcome is `done`, `refused` (nothing happened), `busy` (refused only for a 
 not have happened).
 """
 
+_ELECTION_SECONDS_MAX = 20.0
+
 
 class _Transfer(NamedTuple):
     successor: str
+    term: int
+    paused_until: float
     due: float
     on_outcome: OnOutcome
 
@@ -34,7 +39,8 @@ class LeadershipTransfer:
 
     @property
     def is_running(self) -> bool:
-        return self._transfer is not None
+        """Whether the leader holds back proposals and changes of the members."""
+        return self._transfer is not None and self._state.runtime.now() < self._transfer.paused_until
 
     def start(self, successor: str | None, due: float, on_outcome: OnOutcome) -> None:
         """Hand over to `successor`, or to the voter with the longest log if it is None.
@@ -45,9 +51,10 @@ class LeadershipTransfer:
         if not state.is_leader:
             on_outcome("refused", "This node is not the leader.")
             return
-        if self._transfer is not None:
+        if self.is_running:
             on_outcome("refused", "Leadership is being handed over already.")
             return
+        self._end("unknown", "Another handover has begun. Look at the status.")
         if successor == state.node_id:
             on_outcome("done", state.node_id)
             return
@@ -62,8 +69,9 @@ class LeadershipTransfer:
         elif not state.is_reachable(successor):
             on_outcome("refused", f"Node {successor} cannot be reached.")
             return
-        due = min(due, state.runtime.now() + state.settings.transfer_seconds_max)
-        self._transfer = _Transfer(successor, due, on_outcome)
+        paused_until = state.runtime.now() + state.settings.transfer_seconds_max
+        due = min(due, paused_until + _ELECTION_SECONDS_MAX)
+        self._transfer = _Transfer(successor, state.term, paused_until, due, on_outcome)
         self._has_told_successor = False
         self.advance()
 
@@ -86,15 +94,20 @@ class LeadershipTransfer:
 
     def on_state_changed(self) -> None:
         """Role, term or leader changed: the transfer is done when another node leads."""
-        leader_id = self._state.leader_id
-        if not self._state.is_leader and leader_id is not None:
-            self._end("done", leader_id)
+        state, transfer = self._state, self._transfer
+        if transfer is None or state.leader_id is None:
+            return
+        if not state.is_leader:
+            self._end("done", state.leader_id)
+        elif state.term > transfer.term:
+            self._end("refused", f"Node {transfer.successor} lost the election, so the leader is the same.")
 
     def tick(self, now: float) -> None:
-        if self._transfer is not None and self._transfer.due <= now:
-            self._end(
-                "unknown", f"Node {self._transfer.successor} did not take over in time. Look at the status."
-            )
+        transfer = self._transfer
+        if transfer is None:
+            return
+        if transfer.due <= now:
+            self._end("unknown", f"Node {transfer.successor} did not take over in time. Look at the status.")
         self.advance()
 
     def abandon(self) -> None:

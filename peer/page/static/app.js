@@ -21,7 +21,7 @@ function rowsByFile(files) {
   const rows = new Map();
   for (const row of below("transfer/").values()) {
     const name = `${row.group}/${row.name}`, known = rows.get(name), file = files.get(name);
-    if (!known || (file && row.manifest_id === file.manifest_id)) rows.set(name, row);
+    if (!known || !row.manifest_id || (file && row.manifest_id === file.manifest_id)) rows.set(name, row);
   }
   return rows;
 }
@@ -75,6 +75,7 @@ function App({ refusal }) {
   const account = documents.get("account"), trackers = documents.get("trackers");
   if (!account && !trackers) return html`<${Message} title="Trimaran"><p class="late quiet" role="status">${line === "ended" ? html`The peer does not answer. Start it: <code>trimaran open</code>` : "Loading…"}</p><//>`;
 
+  const awaySince = (account && account.as_of) || (trackers && trackers.error && trackers.since * 1000);
   const me = (account && account.user) || "", groups = below("group/");
   const names = [...new Set([...groups.keys(), ...[...rows.values()].filter((row) => !account || account.error).map((row) => row.group)])].sort();
   const elsewhere = [...below("elsewhere/")].flatMap(([home, there]) => there.map((group) => ({ home, group })));
@@ -101,7 +102,7 @@ function App({ refusal }) {
   return html`<header><img src="/icon.svg" alt="" width="28" height="28"/><h1>Trimaran</h1><span class="quiet">${me}</span><span class="grow"></span>
       <${Speeds} now=${documents.get("speed") || NOTHING}/></header>
     ${line === "ended" && html`<div class="banner" role="alert">The peer does not answer. To start it, type in a terminal: <code>trimaran open</code></div>`}
-    ${line === "live" && trackers && trackers.error && html`<div class="banner" role="status">No tracker answers since ${time(trackers.since * 1000)}. Downloads continue; changes have to wait.</div>`}
+    ${line === "live" && awaySince && html`<div class="banner" role="status">No tracker answers since ${time(awaySince)}, so the lists are from then. You can get files from other members; changes have to wait.</div>`}
     ${account && account.error && html`<div class="banner"><${Trouble} error=${account.error}/></div>`}
     <div class="layout"><nav aria-label="Views">
         ${names.map((each) => link(`group/${each}`, each, "", groups.get(each) ? groups.get(each).requests.length : 0))}

@@ -119,6 +119,7 @@ export function Group({ group, files, rows, starts, problems, followed, me }) {
               ${!search && html`<p>Drop a file below, and everybody in ${group.name} can have it.</p>`}</div>`}
         ${found.length > shown.length && html`<button class="wide" onClick=${() => setAll(true)}>Show all ${found.length}</button>`}
       </section>
+      ${[...rows.values()].filter((row) => row.is_source && !row.manifest_id).map((row) => html`<div class="note" role="status" key=${row.name}><span><strong>${row.name}</strong> is ${row.reason}</span></div>`)}
       <${Follow} group=${group.name} followed=${followed}/>
       <${Drop} group=${group.name} files=${files}/>
       <${People} group=${group} me=${me}/>`}
@@ -144,6 +145,7 @@ function Invite({ group }) {
     return html`<section class="card" aria-label="Invite"><h3>Send this link to one person</h3>
       <div class="row"><input readonly value=${made.link} aria-label="Link" onFocus=${(event) => event.target.select()}/>
         <button class="main" onClick=${copy}>${isCopied ? "Copied" : "Copy"}</button></div>
+      ${made.warning && html`<p role="alert">${made.warning}</p>`}
       <p class="quiet">It lets one person into ${group.name}, until ${time(made.expires_at)}. ${made.makes_accounts ? "They install Trimaran, and type:"
         : "It works only for people who have an account here: new people need a link from the tracker's owner first. They type:"} <code>trimaran join</code></p></section>`;
   }
@@ -192,7 +194,8 @@ function Drop({ group, files }) {
       if (!isWanted(file.name)) continue;
       setProgress({ name: file.name, share: 0 });
       try {
-        await share(await copyFile(group, file, (share) => setProgress({ name: file.name, share })), file.name, isKnown(file.name));
+        const path = await copyFile(group, file, (share) => setProgress({ name: file.name, share }));
+        await act("page.share_copy", { group, name: file.name, path, replace: isKnown(file.name) });
       } finally {
         setProgress(null);
       }

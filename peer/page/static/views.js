@@ -74,7 +74,7 @@ export function NewGroup({ isFirst, me, onDone }) {
     const group = event.target.group.value.trim();
     const isLink = group.includes("#");
     const done = await run(() => isLink ? join(group, me) : act(action, { group }));
-    if (done) onDone(isLink ? done.group : group, done.home);
+    if (done) onDone(isLink ? done.group ?? done.groups[0] : group, done.home);
   };
   return html`<main><div class="title"><h2>${isFirst ? "Welcome" : "New group"}</h2></div>
     ${isFirst && html`<p>Files are shared in groups. You are in none yet.</p>`}

@@ -13,7 +13,7 @@ from state_machine.commands import (
     WithdrawRequest,
 )
 from state_machine.draft import Draft
-from state_machine.levels import FULL_REQUESTS_LEVEL, REJECTIONS_LEVEL
+from state_machine.levels import FULL_REQUESTS_LEVEL, HISTORY_LEVEL, REJECTIONS_LEVEL
 from state_machine.names import quoted
 from state_machine.outcomes import Code
 from state_machine.rules.permissions import (
@@ -44,9 +44,13 @@ def request_join(state: State, command: RequestJoin, draft: Draft) -> None:
         return
     rejection = state.rejections.get(group, actor)
     if rejection is not None and command.at_ms < rejection.until_ms:
+        when = f"after {rfc3339(rejection.until_ms)}"
+        if state.level >= HISTORY_LEVEL:
+            hours = -((command.at_ms - rejection.until_ms) // 3_600_000)  # rounded up
+            when = "in an hour" if hours == 1 else f"in {hours} hours"
         raise draft.refusal(
             Code.DENIED,
-            f"an admin of {quoted(group)} has rejected {quoted(actor)}, who may ask again after {rfc3339(rejection.until_ms)}",
+            f"an admin of {quoted(group)} has rejected {quoted(actor)}, who may ask again {when}",
             "group",
             "Or ask an admin for a link to the group.",
         )

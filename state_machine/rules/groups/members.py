@@ -28,6 +28,7 @@ from state_machine.draft import Draft
 from state_machine.levels import ENABLED_OWNERS_LEVEL
 from state_machine.names import quoted
 from state_machine.outcomes import Code
+from state_machine.rules.offline_time import last_token_expiry_ms
 from state_machine.rules.permissions import (
     RANKS,
     change_fallback_secret,
@@ -40,7 +41,7 @@ from state_machine.rules.permissions import (
     revoke_tokens,
 )
 from state_machine.rules.swarms import remove_user_from_group_swarms
-from state_machine.state.rows import Group, GroupLog, LogEntry, Member, Role
+from state_machine.state.rows import Group, GroupLog, LogEntry, Member, Revocation, Role, revocation_key
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
@@ -128,13 +129,15 @@ def create_group(state: State, command: CreateGroup, draft: Draft) -> Any:
 
 def _remove_group(state: State, draft: Draft, group: str, token_expiry_ms: int) -> None:
     before = state.revocations.rows(group).values()
-    expires_ms = max([token_expiry_ms, *(row.expires_ms for row in before)])
-    state.revocations.drop_all(group)  # `revoke_tokens` below voids all tokens of the group
+    expires_ms = max(
+        [last_token_expiry_ms(state, group, token_expiry_ms), *(row.expires_ms for row in before)]
+    )
+    state.revocations.drop_all(group)
+    state.revocations.put(group, revocation_key("", ""), Revocation("", "", draft.revision, expires_ms))
     row = state.groups.get(group)
     assert row is not None
     members = frozenset(state.members.rows(group))
     state.drop_group(group)
-    revoke_tokens(state, draft, group, expires_ms=expires_ms)
     value = {"group_id": row.group_id, "epoch": draft.revision}
     draft.emit("group.deleted", f"/groups/{group}", value, members)
 

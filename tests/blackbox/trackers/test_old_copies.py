@@ -101,3 +101,9 @@ def test_a_node_that_runs_twice_is_told_so_by_both(nodes: Nodes, tmp_path: Path)
             f"{url} to say so",
         )
     ana.ok("group", "create", "meanwhile")
+
+    # The leader must forget what only the clone has confirmed.
+    nodes.kill("clone")
+    ana.ok("group", "create", "afterwards")
+    reached = nodes.status("n1")["revision"]
+    wait_for(lambda: nodes.status("n2")["revision"] >= reached, "n2 to catch up")

@@ -39,7 +39,10 @@ def nodes() -> Iterator[dict[str, Process]]:
         yield running
 
 
-@pytest.mark.parametrize("level", range(FIRST_LEVEL, LEVEL))
+@pytest.mark.parametrize(
+    "level",
+    [LEVEL - 1, *(pytest.param(level, marks=pytest.mark.long) for level in range(FIRST_LEVEL, LEVEL - 1))],
+)
 def test_nodes_are_upgraded_one_by_one(
     level: int, earlier: dict[str, str], nodes: dict[str, Process], tmp_path: Path
 ) -> None:

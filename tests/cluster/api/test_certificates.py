@@ -10,11 +10,21 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from cluster.api import certificates as certs
-from cluster.api.certificate_authority import CLIENT, NODE_DAYS, SERVER, PeerAuthority, pem_of, utc_now
+from cluster.api.certificate_authority import (
+    CLIENT,
+    NODE_DAYS,
+    SERVER,
+    PeerAuthority,
+    pem_of,
+    root_certificate,
+    utc_now,
+)
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
+from cluster.client.trusted_ca import TrustedCa
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.authority import ClusterAuthority
 
@@ -105,6 +115,39 @@ async def test_users_need_the_right_ca_and_host(files: Files, tmp_path: Path) ->
         await meet(server, certs.tracker_context(None))
 
 
+async def test_our_client_knows_a_tracker_by_its_role_at_any_address(files: Files, tmp_path: Path) -> None:
+    client = TrustedCa(files.ca, None)
+    await meet(tls.https_context(files.ca, *files.node("n1", ["localhost"])), client, hostname="10.9.0.77")
+
+    key = certs.new_key()
+    role = [x509.UniformResourceIdentifier(certs.NODE_URI + "n1")]
+    forged = files.peer_authority.issue(
+        key.public_key(), "n1", names=role, usages=(SERVER,), days=1, now=utc_now()
+    )
+    for pair in (
+        files.peer()[1],
+        files.operator("ada"),
+        files.put("forged", pem_of(forged) + files.peer_authority.pem, key),
+        Files(tmp_path / "other").node("n1", ["localhost"]),
+    ):
+        posing = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        posing.load_cert_chain(*pair)
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await meet(posing, client)
+
+
+async def test_another_authority_vouches_only_for_the_host_that_it_names(files: Files) -> None:
+    """Such as that of a load balancer. It may write any role into a stranger's certificate."""
+    key, now = certs.new_key(), utc_now()
+    company = ClusterAuthority(root_certificate("Company", key, now - timedelta(1), now + timedelta(1)), key)
+    files.ca.write_text(files.authority.pem + company.pem)
+    files.authority = company
+    server = tls.https_context(files.ca, *files.node("n1", ["trackers.example"]))
+    await meet(server, TrustedCa(files.ca, None), hostname="trackers.example")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        await meet(server, TrustedCa(files.ca, None), hostname="elsewhere.example")
+
+
 async def test_an_operator_is_one_by_certificate_alone(files: Files) -> None:
     server = tls.https_context(files.ca, *files.node("n1", ["localhost"]))
     ca = files.authority.certificate
@@ -122,8 +165,6 @@ async def test_an_operator_is_one_by_certificate_alone(files: Files) -> None:
 
 async def test_a_nodes_peer_authority_cannot_make_operators_nodes_or_hosts(files: Files) -> None:
     """What a stolen intermediate could sign: it must open nothing."""
-    from cryptography import x509
-
     key, ca = certs.new_key(), files.authority.certificate
     server = tls.https_context(files.ca, *files.node("n1", ["localhost"]))
     for uri in (certs.OPERATOR_URI + "eve", certs.NODE_URI + "n1"):
@@ -153,8 +194,6 @@ async def test_a_nodes_peer_authority_cannot_make_operators_nodes_or_hosts(files
 
 
 async def test_an_issuer_cannot_lend_a_peers_name(files: Files) -> None:
-    from cryptography import x509
-
     victim, _ = files.peer()
     key = certs.new_key()
     forged = files.peer_authority.issue(

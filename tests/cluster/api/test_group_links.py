@@ -20,6 +20,15 @@ def test_every_group_name_survives(group: str) -> None:
     assert str(link).isascii()
 
 
+def test_a_link_carries_further_addresses() -> None:
+    others = ("https://10.8.0.2:7000", "https://[::1]:7001")
+    link = GroupLink("https://192.168.1.20:7000", "a+b", SECRET, PIN, others)
+    assert str(link).endswith(f"/join#2.a%2Bb.{SECRET}.{PIN}+10.8.0.2:7000+[::1]:7001")
+    for each in (link, TrackerLink(link.tracker, SECRET, PIN, others=others)):
+        assert parse_link(str(each)) == each
+        assert SECRET not in without_secrets(str(each))
+
+
 def test_a_link_for_a_tracker_is_another_kind() -> None:
     link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN)
     assert str(link) == f"https://192.168.1.20:7000/tracker#1.{SECRET}.{PIN}"
@@ -72,7 +81,10 @@ CUT, FOREIGN = "not a whole link", "not a link to a group"
         (LINK.replace("https:", "http:"), "not encrypted"),
         (LINK.partition("#")[0], "after “#” is missing"),
         (LINK.partition("#")[0] + "#", "after “#” is missing"),
-        (LINK.replace("#1.", "#2."), "newer version"),
+        (LINK.replace("#1.", "#3."), "newer version"),
+        (LINK.replace("#1.", "#2."), CUT),
+        (LINK.replace("#1.", "#2.") + "+host:7000/path", CUT),
+        (LINK.replace("#1.", "#2.") + "+host:7000" * 8, CUT),
         (LINK.replace("#1.", "#x."), CUT),
         (LINK[:-1], CUT),
         (LINK[:-10], CUT),

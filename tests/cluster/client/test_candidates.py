@@ -38,6 +38,15 @@ def test_the_one_that_failed_is_last_and_comes_back() -> None:
     assert nodes.ranked(10.2 + candidates.OPEN_SECONDS * 4) == ["a", "b", "c"]
 
 
+def test_an_address_that_the_tracker_has_left_stays_behind() -> None:
+    nodes = Candidates(["old", "down"], random.Random(0))
+    nodes.learn(["down", "new"])
+    for _ in range(candidates.LEFT_AFTER_FAILURES):
+        nodes.failed("old", 0.0)
+        nodes.failed("down", 0.0)
+    assert nodes.ranked(1000.0) == ["down", "new", "old"]
+
+
 def test_pauses_grow_to_a_bound() -> None:
     nodes = Candidates(["a"], random.Random(0))
     for _ in range(40):

@@ -142,3 +142,21 @@ async def test_a_laptop_that_is_never_awake_for_long_still_makes_room(
     clock.ahead_days = 8  # asleep: the monotonic clock stood still
     await next_pruning(trackers, clock)
     assert await invite() == 200
+
+
+async def test_a_clock_that_is_ahead_for_a_day_brings_no_long_token_back(
+    trackers: Trackers, clock: Clock
+) -> None:
+    ada = await trackers.user("ada")
+    await trackers.group("boats", ada, {"ben": await trackers.user("ben")})
+    reply = await trackers.call(
+        "PUT", "/v1/groups/boats/offline", body={"seconds": 3 * DAY_SECONDS}, session=ada
+    )
+    assert reply.status == 200
+    assert (await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=ada)).status == 200
+    clock.ahead_days = 10
+    await next_pruning(trackers, clock)
+    for days, kept in ((1, 1), (3, 0)):
+        clock.skipped_seconds += days * DAY_SECONDS
+        await next_pruning(trackers, clock)
+        assert len(trackers[0].machine.state.revocations) == kept

@@ -201,6 +201,27 @@ async def test_a_removed_file_voids_tokens_for_it_alone(trackers: Trackers) -> N
     assert not known.covers(before, manifest_id("other"))
 
 
+async def test_a_replaced_key_outlives_long_tokens_but_that_of_a_removed_node_does_not(
+    tmp_path: Path,
+) -> None:
+    clock, days_ms = [1_800_000_000_000], 3 * 86_400_000
+    changes = {"signing_key_seconds": 10.0, "session_seconds": 100.0}
+    async with running(tmp_path, changes=changes, wall_ms=lambda: clock[0]) as trackers:
+        trackers.ben = await trackers.user("ben")
+        await trackers.group("boats", trackers.ben)
+        body = {"seconds": days_ms // 1000}
+        assert (
+            await trackers.call("PUT", "/v1/groups/boats/offline", body=body, session=trackers.ben)
+        ).status == 200
+        service = trackers[0].service
+        first = service.keys.key_id
+        for step_ms in (10_001, 0, 5_001):
+            clock[0] += step_ms
+            await service.keys.update()
+        assert ((await keys(trackers))[first].valid_until_ms or 0) >= clock[0] + days_ms
+        assert {each.valid_until_ms - clock[0] for each in service.retirements("n1")} == {31 * 60_000}
+
+
 async def test_keys_rotate_with_an_overlap_and_nothing_fails(tmp_path: Path) -> None:
     """Time is given: a key lives 10 s here, the new one is announced and used half of that later."""
     clock = [1_800_000_000_000]

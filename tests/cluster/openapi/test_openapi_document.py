@@ -74,7 +74,9 @@ async def populate(trackers: Trackers) -> dict[str, str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("caller", ["stranger", "user", "operator"])
+@pytest.mark.parametrize(
+    "caller", ["user", *(pytest.param(each, marks=pytest.mark.long) for each in ("stranger", "operator"))]
+)
 async def test_the_tracker_does_what_its_document_says(
     trackers: Trackers, tmp_path: Path, caller: str
 ) -> None:

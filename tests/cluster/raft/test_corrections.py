@@ -321,6 +321,26 @@ def test_19_a_leader_without_room_lets_another_stand_at_once() -> None:
     ]
 
 
+def test_a_handover_that_takes_long_is_still_reported_and_holds_no_write_back() -> None:
+    """The successor writes its vote to a slow disk. The operator hears how it ended, not `unknown`."""
+    node = LoneNode()
+    term = node.lead()
+    node.acknowledge("n3", node.core.state.last_index)
+    outcomes: list[tuple[str, str]] = []
+    node.core.control("transfer", b"n3", node.runtime.now() + 60, lambda *outcome: outcomes.append(outcome))
+    for _ in range(30):
+        node.pass_seconds(0.1)
+        node.acknowledge("n2", node.core.state.last_index)
+    written = node.propose(PUT)
+    node.pass_seconds(0.05)
+    node.acknowledge("n2", node.core.state.last_index)
+    node.pass_seconds()
+    assert isinstance(written[0], Applied)
+    assert outcomes == []
+    node.append([], term=term + 1, sender="n3")
+    assert outcomes == [("done", "n3")]
+
+
 def test_20_a_node_asks_before_it_raises_its_term() -> None:
     node = LoneNode()
     node.pass_seconds(5.0)

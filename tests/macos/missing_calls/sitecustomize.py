@@ -25,7 +25,7 @@ MISSING = {
 MISSING_IN_LIBC = {"fallocate", "renameat2", "syncfs", "sync_file_range"}
 SOCKET_PATH_BYTES_MAX = 103
 F_FULLFSYNC = 51
-RENAME_EXCL = 4
+RENAME_FLAGS = {2: ("RENAME_SWAP", 2), 4: ("RENAME_EXCL", 1)}
 
 _used = set()
 
@@ -48,14 +48,14 @@ class Libc(ctypes.CDLL):
     def __getattr__(self, name):
         if name in MISSING_IN_LIBC:
             raise AttributeError(name)
-        if name == "renamex_np":
-            return self._renamex_np
+        if name == "renameatx_np":
+            return self._renameatx_np
         return super().__getattr__(name)
 
-    def _renamex_np(self, old, new, flags):
-        assert flags == RENAME_EXCL
-        _note("renamex_np")
-        return self["renameat2"](-100, old, -100, new, 1)
+    def _renameatx_np(self, old_folder, old, new_folder, new, flags):
+        name, flags_of_linux = RENAME_FLAGS[flags]
+        _note(name)
+        return self["renameat2"](old_folder, old, new_folder, new, flags_of_linux)
 
 
 ctypes.CDLL = Libc

@@ -6,103 +6,46 @@ import asyncio
 import errno
 import os
 import sys
-import threading
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from cluster.api.durable_files import sync_folder
-from peer.home.state_db import StateDatabase
-from peer.manifest import Manifest
-from peer.storage.atomic import rename_new
-from peer.storage.completion import move_to_target
-from peer.storage.content import Content, SourceChangedError
-from peer.storage.part_files import remove_part
-from peer.storage.part_store import PartStore
-from testkit.peers.manifests import new_store, random_folder
+from peer.storage import update
+from peer.storage.atomic import At, exchange, remove_tree, rename_new
+from peer.storage.index import Index
+from peer.storage.trash import TRASH
 from testkit.peers.sessions import Peers, Session, get, names, share, silently_other_bytes
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
-from trimaran.reports import State
+from trimaran.reports import Progress, State
 
 
-def fetched(manifest: Manifest, content: bytes, target: Path) -> PartStore:
-    store = new_store(manifest, target, target.parent)
-    for index in range(manifest.pieces):
-        start = index * manifest.layout.piece_bytes
-        piece = memoryview(content)[start : start + manifest.layout.piece_length(index)]
-        assert store.check_and_write(index, piece)
-    return store
-
-
-class Reader(threading.Thread):
-    """Reads the first piece again and again. `gone` is set if the content reports that the file is missing."""
-
-    def __init__(self, content: Content, piece: bytes) -> None:
-        super().__init__()
-        self._content = content
-        self._piece = piece
-        self.gone: SourceChangedError | None = None
-        self.wrong = False
-        self.over = threading.Event()
-
-    def run(self) -> None:
-        read = memoryview(bytearray(len(self._piece)))
-        while not self.over.is_set():
-            try:
-                self._content.read_piece(0, read)
-            except SourceChangedError as error:
-                self.gone = error
-                return
-            except OSError:
-                continue  # a temporary error, so try again
-            self.wrong |= read != self._piece
+def trashed(folder: Path) -> list[bytes]:
+    """Return the contents of the files in the trash of a folder."""
+    return sorted(each.read_bytes() for each in (folder / TRASH).rglob("*") if each.is_file())
 
 
 @pytest.mark.parametrize("older", [False, True])
-def test_a_folder_is_served_while_it_gets_its_name(tmp_path: Path, *, older: bool) -> None:
-    """A reader may get an error that passes, but never wrong bytes, and never the answer that the file is gone."""
-    there, lying = random_folder([100] * 50, 1)
-    manifest, content = random_folder([100] * 50, 2)
-    for turn in range(20):
-        target = tmp_path / f"folder-{turn}"
-        if older:
-            before = fetched(there, lying, target)
-            move_to_target(before)
-            before.close()
-        store = fetched(manifest, content, target)
-        reader = Reader(store.content, content[: manifest.layout.piece_length(0)])
-        reader.start()
-        assert move_to_target(store, replace=older, previous=there)[1] is None
-        reader.over.set()
-        reader.join()
-        store.close()
-        assert reader.gone is None
-        assert not reader.wrong
-
-
-def test_a_file_opened_while_it_was_renamed_is_not_served(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_a_folder_is_served_while_its_files_get_their_names(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, older: bool
 ) -> None:
-    """Meanwhile both names may belong to other files."""
-    manifest, content = random_folder([100], 1)
-    store = fetched(manifest, content, tmp_path / "boat")
-    opened = store.content._open_unchanged
+    ben, versions = await two_versions(peers, tmp_path / "there")
+    if not older:
+        await ben.unshare("boats", "boat")
+    engine, read = await ben.start_engine(), []
 
-    def open_slowly(file_index: int) -> int:
-        with store.content.moving_to(store.target):
-            pass
-        descriptor = opened(file_index)
-        with store.content.moving_to(store.path):
-            pass
-        return descriptor
+    def read_and_rename(source: At, target: At) -> None:
+        (download,) = engine.downloads.unfinished.values()
+        assert download.manifest is not None
+        for entry in download.manifest.files:
+            got = engine.store.read_range(download.copy.group, entry, 0, entry.size_bytes)
+            read.append(got == versions[1][entry.path])
+        rename_new(source, target)
 
-    (tmp_path / "boat/0").mkdir(parents=True)
-    (tmp_path / "boat/0/00").write_bytes(b"another version")
-    monkeypatch.setattr(store.content, "_open_unchanged", open_slowly)
-    with pytest.raises(OSError, match="busy"):
-        store.content.open(0)
-    store.close()
+    monkeypatch.setattr(update, "rename_new", read_and_rename)
+    await get(ben, "boat", tmp_path / ("there" if older else "elsewhere"), replace=True)
+    assert read and all(read)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="becoming somebody else needs root")
@@ -111,13 +54,12 @@ def test_a_replaced_read_only_folder_is_deleted(tmp_path: Path, monkeypatch: pyt
     monkeypatch.chdir(tmp_path)  # the folders above let only root in
     os.seteuid(65534)
     try:
-        part = Path(".trimaran-0123456789abcdef-01234567.part")
-        inner = part.with_suffix(".replaced") / "hold"
+        inner = Path("boat/hold")
         inner.mkdir(parents=True)
         (inner / "hull").write_bytes(b"old")
         for folder in (inner, inner.parent):
             folder.chmod(0o555)
-        remove_part(part)
+        remove_tree(inner.parent)
         assert names(Path()) == set()
     finally:
         os.seteuid(0)
@@ -145,7 +87,6 @@ async def test_a_new_version_replaces_an_unchanged_previous_version(
     with changed.open("ab") as file:
         file.write(b"a flag")
     shared = await share(ada, source, replace=True)
-    # The old version is not stored anywhere any more.
     assert [row.manifest_id for row in await ada.ps()] == [shared.manifest_id]
 
     with pytest.raises(TrimaranError) as refused:
@@ -156,7 +97,8 @@ async def test_a_new_version_replaces_an_unchanged_previous_version(
     got = there / "boat" / "hull" if kind == "folder" else there / "boat"
     assert got.read_bytes() == changed.read_bytes()
     assert report.received_bytes <= 256 << 10
-    assert names(there) == {"boat"}
+    assert names(there) == {"boat", ".trimaran"}
+    assert trashed(there) == [changed.read_bytes().removesuffix(b"a flag")]
     (row,) = await ben.ps()
     assert (row.state, row.manifest_id) == (State.COMPLETE, report.manifest_id)
 
@@ -168,9 +110,7 @@ async def test_a_new_version_replaces_an_unchanged_previous_version(
 
 
 @pytest.mark.parametrize("touched", ["edited", "edited with its time kept", "added", "linked", "not fetched"])
-async def test_what_the_user_changed_is_kept_beside_the_new_version(
-    peers: Peers, tmp_path: Path, touched: str
-) -> None:
+async def test_what_the_user_changed_is_kept(peers: Peers, tmp_path: Path, touched: str) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     source.mkdir(parents=True)
     (source / "hull").write_bytes(os.urandom(1000))
@@ -196,10 +136,45 @@ async def test_what_the_user_changed_is_kept_beside_the_new_version(
         await get(ben, "boat", there.parent)
     assert (refused.value.exit_code, refused.value.code) == (Exit.CONFLICT, "target-exists")
     report = await get(ben, "boat", there.parent, replace=True)
-    assert report.kept_path == str(there.with_name("boat.old"))
-    assert contents(there.with_name("boat.old")) == before
+    if touched == "linked":
+        assert contents(tmp_path / "moved") == before
+        assert report.kept_path is not None and Path(report.kept_path).readlink() == tmp_path / "moved"
+    elif "notes" in before:
+        assert (there / "notes").read_bytes() == before["notes"]
+        (there / "notes").unlink()
+    else:
+        assert report.trashed_changes == [str(there / "hull")]
+        assert report.kept_path is not None and Path(report.kept_path).read_bytes() == before["hull"]
     assert contents(there) == contents(source)
-    assert names(there.parent) == {"boat", "boat.old"}
+    assert names(there.parent) <= {"boat", ".trimaran"}
+
+
+async def test_a_download_may_begin_while_the_one_before_is_cleared_away(
+    peers: Peers, tmp_path: Path
+) -> None:
+    """A refused download ends its offer in the background. The next one needs that offer to find peers."""
+    source, there = tmp_path / "source/hull", tmp_path / "there"
+    source.parent.mkdir()
+    source.write_bytes(os.urandom(1000))
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await share(ada, source)
+    await get(ben, "hull", there)
+    source.write_bytes(os.urandom(1000))
+    shared = await share(ada, source, replace=True)
+    catalog = (await ben.start_engine()).catalog
+    (copy,) = catalog.find("boats", "hull")
+    manifest = (await ada.start_engine()).store.manifest(shared.manifest_id)
+    assert manifest is not None
+    await catalog.offer(copy.group, "hull", manifest)  # as a refused download leaves it
+    offer = catalog.offers(copy.group, "hull")[-1]
+    async with catalog.lock(offer.key):
+        clearing = asyncio.create_task(catalog.refresh(copy.group, "hull"))
+        getting = asyncio.create_task(get(ben, "hull", there, replace=True))
+        await until(lambda: copy.update is not None)
+    await clearing
+    assert catalog.offers(copy.group, "hull")[-1] is offer
+    await getting
+    assert (there / "hull").read_bytes() == source.read_bytes()
 
 
 @pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="mounting needs root")
@@ -219,9 +194,9 @@ async def test_a_mount_point_is_not_replaced(peers: Peers, tmp_path: Path, how: 
         new = tmp_path / "new"
         new.write_bytes(b"new")
         await share(ada, new, "boat", replace=True)
-        with pytest.raises(TrimaranError) as refused:
+        with pytest.raises(TrimaranError, match="could not be written") as refused:
             await get(ben, "boat", there.parent, replace=True)
-        assert refused.value.code == "target-changed"
+        assert [each.partition(": ")[0] for each in refused.value.details] == [str(there), f"{there}/hull"]
         assert contents(there) == {"hull": b"old"}
     finally:
         process = await asyncio.create_subprocess_exec("umount", "-l", str(there))
@@ -240,7 +215,8 @@ async def test_a_file_that_took_the_place_of_an_empty_folder_is_kept(peers: Peer
     (source / "hull").write_bytes(b"new")
     await share(ada, source, replace=True)
     await get(ben, "boat", there.parent, replace=True)
-    assert there.with_name("boat.old").read_bytes() == b"the user's own"
+    assert trashed(there.parent) == [b"the user's own"]
+    assert (there / "hull").read_bytes() == b"new"
 
 
 async def test_a_version_edited_during_the_download_is_kept(peers: Peers, tmp_path: Path) -> None:
@@ -253,12 +229,15 @@ async def test_a_version_edited_during_the_download_is_kept(peers: Peers, tmp_pa
     (source / "hull").write_bytes(os.urandom(3_000_000))
     await share(ada, source, replace=True)
 
-    def touch(_: object) -> None:
-        if not (there / "boat.old").exists():
-            (there / "boat/notes").write_bytes(b"mine")
+    edits: list[int] = []
 
-    await get(ben, "boat", there, replace=True, down=2_000_000, on_progress=touch)
-    assert (there / "boat.old/notes").read_bytes() == b"mine"
+    def touch(progress: Progress) -> None:
+        if progress.state is State.DOWNLOADING and progress.done_bytes < progress.size_bytes and not edits:
+            edits.append((there / "boat/hull").write_bytes(b"mine"))
+
+    report = await get(ben, "boat", there, replace=True, down=2_000_000, on_progress=touch)
+    assert report.trashed_changes == [str(there / "boat/hull")]
+    assert trashed(there) == [b"mine"]
     assert (there / "boat/hull").read_bytes() == (source / "hull").read_bytes()
     assert [row.state for row in await ben.ps()] == [State.COMPLETE]
 
@@ -282,50 +261,53 @@ async def two_versions(peers: Peers, there: Path) -> tuple[Session, list[dict[st
     return ben, [*versions, contents(source)]
 
 
-def cut_off(*_: object) -> None:
+def cut_off(*_: object, **__: object) -> None:
     raise OSError(errno.EIO, os.strerror(errno.EIO))
 
 
+class Killed(Exception):
+    """No handler for errors of the disk sees it."""
+
+
 @pytest.mark.parametrize("restarted", [False, True])
-@pytest.mark.parametrize("after", ["moving aside", "rename", "half of the removal"])
+@pytest.mark.parametrize("after", ["journal", "first rename", "exchange", "moving aside"])
 async def test_an_interrupted_replacement_is_finished_later(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: str, *, restarted: bool
 ) -> None:
-    """At each moment the user has a complete version. In the end the new version has the name."""
+    """Neither version is lost, and the old one is not taken for a change of the user."""
     there = tmp_path / "there"
     ben, versions = await two_versions(peers, there)
+    steps_left = {"journal": 0, "first rename": 1, "exchange": 2, "moving aside": 4}[after]
 
-    def move_aside_only(source: Path, target: Path) -> None:
-        if (there / "boat.old").exists():
-            cut_off()
-        rename_new(source, target)
+    def step(source: At, target: At, act: Any = rename_new) -> Any:
+        nonlocal steps_left
+        if not steps_left:
+            raise Killed
+        steps_left -= 1
+        return act(source, target)
 
-    def sync_and_fail(folder: Path) -> None:
-        if (there / "boat.old").exists():
-            cut_off()
+    def swap(one: At, other: At) -> Any:
+        return step(one, other, (lambda *_: False) if after == "moving aside" else exchange)
 
-    def remove_half(part: Path) -> None:
-        if part.with_suffix(".replaced").exists():
-            (part.with_suffix(".replaced") / "hull").unlink()
-            cut_off()
+    def kill(*_: object) -> None:
+        raise Killed
 
     with monkeypatch.context() as patched:
-        if after == "moving aside":
-            patched.setattr("peer.storage.completion.rename_new", move_aside_only)
-        elif after == "rename":
-            patched.setattr("peer.storage.completion.sync_folder", sync_and_fail)
-        else:
-            patched.setattr("peer.storage.completion.remove_part", remove_half)
-        with pytest.raises(TrimaranError) as failed:
+        patched.setattr(update, "rename_new", step)
+        patched.setattr(update, "exchange", swap)
+        patched.setattr(update, "sync_open_folder", kill)
+        with pytest.raises(TrimaranError):
             await get(ben, "boat", there, replace=True)
-        assert failed.value.exit_code is Exit.UNFINISHED
-    assert any(contents(folder) in versions for folder in there.iterdir())
+    assert after == "moving aside" or contents(there / "boat") in versions
     if restarted:
         await peers.close(ben)
         ben = await peers.open("ben")
-    assert (await get(ben, "boat", there, replace=True)).received_bytes == 0
+    report = await get(ben, "boat", there, replace=True)
+    assert report.trashed_changes == []
+    assert report.received_bytes == 0
     assert contents(there / "boat") == versions[1]
-    assert names(there) <= {"boat", "boat.old"}
+    assert trashed(there) == [versions[0]["hull"]]
+    assert names(there) == {"boat", ".trimaran"}
     assert [row.state for row in await ben.ps()] == [State.COMPLETE]
 
 
@@ -336,16 +318,16 @@ async def test_edits_of_the_new_version_after_an_interrupted_replacement_are_kep
     there = tmp_path / "there"
     ben, _ = await two_versions(peers, there)
     with monkeypatch.context() as patched:
-        patched.setattr("peer.storage.completion.sync_folder", cut_off)
+        patched.setattr(update, "sync_open_folder", cut_off)
         with pytest.raises(TrimaranError):
             await get(ben, "boat", there, replace=True)
     await peers.close(ben)
     with (there / "boat/hull").open("ab") as file:
         file.write(b"mine")
-    mine = contents(there / "boat")
+    mine = (there / "boat/hull").read_bytes()
     ben = await peers.open("ben")
     await get(ben, "boat", there, replace=True)
-    assert mine in [contents(folder) for folder in there.iterdir()]
+    assert mine in trashed(there)
 
 
 async def test_an_empty_folder_of_the_name_is_no_obstacle(peers: Peers, tmp_path: Path) -> None:
@@ -396,7 +378,7 @@ async def test_a_full_disk_at_the_end_of_a_replacement_leaves_no_row_of_the_prev
     there = tmp_path / "there"
     ben, versions = await two_versions(peers, there)
     with monkeypatch.context() as patched:
-        patched.setattr(StateDatabase, "put_complete", cut_off)
+        patched.setattr(Index, "change", cut_off)
         for _ in range(2):  # the record cannot be saved, and neither at the next attempt
             with pytest.raises(TrimaranError):
                 await get(ben, "boat", there, replace=True)
@@ -407,25 +389,19 @@ async def test_a_full_disk_at_the_end_of_a_replacement_leaves_no_row_of_the_prev
     assert [row.state for row in await ben.ps()] == [State.COMPLETE]
 
 
-@pytest.mark.parametrize("then", ["cancelled", "changed"])
-async def test_a_replaced_version_is_deleted_after_an_interruption(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: str
+async def test_cancel_after_an_interrupted_replacement_loses_neither_version(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there = tmp_path / "there"
     ben, versions = await two_versions(peers, there)
     with monkeypatch.context() as patched:
-        patched.setattr("peer.storage.completion.remove_part", cut_off)
+        patched.setattr(update, "sync_open_folder", cut_off)
         with pytest.raises(TrimaranError):
             await get(ben, "boat", there, replace=True)
-    assert len(names(there)) == 2
-    if then == "changed":
-        (there / "boat/notes").write_bytes(b"mine")
-        await get(ben, "boat", there, replace=True)
-        assert contents(there / "boat.old") == {**versions[1], "notes": b"mine"}
-    else:
-        await ben.cancel("boats", "boat")
-        assert names(there) == {"boat"}
+    await ben.cancel("boats", "boat")
+    assert names(there) == {"boat", ".trimaran"}
     assert contents(there / "boat") == versions[1]
+    assert trashed(there) == [versions[0]["hull"]]
 
 
 async def test_the_previous_version_is_found_through_a_linked_folder(peers: Peers, tmp_path: Path) -> None:
@@ -466,20 +442,19 @@ async def test_a_file_edited_as_soon_as_it_appears_counts_as_changed(
     ada, ben, cleo = [await peers.open(name) for name in ("ada", "ben", "cleo")]
     await share(ada, source)
 
-    def tag(folder: Path) -> None:
-        if (there / "boat").exists():
-            (there / "boat").write_bytes(b"tagged".ljust(1000))
-        sync_folder(folder)
+    def tag(source: At, target: At) -> None:
+        rename_new(source, target)
+        (there / "boat").write_bytes(b"tagged".ljust(1000))
 
     with monkeypatch.context() as patched:
-        patched.setattr("peer.storage.completion.sync_folder", tag)
+        patched.setattr(update, "rename_new", tag)
         await get(ben, "boat", there)
     report = await get(cleo, "boat", tmp_path / "cleos")
     assert [each.user for each in report.sources] == ["ada"]
     source.write_bytes(os.urandom(1000))
     await share(ada, source, replace=True)
-    await get(ben, "boat", there, replace=True)
-    assert (there / "boat.old").read_bytes().startswith(b"tagged")
+    assert (await get(ben, "boat", there, replace=True)).trashed_changes == [str(there / "boat")]
+    assert trashed(there) == [b"tagged".ljust(1000)]
 
 
 async def test_a_version_that_differs_only_in_its_executable_bit_is_taken_over(
@@ -530,18 +505,15 @@ async def test_a_slow_download_of_an_old_version_does_not_replace_a_newer_one(
     await until(lambda: any(row.state is State.DOWNLOADING for row in engine.downloads.rows()))
     source.write_bytes(os.urandom(1000))
     await share(ada, source, replace=True)
-    await get(ben, "boat", there, replace=True)
-    assert not getting.done()
-    with pytest.raises(TrimaranError) as ended:
-        await asyncio.wait_for(getting, 20)
-    assert ended.value.exit_code is Exit.CONFLICT
+    newest = await get(ben, "boat", there, replace=True)
+    assert (await asyncio.wait_for(getting, 20)).version == newest.version == 3
     assert (there / "boat").read_bytes() == source.read_bytes()
 
 
 # --- a version that is complete at one path, and downloaded to another ----------------------------
 
 
-@pytest.mark.parametrize("end", ["refused", "cancelled", "left"])
+@pytest.mark.parametrize("end", ["refused", "failed"])
 async def test_a_failed_get_to_another_folder_does_not_end_the_share(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
@@ -552,11 +524,9 @@ async def test_a_failed_get_to_another_folder_does_not_end_the_share(
     if end == "refused":
         there.write_bytes(b"no folder")
     with monkeypatch.context() as patched:
-        patched.setattr("peer.storage.completion.rename_new", cut_off)
+        patched.setattr(update, "rename_new", cut_off)
         with pytest.raises(TrimaranError):
             await get(ada, "boat", there)
-    if end == "cancelled":
-        await ada.cancel("boats", "boat")
     ben = await peers.open("ben")
     assert (await get(ben, "boat", tmp_path / "bens")).received_bytes == 1000
     await peers.close(ben)

@@ -1,4 +1,4 @@
-"""Two commands on one download at the same time: neither closes the part while the other one uses it."""
+"""Two commands on one download at the same time: neither closes the staging folder while the other one uses it."""
 
 from __future__ import annotations
 
@@ -10,9 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from peer.storage import part_store as store_module
-from peer.storage.part_files import PartFile
-from peer.storage.part_store import PartStore
+from peer.chunks import hash_of
+from peer.storage.staging import Staging
 from testkit.peers.sessions import Peers, Session, get, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
@@ -73,10 +72,10 @@ async def test_two_pauses_wait_until_a_piece_is_written(
     peers: Peers, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the thread would write to a closed descriptor, which may belong to another file."""
-    monkeypatch.setattr(PartFile, "write", behind(gate, PartFile.write))
+    monkeypatch.setattr(Staging, "receive", behind(gate, Staging.receive))
     closed = []
-    close = PartStore.close
-    monkeypatch.setattr(PartStore, "close", lambda store: (closed.append(gate.waiting), close(store)))
+    close = Staging.close
+    monkeypatch.setattr(Staging, "close", lambda store: (closed.append(gate.waiting), close(store)))
     gate.shut()
     ben, getting = await begun(peers, source)
     await until(lambda: gate.waiting)
@@ -99,7 +98,7 @@ async def test_two_pauses_wait_until_a_piece_is_written(
 async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     peers: Peers, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(PartStore, "close", behind(gate, PartStore.close))
+    monkeypatch.setattr(Staging, "sync", behind(gate, Staging.sync))
     ben, first = await begun(peers, source)
     engine = await ben.start_engine()
     await until(lambda: any(driver.received_bytes for driver in engine.downloads.drivers()))
@@ -111,7 +110,7 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     gate.open()
     await asyncio.wait({first})
     # So the download would also continue after a kill.
-    await until(lambda: engine.database.records()[0].state is State.DOWNLOADING)
+    await until(lambda: (saved := engine.database.copies()[0].update) and saved.state is State.DOWNLOADING)
     await second
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
@@ -123,50 +122,36 @@ async def rotten(ben: Session, getting: asyncio.Task[object], folder: Path) -> N
             await asyncio.sleep(0.01)
     await ben.pause("boats", "hull.bin")
     await asyncio.gather(getting, return_exceptions=True)
-    (part,) = folder.iterdir()
+    (part,) = folder.glob(".*.part/*")
     with part.open("r+b") as file:
         file.write(b"rotten__" * (SIZE // 8))
 
 
-async def test_a_get_during_verify_fetches_the_wrong_pieces_again(
+async def test_pause_interrupts_the_hashing_of_what_was_fetched(
     peers: Peers, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The download must wait for the end of `verify`. Otherwise it would complete with the wrong pieces in it."""
+    """Hashing a terabyte takes long, and `pause` must not wait for it. The wrong pieces must still be found."""
     ben, getting = await begun(peers, source)
     await rotten(ben, getting, source.parent / "there")
-    monkeypatch.setattr(store_module, "wrong_pieces", behind(gate, store_module.wrong_pieces))
-    gate.shut()
-    verifying = asyncio.create_task(ben.verify("boats", source.name))
-    await until(lambda: gate.waiting)
-    with pytest.raises(TrimaranError, match="is being verified already"):
-        await ben.verify("boats", source.name)
-    again = asyncio.create_task(get(ben, source.name, source.parent / "there"))
-    engine = await ben.start_engine()
-    await until(lambda: any(each.waiting_commands for each in engine.downloads.unfinished.values()))
-    gate.open()
-    assert "wrong piece" in (await verifying).reason
-    await again
-    assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
+    hashed: list[bytes] = []
 
+    def hash_slowly(data: bytes) -> bytes:
+        gate.pass_through()
+        hashed.append(hash_of(data))
+        return hashed[-1]
 
-async def test_pause_interrupts_verify(
-    peers: Peers, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Verifying a terabyte takes long, and `pause` must not wait for it."""
-    ben, getting = await begun(peers, source)
-    await rotten(ben, getting, source.parent / "there")
-    monkeypatch.setattr(store_module, "wrong_pieces", behind(gate, store_module.wrong_pieces))
+    monkeypatch.setattr("peer.storage.staging.hash_of", hash_slowly)
     gate.shut()
-    verifying = asyncio.create_task(ben.verify("boats", source.name))
+    await ben.resume("boats", source.name)
     await until(lambda: gate.waiting)
     pausing = asyncio.create_task(ben.pause("boats", source.name))
-    await asyncio.sleep(0)
+    await asyncio.wait({pausing}, timeout=0.2)
     gate.open()
-    with pytest.raises(TrimaranError, match="not verified completely"):
-        await verifying
     await pausing
-    (row,) = await ben.ps()
-    assert row.state is State.PAUSED
+    assert len(hashed) == 1
+    assert [row.state for row in await ben.ps()] == [State.PAUSED]
+    await get(ben, source.name, source.parent / "there")
+    assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
 async def test_two_gets_of_one_download_have_the_same_report(peers: Peers, source: Path) -> None:

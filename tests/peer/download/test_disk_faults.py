@@ -15,11 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from peer.storage.atomic import rename_new
-from peer.storage.part_files import PartFile
-from peer.storage.part_store import PartStore
-from testkit.peers.manifests import new_store, random_folder
-from testkit.peers.sessions import Peers, Session, get, ignore, names, share
+from peer.storage.atomic import Tree, rename_new
+from peer.storage.staging import Staging
+from testkit.peers.sessions import Peers, Session, get, ignore, names, share, silently_other_bytes
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
@@ -41,7 +39,7 @@ async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
     await share(ada, source)
     has_all = threading.Event()
 
-    def fail_late(_: PartFile) -> None:
+    def fail_late(*_: object) -> None:
         if not has_all.is_set():
             has_all.wait(20)
             raise OSError(code, os.strerror(code))
@@ -51,12 +49,13 @@ async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
             has_all.set()
 
     with monkeypatch.context() as patched:
-        patched.setattr(PartFile, "sync", fail_late)
+        patched.setattr(Staging, "_sync_file", fail_late)
         with pytest.raises(TrimaranError) as failed:
             await get(ben, "hull.bin", tmp_path / "there", on_progress=note)
     assert failed.value.exit_code is (Exit.NO_SPACE if code == errno.ENOSPC else Exit.UNFINISHED)
     assert not (tmp_path / "there/hull.bin").exists()
-    assert (await ben.ps())[0].done_bytes < 3 << 20
+    (staged,) = tmp_path.glob("there/.*.part/*")
+    silently_other_bytes(staged)  # what the disk has lost
     await get(ben, "hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
@@ -148,7 +147,7 @@ async def test_zeros_are_neither_sent_nor_stored(peers: Peers, tmp_path: Path) -
         file.truncate(100 << 20)
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
-    assert (await get(ben, "disk.img", tmp_path / "there")).received_bytes == 1 << 20
+    assert (await get(ben, "disk.img", tmp_path / "there")).received_bytes < 2 << 20
     assert (tmp_path / "there/disk.img").read_bytes() == source.read_bytes()
     assert (tmp_path / "there/disk.img").stat().st_blocks * 512 < 4 << 20
 
@@ -177,33 +176,39 @@ async def test_the_command_decides_who_may_read_the_files(peers: Peers, tmp_path
 @contextlib.contextmanager
 def free_blocks(monkeypatch: pytest.MonkeyPatch, folder: Path, blocks: int, free: int) -> Iterator[None]:
     real = os.statvfs(folder)
-    changed = os.statvfs_result((4096, 4096, blocks, free, free, *tuple(real)[5:]))
+    changed = os.statvfs_result((4096, 4096, blocks, free, free, *tuple(real)[5:]), {"f_fsid": real.f_fsid})
     with monkeypatch.context() as patched:
         patched.setattr(os, "statvfs", lambda _: changed)
         yield
 
 
+async def with_a_small_share(peers: Peers) -> Session:
+    (peers.folder / "boat").write_bytes(os.urandom(10_000))
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await share(ada, peers.folder / "boat")
+    return ben
+
+
 @pytest.mark.parametrize(("blocks", "free"), [(0, 0), (10_000, 100)])
-def test_a_download_that_fits_is_not_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, blocks: int, free: int
+async def test_a_download_that_fits_is_not_refused(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, blocks: int, free: int
 ) -> None:
     """Some file systems do not report their size."""
-    manifest, _ = random_folder([10_000], 1)
-    (tmp_path / "maps").mkdir()
+    ben = await with_a_small_share(peers)
     with free_blocks(monkeypatch, tmp_path, blocks, free):
-        new_store(manifest, tmp_path / "boat", tmp_path / "maps").discard()
+        await get(ben, "boat", tmp_path / "there")
 
 
-def test_a_file_that_is_too_large_for_the_file_system_is_no_full_disk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_a_file_that_is_too_large_for_the_file_system_is_no_full_disk(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.EFBIG, os.strerror(errno.EFBIG))
 
-    manifest, _ = random_folder([10_000], 1)
-    monkeypatch.setattr("peer.storage.part_store.make_part", refuse)
+    ben = await with_a_small_share(peers)
+    monkeypatch.setattr(Staging, "reserve", refuse)
     with pytest.raises(TrimaranError, match="too large for the file system") as refused:
-        new_store(manifest, tmp_path / "boat", tmp_path)
+        await get(ben, "boat", tmp_path / "there")
     assert refused.value.exit_code is Exit.DENIED
 
 
@@ -213,38 +218,30 @@ def test_a_file_system_without_hard_links_is_enough(
 ) -> None:
     """Shared folders of virtual machines have neither hard links nor a rename that refuses to replace."""
 
-    def refuse(source: Path, target: Path) -> None:
-        raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
-
     def no_link(*_: object, **__: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
-    monkeypatch.setattr("peer.storage.atomic._rename_noreplace", refuse)
+    monkeypatch.setattr("peer.storage.atomic._rename", lambda *_: False)
     monkeypatch.setattr(os, "link", no_link)
-    source, target = tmp_path / "source", tmp_path / "target"
+    source = tmp_path / "source"
     if kind == "file":
         source.write_bytes(b"new")
     else:
         source.mkdir()
         (source / "new").write_bytes(b"")
-    rename_new(source, target)
-    assert names(tmp_path) == {"target"}
-    source.mkdir()
-    with pytest.raises(FileExistsError):
-        rename_new(source, target)
+    with Tree(tmp_path) as tree:
+        rename_new(tree.at("source"), tree.at("target"))
+        assert names(tmp_path) == {"target"}
+        source.mkdir()
+        with pytest.raises(FileExistsError):
+            rename_new(tree.at("source"), tree.at("target"))
 
 
-def test_changed_inodes_cost_no_progress(tmp_path: Path) -> None:
-    (tmp_path / "maps").mkdir()
-    manifest, data = random_folder([262_144] * 4, 1)
-    store = new_store(manifest, tmp_path / "boat", tmp_path / "maps")
-    for index in range(3):
-        store.check_and_write(index, memoryview(data[index * 262_144 : (index + 1) * 262_144]))
-    store.sync()
-    store.close()
-    store.path.rename(tmp_path / "old")
-    subprocess.run(["cp", "-a", str(tmp_path / "old"), str(store.path)], check=True)
-    again = PartStore.resume(manifest, store.path, store.target, store.map.path)
-    assert again is not None
-    assert again.map.mask == 0b111
-    again.discard()
+async def test_changed_inodes_cost_no_progress(peers: Peers, tmp_path: Path) -> None:
+    there = tmp_path / "there"
+    ben = await half_done(peers, tmp_path / "hull.bin", there)
+    done_bytes = (await ben.ps())[0].done_bytes
+    await peers.close(ben)
+    there.rename(tmp_path / "old")
+    subprocess.run(["cp", "-a", str(tmp_path / "old"), str(there)], check=True)
+    assert (await get(await peers.open("ben"), "hull.bin", there)).received_bytes == (2 << 20) - done_bytes

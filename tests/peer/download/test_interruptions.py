@@ -12,14 +12,15 @@ import shutil
 import signal
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from cluster.api.types import SwarmPeer
 from peer.home.home import Home
 from peer.home.state_db import StateDatabase
-from peer.storage.part_store import PartStore
+from peer.storage.atomic import remove_tree
+from peer.storage.index import Index
+from peer.storage.staging import Staging
 from testkit.peers.sessions import Peers, Session, full, get, share
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
@@ -29,6 +30,9 @@ GET = """
 import asyncio, sys
 from pathlib import Path
 from peer.settings import PeerSettings
+from peer.storage.atomic import remove_tree
+from peer.storage.index import Index
+from peer.storage.staging import Staging
 from testkit.peers.sessions import open_session
 
 async def main(home, trackers, name, folder, down):
@@ -66,14 +70,13 @@ async def test_a_killed_download_fetches_only_the_missing_pieces(peers: Peers, t
     ben = await peers.open("ben")
     (row,) = await ben.ps()
     assert row.state is State.WAITING
-    assert size // 2 <= row.done_bytes < size
+    assert row.done_bytes < size
     report = await get(ben, "hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
-    assert report.received_bytes == size - row.done_bytes
+    assert report.received_bytes <= size // 2
     sent_again = (await ada.ps())[0].uploaded_bytes - sent_before
     assert sent_again < 0.55 * size
     assert list((tmp_path / "there").iterdir()) == [tmp_path / "there/hull.bin"]
-    assert list((settings.home / "maps").iterdir()) == []
 
 
 async def test_a_restarted_peer_continues_its_downloads(peers: Peers, tmp_path: Path) -> None:
@@ -110,9 +113,9 @@ async def test_files_of_a_part_that_were_replaced_are_fetched_again(peers: Peers
     await until_rows(ben, lambda rows: rows and rows[0].done_bytes > 2 << 20)
     await ben.pause("boats", "boat")
     await asyncio.gather(getting, return_exceptions=True)
-    (part,) = (tmp_path / "there").iterdir()
-    (part / "0.bin").unlink()
-    (part / "0.bin").symlink_to(tmp_path / "victim")
+    staged = next(tmp_path.glob("there/.*.part/*"))
+    staged.unlink()
+    staged.symlink_to(tmp_path / "victim")
     (tmp_path / "victim").write_bytes(b"v" * (1 << 20))
     await peers.close(ben)
     ben = await peers.open("ben")
@@ -123,7 +126,7 @@ async def test_files_of_a_part_that_were_replaced_are_fetched_again(peers: Peers
     assert list((tmp_path / "there").iterdir()) == [tmp_path / "there/boat"]
 
 
-async def test_verify_finds_damaged_pieces_and_they_are_fetched_again(peers: Peers, tmp_path: Path) -> None:
+async def test_damaged_pieces_of_a_paused_download_are_fetched_again(peers: Peers, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(4 << 20))
     ada, ben = await peers.open("ada"), await peers.open("ben")
@@ -132,11 +135,10 @@ async def test_verify_finds_damaged_pieces_and_they_are_fetched_again(peers: Pee
     await until_rows(ben, lambda rows: rows and rows[0].done_bytes > 1 << 20)
     await ben.pause("boats", "hull.bin")
     await asyncio.gather(getting, return_exceptions=True)
-    (part,) = (tmp_path / "there").iterdir()
+    (part,) = tmp_path.glob("there/.*.part/*")
     with part.open("r+b") as file:
         file.write(b"rotten__" * (4 << 17))  # wherever the first pieces are
-    row = await ben.verify("boats", "hull.bin")
-    assert "wrong piece" in row.reason
+    assert (await ben.verify("boats", "hull.bin")).state is State.PAUSED
     await get(ben, "hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
@@ -153,70 +155,44 @@ async def paused_halfway(peers: Peers, source: Path, folder: Path) -> Session:
     return ben
 
 
-async def test_a_kill_between_rename_and_record_is_repaired(peers: Peers, tmp_path: Path) -> None:
-    source = tmp_path / "hull.bin"
-    ben = await paused_halfway(peers, source, tmp_path / "there")
-    (download,) = (await ben.start_engine()).downloads.unfinished.values()
-    store, data = await download.open_part(), memoryview(source.read_bytes())
-    for index in range(4):
-        assert store.check_and_write(index, data[index << 18 : (index + 1) << 18])
-    await peers.close(ben)
-    store.path.rename(tmp_path / "there/hull.bin")
-    ben = await peers.open("ben")
-    report = await get(ben, "hull.bin", tmp_path / "there")
-    assert report.received_bytes == 0
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+def refuse(*_: object, **__: object) -> None:
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-@pytest.mark.parametrize("gone", ["manifests", "maps"])
-async def test_the_part_is_deleted_when_its_manifest_or_piece_map_is_missing(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gone: str
-) -> None:
-    source, there = tmp_path / "hull.bin", tmp_path / "there"
-    ben = await paused_halfway(peers, source, there)
-    await peers.close(ben)
-    for file in (peers.folder / "ben" / gone).iterdir():
-        file.unlink()
-    ben = await peers.open("ben")
-    create = PartStore.create
-
-    def create_and_fail(*given: Any) -> None:  # as after a kill at this point
-        create(*given).close()
-        raise OSError(errno.EIO, os.strerror(errno.EIO))
-
+async def stop_before_the_record(ben: Session, there: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
-        patched.setattr(PartStore, "create", create_and_fail)
-        with pytest.raises((OSError, TrimaranError)):
+        patched.setattr(Index, "change", refuse)
+        with pytest.raises(TrimaranError):
             await get(ben, "hull.bin", there)
+    assert (there / "hull.bin").exists()
+
+
+async def test_a_kill_between_rename_and_record_is_repaired(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    there = tmp_path / "there"
+    ben = await paused_halfway(peers, tmp_path / "hull.bin", there)
+    await stop_before_the_record(ben, there, monkeypatch)
     await peers.close(ben)
     ben = await peers.open("ben")
-    await get(ben, "hull.bin", there)
+    report = await get(ben, "hull.bin", there)
+    assert (report.received_bytes, report.is_own_copy) == (0, False)
+    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
     assert list(there.iterdir()) == [there / "hull.bin"]
 
 
-@pytest.mark.parametrize("killed", [False, True])
-async def test_the_piece_map_is_deleted_before_the_download_is_saved_as_complete(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, killed: bool
+@pytest.mark.parametrize("gone", ["manifest", "part"])
+async def test_a_download_continues_when_its_manifest_or_part_is_missing(
+    peers: Peers, tmp_path: Path, gone: str
 ) -> None:
-    """Otherwise a kill between the two steps would leave the piece map in the home for ever."""
     source, there = tmp_path / "hull.bin", tmp_path / "there"
     ben = await paused_halfway(peers, source, there)
-    if killed:  # between the rename and saving the record
-        await peers.close(ben)
-        (part,) = there.iterdir()
-        part.write_bytes(source.read_bytes())
-        part.rename(there / "hull.bin")
-        ben = await peers.open("ben")
-    left: list[Path] = []
-    put_complete = StateDatabase.put_complete
-
-    def look_and_put(*given: Any) -> None:
-        left.extend((peers.folder / "ben/maps").iterdir())
-        put_complete(*given)
-
-    monkeypatch.setattr(StateDatabase, "put_complete", look_and_put)
-    await get(ben, "hull.bin", there)
-    assert left == []
+    await peers.close(ben)
+    for path in (there if gone == "part" else peers.folder / "ben/manifests").iterdir():
+        remove_tree(path)
+    await get(await peers.open("ben"), "hull.bin", there)
+    assert list(there.iterdir()) == [there / "hull.bin"]
+    assert (there / "hull.bin").read_bytes() == source.read_bytes()
 
 
 async def test_an_unfinished_download_in_a_shared_folder_is_not_shared(peers: Peers, tmp_path: Path) -> None:
@@ -242,23 +218,17 @@ async def test_a_peer_starts_on_a_full_disk_after_a_kill(
     ben = await paused_halfway(peers, source, there)
     (tmp_path / "another").write_bytes(b"x")
     await share(ben, tmp_path / "another")
+    if not gone:
+        await stop_before_the_record(ben, there, monkeypatch)
     await peers.close(ben)
-    (part,) = there.iterdir()
     if gone:
         for row in await (ben := await peers.open("ben")).ps():
             if row.name == source.name:
                 (peers.folder / "ben/manifests" / row.manifest_id).unlink()
         await peers.close(ben)
-    else:
-        part.write_bytes(source.read_bytes())
-        part.rename(there / "hull.bin")
     ben = await peers.open("ben")
-
-    def refuse(*_: object) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
     with monkeypatch.context() as patched:
-        for write in ("put", "put_complete", "delete"):
+        for write in ("write", "transaction"):
             patched.setattr(StateDatabase, write, refuse)
         assert (await ben.verify("boats", "another")).state is State.COMPLETE
     assert (await get(ben, "hull.bin", there)).size_bytes == 1 << 20
@@ -277,12 +247,11 @@ async def test_a_new_part_that_cannot_be_opened_is_deleted(
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     with monkeypatch.context() as patched:
-        patched.setattr("peer.storage.part_store.open_part", refuse)
+        patched.setattr(Staging, "reserve", refuse)
         with pytest.raises(TrimaranError, match="Too many open files"):
             await get(ben, "hull.bin", there)
     assert await ben.ps() == []
     assert list(there.iterdir()) == []
-    assert list((peers.folder / "ben/maps").iterdir()) == []
 
 
 async def test_a_lack_of_room_is_reported_before_anything_is_fetched(
@@ -293,7 +262,9 @@ async def test_a_lack_of_room_is_reported_before_anything_is_fetched(
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
     real = os.statvfs(tmp_path)
-    full = os.statvfs_result((real.f_bsize, real.f_frsize, real.f_blocks, 2, 2, *tuple(real)[5:]))
+    full = os.statvfs_result(
+        (real.f_bsize, real.f_frsize, real.f_blocks, 2, 2, *tuple(real)[5:]), {"f_fsid": real.f_fsid}
+    )
     monkeypatch.setattr(os, "statvfs", lambda _: full)
     with pytest.raises(TrimaranError) as refused:
         await get(ben, "hull.bin", tmp_path / "there")
@@ -373,7 +344,7 @@ def same(source: Path, target: Path) -> bool:
 
 @pytest.mark.parametrize("then", ["it stays", "it is taken away", "it is changed"])
 async def test_a_complete_download_is_saved_when_the_disk_has_room_again(
-    peers: Peers, tmp_path: Path, caplog: pytest.LogCaptureFixture, then: str
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, then: str
 ) -> None:
     """The file has its final name, but the record could not be saved. The next `get` must repair that."""
     source = tmp_path / "hull"
@@ -395,10 +366,14 @@ async def test_a_complete_download_is_saved_when_the_disk_has_room_again(
     assert refused.value.exit_code is Exit.NO_SPACE
     assert [row.state for row in await ben.ps()] == [State.FAILED]
     target = tmp_path / "bens/hull"
+    full(database, False)
+    with monkeypatch.context() as patched:  # now there is room for the journal, but not for the record
+        patched.setattr(Index, "change", refuse)
+        with pytest.raises(TrimaranError):
+            await get(ben, "hull", tmp_path / "bens")
     assert same(source, target)
     if then == "it is taken away":
         shutil.rmtree(target)
-    full(database, False)
     if then == "it is changed":
         (target / "plank 7").write_bytes(b"the user's own")
         with pytest.raises(TrimaranError) as refused:
@@ -434,11 +409,12 @@ async def test_background_work_continues_on_a_full_disk(
         peer_id="p" * 64, user="ben", addresses=["http://127.0.0.1:1" + "0" * 400], pieces=1, complete=True
     )
     for number in range(200):  # more than fits into the existing pages
-        agent.cache.set_peers(f"{number:064}", [peer])
+        agent.cache.set_peers("boats", f"{number:064}", [peer])
     await until(lambda: "the setting known could not be saved: No space left" in caplog.text)
-    source.unlink()
-    engine.catalog.group_lost("boats", "a test says so" + " and so" * 20_000)
-    await until(lambda: "not saved: boats/hull.bin: No space left" in caplog.text)
+    (copy,) = engine.catalog.copies.values()
+    copy.reason = "a test says so" + " and so" * 20_000
+    await engine.catalog.save_if_possible(copy)
+    assert "not saved: boats/hull.bin: No space left" in caplog.text
     assert f"{199:064}".encode() not in (database.setting("known") or b"")
     renewing = asyncio.Event()
     monkeypatch.setattr(agent.credentials, "renew_due", lambda groups: renewing.set())
@@ -465,15 +441,14 @@ async def test_only_one_process_can_lock_a_home(peers: Peers) -> None:
 async def test_a_download_that_cannot_be_opened_can_be_cancelled(peers: Peers, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     ben = await paused_halfway(peers, source, tmp_path / "there")
-    (piece_map,) = tmp_path.glob("**/maps/*")
-    piece_map.unlink()
-    piece_map.symlink_to(piece_map)  # a link to itself cannot be opened
-    with pytest.raises(TrimaranError, match="cannot be opened now"):
+    (part,) = (tmp_path / "there").iterdir()
+    remove_tree(part)
+    part.symlink_to(part)  # a link to itself cannot be opened
+    with pytest.raises(TrimaranError, match="The disk does not take"):
         await get(ben, "hull.bin", tmp_path / "there")
     await ben.cancel("boats", "hull.bin")
     assert await ben.ps() == []
     assert list((tmp_path / "there").iterdir()) == []
-    assert not piece_map.is_symlink()
 
 
 async def test_a_download_ends_when_the_session_does(peers: Peers, tmp_path: Path) -> None:

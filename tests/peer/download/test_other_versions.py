@@ -1,4 +1,4 @@
-"""Downloads of a file that has several versions: pieces are reused, and a replaced version ends its downloads."""
+"""Downloads of a file that has several versions: pieces are reused, and downloads of a replaced version move on."""
 
 from __future__ import annotations
 
@@ -9,14 +9,13 @@ from pathlib import Path
 import pytest
 
 from testkit.peers.sessions import Peers, get, names, share
-from trimaran.errors import Exit, TrimaranError
+from testkit.waiting import until
+from trimaran.errors import TrimaranError
 from trimaran.reports import Progress, State
 
 
-async def test_pieces_are_reused_from_a_version_that_is_no_longer_offered(
-    peers: Peers, tmp_path: Path
-) -> None:
-    """The trackers have told this peer that the group shares the old version no more."""
+async def test_no_other_file_reuses_a_version_that_was_removed(peers: Peers, tmp_path: Path) -> None:
+    """Otherwise a member who knows only its hashes could make this peer serve it again."""
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(3_000_000))
@@ -27,13 +26,14 @@ async def test_pieces_are_reused_from_a_version_that_is_no_longer_offered(
         file.write(b"changed")
     await peers.close(ben)
     await share(ada, source, replace=True)
+    await (await ada.account()).trackers.remove_version("boats", "boat", 1)
     ben = await peers.open("ben")
     with pytest.raises(TrimaranError):  # the command starts ben's peer, and then finds no such file
         await get(ben, "no such boat", there)
-    async with asyncio.timeout(10):
-        while (await ben.ps())[0].state is not State.WAITING:
-            await asyncio.sleep(0.05)
-    assert (await get(ben, "boat", there, replace=True)).received_bytes <= 256 << 10
+    engine = await ben.start_engine()
+    await until(lambda: not list(engine.catalog.all_offers()))
+    await share(ada, source, "bait")
+    assert (await get(ben, "bait", there)).received_bytes == 3_000_000
 
 
 async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(peers: Peers, tmp_path: Path) -> None:
@@ -54,7 +54,7 @@ async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(peers: P
     with pytest.raises(TrimaranError) as refused:
         await get(ben, "boat", there)
     assert "--replace" in refused.value.hint
-    await ben.engine.catalog.offer_again("boats")  # as when the user has joined the group again
+    ben.engine.catalog.show_group("boats", tries_again=True)  # as when the user has joined the group again
     assert [row.state for row in await ben.ps()] == [State.CHANGED]
     assert (await get(ben, "boat", there, replace=True)).received_bytes <= 256 << 10
     assert (there / "boat").read_bytes() == source.read_bytes()
@@ -95,7 +95,7 @@ async def test_pieces_are_reused_from_an_unfinished_download_of_the_previous_ver
 
 
 @pytest.mark.parametrize("served", [False, True])
-async def test_get_reports_that_no_peer_has_the_replaced_version(
+async def test_get_moves_on_if_no_peer_has_the_replaced_version(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, served: bool
 ) -> None:
     monkeypatch.setattr("peer.download.completion_wait.REPLACED_SECONDS", 0.5)
@@ -113,12 +113,11 @@ async def test_get_reports_that_no_peer_has_the_replaced_version(
 
     getting = asyncio.create_task(get(ben, "boat", there, down=2_000_000, on_progress=begun))
     await asyncio.wait_for(done.wait(), 20)
-    source.write_bytes(os.urandom(6_000_000))
+    source.write_bytes(os.urandom(1000))
     await share(ada, source, replace=True)
-    with pytest.raises(TrimaranError) as ended:
-        await asyncio.wait_for(getting, 20)
-    assert ended.value.exit_code is Exit.UNFINISHED
-    assert "new version" in ended.value.message
+    assert (await asyncio.wait_for(getting, 20)).version == 2
+    assert (there / "boat").read_bytes() == source.read_bytes()
+    assert names(there) == {"boat"}
     if serving is not None:
         serving.cancel()
 
@@ -145,7 +144,6 @@ async def test_downloads_of_a_replaced_version_do_not_wait_for_each_other(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The two downloads are connected, but neither has the pieces that the other one misses."""
-    monkeypatch.setattr("peer.download.completion_wait.ALONE_SECONDS", 1.0)
     monkeypatch.setattr("peer.download.completion_wait.REPLACED_SECONDS", 1.0)
     source = tmp_path / "source/boat"
     source.parent.mkdir()
@@ -165,8 +163,6 @@ async def test_downloads_of_a_replaced_version_do_not_wait_for_each_other(
             asyncio.create_task(get(session, "boat", tmp_path / f"{name}s", down=1_000_000, on_progress=note))
         )
         await asyncio.wait_for(begun.wait(), 20)
-    source.write_bytes(os.urandom(6_000_000))
+    source.write_bytes(os.urandom(1000))
     await share(ada, source, replace=True)
-    for ended in await asyncio.wait_for(asyncio.gather(*getting, return_exceptions=True), 20):
-        assert isinstance(ended, TrimaranError)
-        assert "new version" in ended.message
+    assert [report.version for report in await asyncio.wait_for(asyncio.gather(*getting), 20)] == [2, 2]

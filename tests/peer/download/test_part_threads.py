@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from peer.storage.part_store import PartStore
+from peer.storage.staging import Staging
+from peer.storage.update import Updater
 from testkit.peers.sessions import Peers, get, names, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
@@ -18,7 +19,7 @@ from trimaran.reports import State
 
 
 @pytest.mark.parametrize("verb", ["pause", "cancel"])
-@pytest.mark.parametrize("step", ["copy_from", "complete_files"])
+@pytest.mark.parametrize("step", ["reuse", "carry_out"])
 async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, verb: str
 ) -> None:
@@ -30,14 +31,15 @@ async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
     source.write_bytes(os.urandom(1_000_000))
     await share(ada, source, replace=True)
     reached, go = threading.Event(), threading.Event()
-    done = getattr(PartStore, step)
+    owner = Staging if step == "reuse" else Updater
+    done = getattr(owner, step)
 
     def held_up(*given: object) -> object:
         reached.set()
         go.wait(10)
         return done(*given)
 
-    monkeypatch.setattr(PartStore, step, held_up)
+    monkeypatch.setattr(owner, step, held_up)
     getting = asyncio.create_task(get(ben, "boat", there, replace=True))
     await until(reached.is_set)
     ending = asyncio.create_task(getattr(ben, verb)("boats", "boat"))
@@ -46,11 +48,12 @@ async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
     go.set()
     said, _ = await asyncio.gather(ending, getting, return_exceptions=True)
     assert not too_soon
-    if step == "complete_files":  # the download was complete before it could be cancelled
+    if step == "carry_out":  # the download was complete before it could be cancelled
         assert isinstance(said, TrimaranError) and said.code == "complete"
-    assert [row.state for row in await ben.ps()].count(State.COMPLETE) == 1
+    is_paused = (step, verb) == ("reuse", "pause")
+    assert [row.state for row in await ben.ps()] == [State.PAUSED if is_paused else State.COMPLETE]
     await get(ben, "boat", there, replace=True)
-    assert names(there) == {"boat"}
+    assert names(there) == {"boat", ".trimaran"}
     assert (there / "boat").read_bytes() == source.read_bytes()
     assert [row.state for row in await ben.ps()] == [State.COMPLETE]
 
@@ -63,16 +66,15 @@ async def test_a_part_that_is_being_made_when_its_command_is_interrupted_belongs
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
     reached, go = threading.Event(), threading.Event()
-    create = PartStore.create
+    create = Staging.__init__
 
-    def held_up(*given: Any) -> PartStore:
-        made = create(*given)
+    def held_up(*given: Any) -> None:
+        create(*given)
         reached.set()
         go.wait(10)
-        return made
 
     with monkeypatch.context() as patched:
-        patched.setattr(PartStore, "create", held_up)
+        patched.setattr(Staging, "__init__", held_up)
         getting = asyncio.create_task(get(ben, "boat", there))
         await until(reached.is_set)
         getting.cancel()
@@ -92,19 +94,19 @@ async def test_a_part_is_not_closed_while_it_is_synced(
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
     reached, go, closed = threading.Event(), threading.Event(), threading.Event()
-    sync, close = PartStore.sync, PartStore.close
+    sync, close = Staging.sync, Staging.close
 
-    def held_up(store: PartStore) -> None:
+    def held_up(store: Staging) -> None:
         reached.set()
         go.wait(10)
         sync(store)
 
-    def noted(store: PartStore) -> None:
+    def noted(store: Staging) -> None:
         closed.set()
         close(store)
 
-    monkeypatch.setattr(PartStore, "sync", held_up)
-    monkeypatch.setattr(PartStore, "close", noted)
+    monkeypatch.setattr(Staging, "sync", held_up)
+    monkeypatch.setattr(Staging, "close", noted)
     monkeypatch.setattr("peer.download.driver.SYNC_SECONDS", 0.01)
     getting = asyncio.create_task(get(ben, "boat", tmp_path / "there", down=600_000))
     await until(reached.is_set)

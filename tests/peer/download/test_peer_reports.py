@@ -12,8 +12,9 @@ import pytest
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
+from peer.manifest import FORMAT
 from peer.strategy.events import Fault
-from testkit.peers.sessions import Peers, get, share, silently_other_bytes
+from testkit.peers.sessions import Peers, get, share
 from testkit.waiting import until
 
 
@@ -41,8 +42,8 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
     ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
     await share(ada, twin)
     await share(ben, source)
-    silently_other_bytes(twin)
-    monkeypatch.setattr("peer.sharing.catalog.is_piece_wrong", lambda *_: False)  # ada insists
+    assert ada.engine is not None
+    monkeypatch.setattr(ada.engine.store, "read", lambda *_: [])  # ada sends her buffers without filling them
     async with asyncio.timeout(20):
         await get(cleo, "hull.bin", tmp_path / "there")
     await peers.close(cleo)
@@ -79,7 +80,7 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
 
     async with asyncio.timeout(20):
         while True:
-            told = await ben.engine.client.show_swarm("boats", "hull.bin", manifest_id=row.manifest_id)
+            told = await ben.engine.client.show_swarm("boats", "hull.bin", format=FORMAT)
             if me in {peer.peer_id for peer in told.peers}:
                 break
             await asyncio.sleep(0.05)

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from peer.settings import FollowOptions
-from peer.storage import selected_files
-from testkit.peers.sessions import Peers, get, ignore, names, share
+from testkit.peers.sessions import Peers, get, names, share
 from trimaran.errors import TrimaranError
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
@@ -34,7 +33,7 @@ def private(tmp_path: Path) -> Path:
 async def test_selected_files_change_nothing_elsewhere(
     peers: Peers, tmp_path: Path, private: Path, monkeypatch: pytest.MonkeyPatch, planted: str
 ) -> None:
-    monkeypatch.setattr(selected_files, "unfinished_name", lambda *_: ".part")
+    monkeypatch.setattr("peer.download.runner.staging_name", lambda *_: ".part")
     (pics := tmp_path / "pics").mkdir()
     (pics / "a.jpg").touch()
     (pics / "b.txt").write_text("b")
@@ -44,7 +43,7 @@ async def test_selected_files_change_nothing_elsewhere(
         plant(plant(tmp_path / "tmp/.part") / "a.jpg", private / "diary")
     else:
         plant(tmp_path / "tmp" / (".part" if planted == "part as link" else "pics"), private)
-    with pytest.raises(TrimaranError, match="another user"):
+    with pytest.raises(TrimaranError, match="another user" if planted == "part" else None):
         await get(ben, "pics", tmp_path / "tmp", only=("*.jpg",))
     assert [(each.name, each.stat().st_mode & 0o777) for each in private.iterdir()] == [("diary", 0o600)]
 
@@ -52,10 +51,14 @@ async def test_selected_files_change_nothing_elsewhere(
 async def test_no_old_version_goes_to_another_user(peers: Peers, tmp_path: Path) -> None:
     mark, plan = plant(tmp_path / "tmp/.trimaran"), tmp_path / "plan"
     ana, ben = await peers.open("ana"), await peers.open("ben")
-    for text in ("first", "second"):
-        plan.write_text(text)
-        await ana.share(plan, "boats", None, replace=True, algorithm=None, on_progress=ignore)
+    plan.write_text("first")
+    await share(ana, plan)
+    await get(ben, "plan", mark.parent)
+    plan.write_text("second")
+    await share(ana, plan, replace=True)
+    with pytest.raises(TrimaranError, match="another user"):
         await get(ben, "plan", mark.parent, replace=True)
+    assert (mark.parent / "plan").read_text() == "first"
     assert not names(mark)
     with pytest.raises(TrimaranError, match="another user"):
         await ben.follow("boats", mark.parent, FollowOptions())

@@ -74,7 +74,7 @@ async def test_files_from_a_stick_are_used_and_other_files_are_left_alone(
     changed = there / "photos/day1/img0.jpg"
     right = changed.read_bytes()
     changed.write_bytes(b"mine" + right[4:])
-    with pytest.raises(TrimaranError, match=r"img0\.jpg exists and has other content") as refused:
+    with pytest.raises(TrimaranError, match=r"exists and has other content \(day1/img0\.jpg") as refused:
         await get(ben, "photos", there)
     assert refused.value.exit_code is Exit.CONFLICT
     assert changed.read_bytes()[:4] == b"mine"

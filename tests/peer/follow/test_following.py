@@ -12,9 +12,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from peer.download import activity, runner
-from peer.follow import follower, old_versions
+from peer.download import activity, room, runner
+from peer.follow import follower
 from peer.settings import FollowOptions
+from peer.storage import trash
 from testkit.peers.sessions import Peers, Session, get, ignore, names, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
@@ -25,6 +26,8 @@ from trimaran.reports import FollowReport, Progress, State
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follower, "GATHER_SECONDS", 0.05)
     monkeypatch.setattr(follower, "LOOK_SECONDS", 0.5)
+    monkeypatch.setattr(follower, "CONFLICT_SECONDS", 0.5)
+    monkeypatch.setattr(runner, "STUCK_SECONDS", 0.3)
 
 
 async def follows(peers: Peers, folder: Path, **options: object) -> Session:
@@ -53,6 +56,10 @@ async def arrives(path: Path, text: str) -> None:
     await until(has_arrived, 15.0, f"{path.name} has arrived")
 
 
+def in_trash(folder: Path) -> list[str]:
+    return sorted(path.read_text() for path in folder.glob(".trimaran/trash/*"))
+
+
 def held_back(name: str, why: str) -> Callable[[FollowReport], bool]:
     return lambda report: (name, why) in [(each.name, each.why) for each in report.held_back]
 
@@ -76,8 +83,7 @@ async def test_a_new_version_takes_the_place_of_the_old_one_which_is_kept(
         plan.write_text(text)
         await share(ana, plan, replace=True)
         await arrives(crew / "plan.odt", text)
-    kept = (crew / ".trimaran" / "versions" / "plan.odt").iterdir()
-    assert {path.read_text() for path in kept} == {"first", "second"}
+    assert in_trash(crew) == ["first", "second"]
     await reported(ben, lambda report: (report.here, report.coming, report.held_back) == (1, 0, []))
 
 
@@ -97,10 +103,14 @@ async def test_what_the_user_changed_or_deleted_stays_so(peers: Peers, plan: Pat
     for path in (plan, other):
         path.write_text("second")
         await share(ana, path, replace=True)
-    await reported(ben, held_back("plan.odt", "you changed it"))
+    await reported(ben, lambda report: [each.path for each in report.conflicts] == [str(crew / "plan.odt")])
     await reported(ben, held_back("other.odt", "you deleted it"))
     assert (crew / "plan.odt").read_text() == "mine!"
+    assert (crew / "plan.conflict.odt").read_text() == "second"
     assert not (crew / "other.odt").exists()
+
+    (crew / "plan.conflict.odt").replace(crew / "plan.odt")  # the user takes the group's
+    await reported(ben, lambda report: (report.here, report.conflicts) == (1, []))
 
 
 async def test_a_file_of_the_user_with_the_same_name_stays(peers: Peers, plan: Path, tmp_path: Path) -> None:
@@ -119,7 +129,7 @@ async def test_files_wait_before_the_disk_is_full(
     ana, crew = await peers.open("ana"), tmp_path / "crew"
     await share(ana, plan)
     with monkeypatch.context() as patched:
-        patched.setattr(follower.shutil, "disk_usage", lambda _: SimpleNamespace(total=1000, free=52))
+        patched.setattr(room.shutil, "disk_usage", lambda _: (1000, 948, 52))
         ben = await follows(peers, crew)
         await reported(ben, held_back("plan.odt", "the disk is almost full"))
         assert not (crew / "plan.odt").exists()
@@ -148,15 +158,15 @@ async def test_a_version_that_the_user_shared_is_never_deleted(
     peers: Peers, plan: Path, tmp_path: Path
 ) -> None:
     ana, crew = await peers.open("ana"), tmp_path / "crew"
-    ben = await follows(peers, crew, keep_versions=0)
+    ben = await follows(peers, crew)
     (crew / "plan.odt").write_text("ben's work")
     await share(ben, crew / "plan.odt")
     await get(ben, "plan.odt", crew)  # finds it there; it is still his own
     await share(ana, plan, replace=True)
-    await reported(ben, held_back("plan.odt", "you changed it"))
-    report = await get(ben, "plan.odt", crew, replace=True)
-    assert (crew / "plan.odt").read_text() == "first"
-    assert Path(report.kept_path or "").read_text() == "ben's work"
+    await arrives(crew / "plan.odt", "first")
+    assert in_trash(crew) == ["ben's work"]
+    bin_ = (await ben.start_engine()).trash
+    assert bin_.expendable(bin_.rows()) == []
 
 
 def write(folder: Path, *paths: str) -> Path:
@@ -166,72 +176,151 @@ def write(folder: Path, *paths: str) -> Path:
     return folder
 
 
-async def test_old_versions_stay_for_their_time_and_share_unchanged_files(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_only_what_differs_changes_and_added_files_stay(peers: Peers, tmp_path: Path) -> None:
     ana, crew = await peers.open("ana"), tmp_path / "crew"
-    ben = await follows(peers, crew, keep_versions=0)
-    trip = write(tmp_path / "trip", "photo", "film")
-    for text in "1234":
-        (trip / "note").write_text(text)
+    ben, trip = await follows(peers, crew), write(tmp_path / "trip", "photo", "film", "day/note")
+    await share(ana, trip)
+    await arrives(crew / "trip/day/note", "day/note")
+    inodes = [(crew / "trip" / path).stat().st_ino for path in ("", "day", "film")]
+    write(crew / "trip", "__pycache__/m.pyc")
+    (trip / "photo").unlink()
+    for text in "123":
+        (trip / "day/note").write_text(text)
         await share(ana, trip, replace=True)
-        await arrives(crew / "trip/note", text)
-        (trip / "photo").unlink(missing_ok=True)
-    assert [path.read_text() for path in crew.rglob("photo")] == ["photo"]
-    await reported(ben, lambda report: (report.old_versions, report.old_versions_bytes) == (3, 5 + 4 + 3))
-    assert len({path.stat().st_ino for path in crew.rglob("film")}) == 2  # the present one, and all old ones
-    monkeypatch.setattr(old_versions, "KEPT_SECONDS", 0)
-    await until(lambda: not names(crew / ".trimaran/versions"))
+        await arrives(crew / "trip/day/note", text)
+    assert [(crew / "trip" / path).stat().st_ino for path in ("", "day", "film")] == inodes
+    assert names(crew / "trip") == {"film", "day", "__pycache__"}
+    assert in_trash(crew) == ["1", "2", "day/note", "photo"]
+    await reported(
+        ben, lambda report: (report.here, report.old_versions, report.behind_since) == (1, 4, None)
+    )
 
 
-async def test_a_get_into_a_followed_folder_keeps_the_old_version(
-    peers: Peers, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_large_file_goes_on_through_new_versions(peers: Peers, tmp_path: Path) -> None:
+    ana, crew, run = await peers.open("ana"), tmp_path / "crew", write(tmp_path / "run", "README")
+    (run / "weights").write_bytes(weights := os.urandom(4 << 20))
+    await share(ana, run)
+    ben = await peers.open("ben")
+    await ben.limits(down_bytes_per_second=600_000)
+    await ben.follow("boats", crew, FollowOptions())
+    (await ben.start_engine()).follower.start()
+    sent: dict[str, int] = {}
+
+    async def has_got(size_bytes: int) -> bool:
+        sent.update({each.manifest_id: each.uploaded_bytes for each in (await ana.start_engine()).swarms})
+        return any(row.done_bytes >= size_bytes and row.version == number for row in await ben.ps())
+
+    for number in (1, 2, 3):
+        await until(lambda: has_got(number << 19))  # noqa: B023
+        (run / "README").write_text("more " * number)
+        await share(ana, run, replace=True)
+    assert len(list(crew.glob("*.part"))) == 1
+    await ben.limits(down_bytes_per_second=0)
+    await arrives(crew / "run/README", "more " * 3)
+    await until(lambda: (crew / "run/weights").exists() and not list(crew.glob("*.part")))
+    assert (crew / "run/weights").read_bytes() == weights
+
+
+async def test_a_file_that_nobody_has_holds_back_no_other(peers: Peers, tmp_path: Path) -> None:
+    ana, crew, run = (
+        await peers.open("ana"),
+        tmp_path / "crew",
+        write(tmp_path / "run", "a", "log", "state", "z"),
+    )
+    await share(ana, run)
+    (run / "state").write_text("STATE")
+    with (run / "log").open("a") as log:
+        log.write(" grows")
+    ben = await follows(peers, crew)
+    for name in ("a", "log", "z"):
+        await arrives(crew / "run" / name, name)
+    await reported(
+        ben, lambda report: any("of state" in each.why and each.since for each in report.held_back)
+    )
+    await share(ana, run, replace=True)
+    await arrives(crew / "run/state", "STATE")
+
+
+async def test_patterns_reach_into_folders(peers: Peers, tmp_path: Path) -> None:
     ana, crew = await peers.open("ana"), tmp_path / "crew"
-    ben = await follows(peers, crew, exclude=("*",), keep_versions=0)
-    for text in ("first", "second"):
-        plan.write_text(text)
-        await share(ana, plan, replace=True)
-        await get(ben, "plan.odt", crew, replace=True)
-    assert [path.read_text() for path in crew.glob(".trimaran/versions/plan.odt/*")] == ["first"]
-    await reported(ben, lambda report: (report.old_versions, report.old_versions_bytes) == (1, 5))
-
-    versions = write(crew / ".trimaran/versions/plan.odt", "notes", "2020-01-01T00-00-00")  # edited since
-    await reported(ben, lambda report: report.old_versions == 2)
-    monkeypatch.setattr(old_versions, "KEPT_SECONDS", 0)
-    await reported(ben, lambda report: report.old_versions == 1)
-    await two_looks(monkeypatch)
-    assert names(versions) == {"notes", "2020-01-01T00-00-00"}
-
-
-async def two_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wait until the follower has looked for expired versions twice, from beginning to end."""
-    looks = Mock(wraps=old_versions.delete_expired)
-    monkeypatch.setattr(old_versions, "delete_expired", looks)
-    await until(lambda: looks.call_count > 2)
+    await share(ana, write(tmp_path / "shoot", "a.jpg", "a.raw", "day/b.jpg", "day/draft.jpg", "raw/c.raw"))
+    await share(ana, write(tmp_path / "texts", "a.txt"))
+    ben = await follows(peers, crew, only=("*.jpg",), exclude=("draft*",))
+    await reported(
+        ben, lambda report: report.here == 1 and held_back("texts", "not among the files to take")(report)
+    )
+    assert {str(path.relative_to(crew)) for path in crew.glob("[!.]*/**/*")} == {
+        "shoot/a.jpg",
+        "shoot/day",
+        "shoot/day/b.jpg",
+    }
+    await ben.follow("boats", crew, FollowOptions())
+    await arrives(crew / "shoot/raw/c.raw", "raw/c.raw")
+    await arrives(crew / "texts/a.txt", "a.txt")
 
 
-@pytest.mark.parametrize(("days_when_kept", "days_later"), [(0, 31), (-31, 0)])
-async def test_a_wrong_clock_deletes_no_old_version(
+async def test_old_versions_make_room_and_dropped_files_do_not(peers: Peers, tmp_path: Path) -> None:
+    ana, crew, data = await peers.open("ana"), tmp_path / "crew", write(tmp_path / "data", "keep")
+    ben, size = await follows(peers, crew, room_bytes=700_000), 200_000
+    for text in "12345":
+        (data / "table").write_text(text * size)
+        await share(ana, data, replace=True)
+        await arrives(crew / "data/table", text * size)
+    await reported(ben, lambda report: report.here == 1)
+    assert [text[0] for text in in_trash(crew)] == ["1", "4"]
+
+    for name in "abc":  # each takes the place of the one before
+        (data / "table").unlink(missing_ok=True)
+        (data / chr(ord(name) - 1)).unlink(missing_ok=True)
+        (data / name).write_text(name * size)
+        await share(ana, data, replace=True)
+        if name == "a":
+            await reported(ben, lambda report: report.here == 1 and (crew / "data/a").exists())
+    await reported(ben, lambda report: any("trimaran trash" in each.why for each in report.held_back))
+    assert "5" * size in in_trash(crew)
+    bin_ = (await ben.start_engine()).trash
+    bin_.delete(bin_.rows())
+    await arrives(crew / "data/c", "c" * size)
+
+
+async def test_removed_files_count_towards_the_room(peers: Peers, tmp_path: Path) -> None:
+    ana, crew = await peers.open("ana"), tmp_path / "crew"
+    ben = await follows(peers, crew, room_bytes=300_000)
+    for name in "ab":
+        (tmp_path / name).write_text(name * 200_000)
+    await share(ana, tmp_path / "a")
+    await arrives(crew / "a", "a" * 200_000)
+    await peers.trackers.call("DELETE", "/v1/groups/boats/files/a", session=peers.owner)
+    await share(ana, tmp_path / "b")
+    await reported(ben, held_back("b", "it does not fit into the room for this group"))
+    (crew / "a").unlink()
+    await arrives(crew / "b", "b" * 200_000)
+
+
+@pytest.mark.parametrize(
+    ("days_when_kept", "days_later", "left"), [(0, 31, ["first"]), (-31, 0, ["first"]), (0, 0, [])]
+)
+async def test_the_trash_expires_only_by_both_clocks(
     peers: Peers,
     plan: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     days_when_kept: int,
     days_later: int,
+    left: list[str],
 ) -> None:
     ana, crew, days = await peers.open("ana"), tmp_path / "crew", days_when_kept
-    monkeypatch.setattr(old_versions, "time", Mock(wraps=time, time=lambda: time.time() + days * 86_400))
-    ben = await follows(peers, crew, keep_versions=0)
+    for module in (trash, runner):
+        monkeypatch.setattr(module, "time", Mock(wraps=time, time=lambda: time.time() + days * 86_400))
+    ben = await follows(peers, crew)
     for text in ("first", "second"):
         plan.write_text(text)
         await share(ana, plan, replace=True)
         await arrives(crew / "plan.odt", text)
-    await reported(ben, lambda report: report.old_versions == 1)
-    await two_looks(monkeypatch)
-    days = days_later
-    await two_looks(monkeypatch)
-    assert [path.read_text() for path in crew.glob(".trimaran/versions/plan.odt/*")] == ["first"]
+    await reported(ben, lambda report: (report.here, report.old_versions) == (1, 1))
+    days = days_later if left else 31
+    (await ben.start_engine()).trash.delete_expired(time.time() + (0 if left else 31 * 86_400))
+    assert in_trash(crew) == left
 
 
 async def test_names_that_programs_obey_arrive_only_on_purpose(peers: Peers, tmp_path: Path) -> None:
@@ -241,18 +330,16 @@ async def test_names_that_programs_obey_arrive_only_on_purpose(peers: Peers, tmp
         "HEAD": ["x"],
         "deep": ["a/.VSCode/tasks.json"],
         "bare": ["a/HEAD", "a/objects/x", "a/refs/x", "a/config"],
-        "marked": [".trimaran/versions/x"],
         "disguised": [".g\u200cit/config"],
         "code": [".gitignore", ".gitattributes", "main.py", "model.pth", "config.toml", "head"],
     }
     for number, (name, paths) in enumerate(shares.items()):
         source = write(tmp_path / str(number), *paths)
-        await ana.share(
-            source, "boats", name, replace=False, algorithm=None, takes_secrets=True, on_progress=ignore
-        )
+        await ana.share(source, "boats", name, replace=False, takes_secrets=True, on_progress=ignore)
     ben = await follows(peers, crew)
-    await reported(ben, lambda report: sum("trimaran get" in each.why for each in report.held_back) == 6)
+    await reported(ben, lambda report: sum("trimaran get" in each.why for each in report.held_back) == 5)
     await arrives(crew / "code/main.py", "main.py")
+    await reported(ben, lambda report: report.here == 1)
     assert names(crew) == {".trimaran", "code"}
     await get(ben, "deep", crew)
     await reported(ben, lambda report: report.here == 2)
@@ -367,10 +454,10 @@ async def test_stalled_downloads_take_turns_when_their_seeder_returns(
     monkeypatch.setattr(activity, "STALLED_SECONDS", 0.2)
     cho, ben = await peers.open("cho"), await peers.open("ben")
     for name in "abc":
-        (tmp_path / name).write_bytes(os.urandom(2 << 20))
+        (tmp_path / name).write_bytes(os.urandom(16 << 20))
         await share(cho, tmp_path / name)
     engine = await ben.start_engine()
-    engine.download_limiter.set_rate(50_000, asyncio.get_running_loop().time())
+    engine.download_limiter.set_rate(200_000, asyncio.get_running_loop().time())
     gets = asyncio.gather(*(get(ben, name, tmp_path / "got") for name in "abc"))
 
     async def states_are(*states: State) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -12,7 +13,9 @@ import aiohttp
 import pytest
 
 from peer.settings import GuestAddress
-from testkit.peers.sessions import Peers, Session, share, silently_other_bytes
+from peer.verbs import files
+from testkit.peers.sessions import Peers, Session, get, host_of, serve, share, silently_other_bytes
+from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
 from trimaran.reports import GuestLinkReport
@@ -228,3 +231,56 @@ async def test_a_new_version_keeps_the_grant(ana: Session, tmp_path: Path) -> No
     await share(ana, tmp_path / "newer", NAME, replace=True)
     assert before is not None
     assert (await trackers.show_file("boats", NAME)).guest_grant == before
+
+
+async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing_later(
+    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    (folder := tmp_path / "boat").mkdir()
+    hull, sail = os.urandom(300_000), os.urandom(300_000)
+    (folder / "hull").write_bytes(hull)
+    (folder / "sail").write_bytes(sail)
+    (folder / "mast").write_bytes(b"mast")
+    await share(ana, folder)
+    link = await ana.make_guest_link("boats", "boat", 3600)
+    (folder / "sail").write_bytes(os.urandom(len(sail)))
+    (folder / "mast").rename(folder / "moved")
+    (folder / "later").write_bytes(b"not for the guest")
+    await share(ana, folder, replace=True)
+    for is_restarted in (False, True):
+        if is_restarted:
+            await peers.close(ana)
+            ana = await peers.open("ana")
+            serving = await serve(ana)
+
+            async def is_served() -> bool:
+                with suppress(aiohttp.ClientError):
+                    return await status(http, link.url) == 200
+                return False
+
+            await until(is_served)
+        for name, content in (("hull", hull), ("mast", b"mast")):
+            async with http.get(link.url + name) as answer:
+                assert (answer.status, await answer.read()) == (200, content)
+        assert [await status(http, link.url + name) for name in ("sail", "later", "moved")] == [503, 404, 404]
+        async with http.get(link.url) as answer:
+            page = await answer.text()
+        assert ("hull" in page, "/later" in page, "/moved" in page) == (True, False, False)
+    serving.cancel()
+
+
+async def test_a_link_to_a_downloaded_file_keeps_its_version_until_that_leaves_the_history(
+    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    ben, source = await peers.open("ben"), tmp_path / "plan"
+    source.write_bytes(first := os.urandom(100_000))
+    await share(ben, source)
+    await get(ana, "plan", tmp_path / "got")
+    link = await ana.make_guest_link("boats", "plan", 3600)
+    source.write_bytes(os.urandom(100_000))
+    await share(ben, source, replace=True)
+    await get(ana, "plan", tmp_path / "got", replace=True)
+    async with http.get(link.url) as answer:  # from the trash
+        assert await answer.read() == first
+    await files.remove(host_of(ben), "boats/plan@1")
+    await until_gone(http, link)

@@ -15,30 +15,33 @@ import pytest
 
 from cluster.api.durable_files import write_durably
 from peer.home.home import Home
-from peer.home.state_db import ShareRecord, StateDatabase, StatSignature
+from peer.home.records import Copy, GroupKey, Mode, Offer, Update, Version
+from peer.home.state_db import StateDatabase
 from testkit.peers.sessions import full
 from trimaran.errors import Exit, TrimaranError
-from trimaran.reports import State
 
 
 def test_the_database_keeps_its_content(tmp_path: Path) -> None:
-    record = ShareRecord(
-        group="g", name="n", manifest_id="m" * 64, user="u", origin="get", kind="file", path="/x", size_bytes=5,
-        state=State.DOWNLOADING, part="/p", map="/m",
-    )  # fmt: skip
+    version = Version(manifest_id="m" * 64, number=1, kind="file", size_bytes=5, shared_by="u")
+    copy = Copy(id=1, user="u", group=GroupKey("g", 7), name="n", path="/x", version=version)
+    other = msgspec.structs.replace(
+        copy, id=2, path="/y", version=None, update=Update(version=version, mode=Mode.ADD)
+    )
+    offer = Offer(user="u", group=copy.group, name="n", manifest_id="m" * 64, pieces=1, have=b"\x80")
     database = StateDatabase(tmp_path / "state.db")
-    database.put(record)
-    database.put_signatures("/x", "m" * 64, [StatSignature(1, 2, 3)])
+    database.put_copy(copy)
+    database.put_copy(other)
+    database.put_offer(offer)
     database.put_pending("publish/g/n", "key", b"body")
     database.close()
     database = StateDatabase(tmp_path / "state.db")
-    assert database.records() == [record]
-    assert database.signatures("/x") == ("m" * 64, [StatSignature(1, 2, 3)])
+    assert repr((database.copies(), database.offers())) == repr(([copy, other], [offer]))
     assert database.pending("publish/g/n") == ("key", b"body")
     database.settle("publish/g/n")
     assert database.pending("publish/g/n") is None
-    database.delete(record)
-    assert database.records() == []
+    database.delete_copy(other)
+    database.delete_offer(offer)
+    assert repr((database.copies(), database.offers())) == repr(([copy], []))
     database.close()
     (tmp_path / "bad.db").write_bytes(b"not a database, whatever its name says" * 100)
     with pytest.raises(TrimaranError) as refused:
@@ -107,24 +110,6 @@ def test_a_file_is_replaced_completely(tmp_path: Path) -> None:
     write_durably(tmp_path / "file", b"new")
     assert (tmp_path / "file").read_bytes() == b"new"
     assert len(list(tmp_path.iterdir())) == 1
-
-
-def test_a_download_and_a_complete_copy_of_the_same_version_have_a_record_each(tmp_path: Path) -> None:
-    complete = ShareRecord(
-        group="g", name="n", manifest_id="m" * 64, user="u", origin="share", kind="file", path="/x", size_bytes=5,
-        state=State.COMPLETE,
-    )  # fmt: skip
-    unfinished = msgspec.structs.replace(complete, path="/y", part="/p", map="/m", state=State.PAUSED)
-    database = StateDatabase(tmp_path / "state.db")
-    database.put(unfinished)
-    database.put(complete)
-    assert database.records() == [complete, unfinished]
-    database.delete(unfinished)
-    assert database.records() == [complete]
-    database.put(unfinished)
-    database.put_complete(complete, [], [unfinished])
-    assert database.records() == [complete]
-    database.close()
 
 
 def test_other_users_of_the_machine_read_nothing_in_a_home_that_was_made_before(tmp_path: Path) -> None:

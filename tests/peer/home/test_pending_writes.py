@@ -97,11 +97,11 @@ async def _is_member(peers: Peers) -> None:
 @pytest.mark.parametrize(
     ("argv", "before"),
     [
-        (("group", "create", "hulls"), _nothing),
-        (("group", "accept", "boats", "zoe"), _asks),
+        pytest.param(("group", "create", "hulls"), _nothing, marks=pytest.mark.long),
+        pytest.param(("group", "accept", "boats", "zoe"), _asks, marks=pytest.mark.long),
         (("group", "kick", "boats", "zoe"), _is_member),
-        (("group", "promote", "boats", "zoe"), _is_member),
-        (("group", "delete", "boats"), _nothing),
+        pytest.param(("group", "promote", "boats", "zoe"), _is_member, marks=pytest.mark.long),
+        pytest.param(("group", "delete", "boats"), _nothing, marks=pytest.mark.long),
         (("group", "leave", "boats"), _nothing),
         (("register", "yan"), _nothing),
         (("passwd",), _nothing),

@@ -9,6 +9,8 @@ import os
 import re
 from pathlib import Path
 
+from peer.storage.trash import TRASH
+from peer.verbs.groups import list_groups
 from testkit.browser import Browser, take_picture
 from testkit.peers.sessions import Peers, host_of, share
 from testkit.trackers.in_memory import stop_node
@@ -84,10 +86,11 @@ async def test_a_chosen_file_is_shared_and_a_second_one_becomes_its_new_version(
     for size_bytes, size in ((3_000_000, "2.9 MiB"), (5_000_000, "4.8 MiB")):
         await page.locator("input[type=file]").set_input_files(made(tmp_path, "route.gpx", size_bytes))
         await page.get_by_text(f"{size} · from you").wait_for()
-    assert {each.name for each in (home_folder / "Trimaran" / "boats").iterdir()} == {
-        "route.gpx",
-        "route (2).gpx",
-    }
+    folder = home_folder / "Trimaran" / "boats"
+    # The trackers list the version a moment before its file gets the name.
+    await until(lambda: [each.name for each in folder.glob("*.gpx")] == ["route.gpx"])
+    assert [each.stat().st_size for each in folder.glob("*.gpx")] == [5_000_000], "one name, one content"
+    assert [each.stat().st_size for each in (folder / TRASH).iterdir()] == [3_000_000]
 
 
 async def test_one_file_of_a_folder_is_got(
@@ -183,6 +186,23 @@ async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser
     while peers.trackers.nodes:
         await stop_node(peers.trackers.nodes.pop())
     await page.get_by_text("No tracker answers since").wait_for()
+
+
+async def test_a_page_that_opens_without_trackers_lists_what_the_peer_knew(
+    peers: Peers, browser: Browser, tmp_path: Path
+) -> None:
+    ana, ben = await peers.open("ana"), await peers.open("ben")
+    await share(ana, made(tmp_path, "route.gpx", 48_000))
+    agent = (await ben.start_engine()).agent
+    agent.watch_groups(await list_groups(host_of(ben), own=True))
+    await until(lambda: agent.credentials.token("boats") and agent.cache.peers("boats", ""))
+    while peers.trackers.nodes:
+        await stop_node(peers.trackers.nodes.pop())
+    await until(lambda: agent.trackers_unreachable)
+    page = await browser.open(await host_of(ben).open_page())
+    await page.get_by_text("so the lists are from then").wait_for()
+    await page.get_by_role("button", name="Get route.gpx").click()
+    await page.get_by_text("On this computer").wait_for()
 
 
 async def test_an_address_that_was_used_lets_nobody_in(peers: Peers, browser: Browser) -> None:

@@ -148,7 +148,7 @@ async def test_the_page_cannot_sign_in_or_read_the_disk(
         assert (status, answer["error"]["code"]) == (400, "no-such-action")
     for path in ("/server.py", "/..%2fserver.py", "/%2e%2e/server.py", "/static/app.js"):
         assert (await page.ask("GET", path))[0] == 404
-    for name in ("..", "a%2fb", "%00", "con"):
+    for name in ("..", "a%2fb", "%00", ".trimaran"):
         assert (await page.ask("PUT", f"/api/files/boats/{name}", data=b"x"))[0] in (400, 404, 405)
     assert list(tmp_path.rglob("*.copy")) == []
 

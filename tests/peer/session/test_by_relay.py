@@ -70,8 +70,8 @@ async def test_a_file_travels_by_relay_until_there_is_a_direct_way(
         first = announcer.relayed_addresses[0]
         (relay,) = (node for node in trackers.nodes.values() if node.url == first)
         getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=8 << 20))
-        server = ada.engine.server
-        await until(lambda: len(server.uploads))
+        server, swarms = ada.engine.server, ada.engine.swarms
+        await until(lambda: any(swarm.uploaded_bytes for swarm in swarms))
         relay.kill()
         await getting
         assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()

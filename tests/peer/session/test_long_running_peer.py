@@ -13,13 +13,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from peer.download.local_copies import LocalCopy, candidates
 from peer.home.home import Home
 from peer.home.identity import Identity, SignIn
-from peer.home.state_db import StateDatabase
-from peer.manifest import DIGEST_BYTES, PIECE_BYTES_LEAST, FileEntry, Layout, Manifest, StatSignature
-from peer.storage.content import Content
-from peer.storage.verification import present_signatures
+from peer.sharing.inspection import Inspection, inspect
 from testkit.peers.sessions import Peers, get, share
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
@@ -73,6 +69,8 @@ async def test_unneeded_manifests_are_deleted(
     versions = []
     for day in range(5):
         source.write_text(f"day {day}")
+        if day == 1:  # this peer notices the change before it is shared
+            await ada.verify("boats", "log.txt")
         versions.append((await share(ada, source, replace=True)).manifest_id)
     manifests = tmp_path / "ada" / "manifests"
     assert {each.name for each in manifests.iterdir()} == set(versions)  # manifests are deleted after a day
@@ -114,18 +112,6 @@ async def test_the_manifest_of_an_unfinished_download_is_not_deleted(
     assert (await get(ben, "hull.bin", tmp_path / "got")).received_bytes < 3_000_000
 
 
-def test_signatures_are_deleted_with_their_manifests(tmp_path: Path) -> None:
-    database = StateDatabase(tmp_path / "state.db")
-    database.put_signatures("/a", "old", [StatSignature(1, 2, 3)])
-    database.put_signatures("/b", "needed", [StatSignature(1, 2, 3)])
-    database.delete_signatures({"old"})
-    assert (database.signatures("/a"), database.signatures("/b")) == (
-        None,
-        ("needed", [StatSignature(1, 2, 3)]),
-    )
-    database.close()
-
-
 def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
     """A share or download that is being prepared has no record yet."""
     home = Home(tmp_path)
@@ -134,7 +120,7 @@ def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
     home.manifest_file("old").write_bytes(b"")
     for name in ("needed", "old"):
         os.utime(home.manifest_file(name), (0, 0))
-    assert home.delete_unused_manifests({"needed"}) == {"old"}
+    home.delete_unused_manifests({"needed"})
     assert {each.name for each in home.manifests.iterdir()} == {"needed", "fresh"}
 
 
@@ -166,12 +152,12 @@ async def test_a_slow_look_at_the_files_is_followed_by_a_longer_pause(
 ) -> None:
     sleep = Mock(wraps=asyncio.sleep)
 
-    def slowly(path: Path, layout: Layout) -> list[StatSignature]:
+    def slowly(*given: Any) -> Inspection:
         time.sleep(0.1)  # like a disk that was in standby
-        return present_signatures(path, layout)
+        return inspect(*given)
 
     monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.01)
-    monkeypatch.setattr("peer.sharing.source_watch.present_signatures", slowly)
+    monkeypatch.setattr("peer.sharing.source_watch.inspect", slowly)
     monkeypatch.setattr("peer.sharing.source_watch.asyncio", Mock(wraps=asyncio, sleep=sleep))
     ada = await peers.open("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
@@ -201,31 +187,6 @@ async def test_a_start_with_many_shares_uses_few_calls_to_threads(
     assert [row.state for row in await ada.ps()] == [State.COMPLETE] * 41
 
 
-class Looked(bytes):
-    """Hashes that count how often one of them is looked at."""
-
-    times = 0
-
-    def __getitem__(self, at: Any) -> Any:
-        self.times += 1
-        return super().__getitem__(at)
-
-
-def test_local_copies_of_a_small_file_are_not_sought_in_all_pieces_of_large_files() -> None:
-    def here(size_bytes: int, last: bytes) -> LocalCopy:
-        layout = Layout.of("file", "sha256", [FileEntry("", size_bytes)])
-        hashes = Looked(bytes(DIGEST_BYTES * (layout.pieces - 1)) + last.ljust(DIGEST_BYTES))
-        return LocalCopy(Manifest(layout, hashes), Content(Path("a"), layout, None), is_version=False)
-
-    large, small = here(100 * PIECE_BYTES_LEAST, b"other"), here(1000, b"same")
-    end = here(7 * PIECE_BYTES_LEAST + 1000, b"same")
-    assert [index for index, _, _ in candidates(small.manifest, [large])] == []
-    assert isinstance(large.manifest.hashes, Looked)
-    assert large.manifest.hashes.times <= 1
-    assert [content for _, content, _ in candidates(small.manifest, [large, end])] == [end.content]
-    assert len(list(candidates(end.manifest, [here(7 * PIECE_BYTES_LEAST, b"")]))) == 7
-
-
 async def test_ps_reports_that_nothing_is_offered_after_the_session_has_ended(
     peers: Peers, tmp_path: Path
 ) -> None:
@@ -252,7 +213,7 @@ async def test_the_lock_of_a_started_download_is_freed(peers: Peers, tmp_path: P
     await get(ben, "hull.bin", tmp_path / "got")
     assert ben.engine is not None
     gc.collect()
-    assert not ben.engine.downloads.preparation.locks
+    assert not ben.engine.catalog._locks
 
 
 async def test_seeders_close_surplus_connections_to_each_other(

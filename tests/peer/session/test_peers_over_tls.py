@@ -16,7 +16,7 @@ import pytest
 from cluster.api import certificates
 from cluster.api.certificate_authority import PEER_DAYS, PeerAuthority, utc_now
 from peer.settings import PeerSettings
-from testkit.peers.piece_requester import PieceRequester
+from testkit.peers.piece_requester import WHOLE_PIECE, PieceRequester
 from testkit.peers.sessions import Session, get, open_session, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
@@ -77,19 +77,23 @@ async def test_a_stolen_token_is_refused(cluster: Cluster, tmp_path: Path) -> No
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
     assert report.received_bytes == 3 << 20
     await get(cleo, "hull.bin", tmp_path / "cleos")
-    url = f"https://{ada.listen_address}/v1/swarms/{shared.manifest_id}/pieces/0"
+    url = f"https://{ada.listen_address}/v2/swarms/{shared.manifest_id}/pieces/0"
     engine = ben.engine
     assert engine is not None
     bens = engine.agent.credentials.token("boats")
     async with aiohttp.ClientSession() as http:
         own, adas = ben.identity.client_context(), ada.identity.peer_id
-        async with http.get(
-            url, ssl=own, server_hostname=adas, headers={"Authorization": f"Bearer {bens}"}
+        async with http.post(
+            url, data=WHOLE_PIECE, ssl=own, server_hostname=adas, headers={"Authorization": f"Bearer {bens}"}
         ) as answer:
             assert answer.status == 200
         stolen = cleo.identity.client_context()
-        async with http.get(
-            url, ssl=stolen, server_hostname=adas, headers={"Authorization": f"Bearer {bens}"}
+        async with http.post(
+            url,
+            data=WHOLE_PIECE,
+            ssl=stolen,
+            server_hostname=adas,
+            headers={"Authorization": f"Bearer {bens}"},
         ) as answer:
             assert answer.status == 403
         # The client does not send its token to another peer.

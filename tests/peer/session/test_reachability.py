@@ -89,8 +89,7 @@ async def test_a_trial_fetch_finds_a_damaged_file_before_a_member_does(
     assert row.uploaded_bytes == 0, "no member has got anything"
 
     silently_other_bytes(tmp_path / "hull.bin")
-    await until_row(ada, lambda row: row.state is State.CHANGED)
-    assert "succeeded" not in (await ada.status()).reachability
+    await until_row(ada, lambda row: row.state is State.CHANGED and "succeeded" not in row.reachability)
 
 
 async def test_a_trial_fetch_says_why_the_piece_server_refuses(

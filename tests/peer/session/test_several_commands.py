@@ -130,23 +130,23 @@ async def test_several_gets_of_one_file_make_one_download(
     assert len(await ben.ps()) == 1
 
 
-async def test_get_refuses_another_folder_than_the_one_its_download_has(
+async def test_a_file_may_be_downloaded_into_two_folders_at_once(
     two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
     waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
     await under_way(ben)
-    with pytest.raises(TrimaranError) as error:
-        await get(ben, "hull.bin", tmp_path / "elsewhere")
-    assert error.value.exit_code is Exit.CONFLICT
-    assert str(tmp_path / "there") in error.value.message
-    assert "trimaran cancel boats/hull.bin" in error.value.hint
-    assert not (tmp_path / "elsewhere").exists()
+    other = asyncio.create_task(get(ben, "hull.bin", tmp_path / "elsewhere"))
+    engine = await ben.start_engine()
+    await until(lambda: any(each.is_behind_other for each in engine.downloads.unfinished.values()))
     waiting.cancel()
     await asyncio.gather(waiting, return_exceptions=True)
+    assert (await other).received_bytes < SIZE
     (tmp_path / "link").symlink_to(tmp_path / "there")
-    report = await get(ben, "hull.bin", tmp_path / "link")  # another path of the same folder
-    assert Path(report.path).stat().st_size == SIZE
+    await get(ben, "hull.bin", tmp_path / "link")  # another path of the same folder
+    assert [row.state for row in await ben.ps()] == [State.COMPLETE] * 2
+    for folder in ("there", "elsewhere"):
+        assert (tmp_path / folder / "hull.bin").read_bytes() == (tmp_path / "hull.bin").read_bytes()
 
 
 async def test_a_complete_file_stays_complete_when_its_user_is_removed_from_the_group(

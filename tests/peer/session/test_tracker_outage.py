@@ -9,13 +9,19 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 from aiohttp import web
 
+from peer.sharing.choices import Given
+from peer.sharing.waiting_shares import ShareRequest
 from peer.strategy.events import WaitReason
-from testkit.peers.sessions import Peers, Session, get, share
+from peer.verbs import files
+from peer.verbs.perform import perform
+from testkit.peers.sessions import Peers, Session, get, host_of, ignore, share
 from testkit.trackers.in_memory import Trackers
 from testkit.waiting import until
-from trimaran.reports import Limits, Progress, PsRow, State
+from trimaran.errors import TrimaranError
+from trimaran.reports import Limits, Progress, PsRow, ShareReport, State
 
 
 async def all_gone(trackers: Trackers) -> None:
@@ -195,3 +201,70 @@ async def test_a_download_says_so_when_the_token_of_its_seeder_ends_first(
             seeder.connections.reopen(swarm)
         waiting = await row_when(ben, lambda row: ada.listen_address in row.reason)
         assert "it needs a new token from a tracker" in waiting.reason
+
+
+async def share_verb(session: Session, path: Path, **options: object) -> ShareReport:
+    arguments = {"path": str(path), "group": "boats", **options}
+    report: ShareReport = await perform(host_of(session), "client.share", arguments, lambda *_: None)
+    return report
+
+
+async def test_waiting_shares_are_published_unless_the_user_could_not_have_meant_it(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.verbs.offline.ANSWER_SECONDS_MAX", 0.1)
+    for name in ("plan", "new", "withdrawn", "gone", "ada/plan", "keys/.env"):
+        (tmp_path / "files" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "files" / name).write_text(name)
+    folder = tmp_path / "files"
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await share(ben, folder / "plan")
+    await until(lambda: known(ben, "plan", ben))
+    await unreachable(peers.trackers)
+    agent = (await ben.start_engine()).agent
+    await until(lambda: agent.trackers_unreachable)
+
+    with pytest.raises(TrimaranError, match="secret"):
+        await share_verb(ben, folder / "keys")
+    (folder / "plan").write_text("ben's second plan")
+    for name in ("plan", "new", "withdrawn", "gone"):
+        assert (await share_verb(ben, folder / name, replace=True)).is_waiting
+    await ben.unshare("boats", "withdrawn")
+    (folder / "gone").unlink()
+    (folder / "new").write_text("changed meanwhile")
+    await peers.close(ben)
+    await reachable(peers.trackers)
+    adas = await share(ada, folder / "ada/plan", replace=True)
+
+    ben = await peers.open("ben")
+    engine = await ben.start_engine()
+    await until(lambda: not engine.waiting_shares.tasks, 30)
+    listed = {file.name: file for file in await files.list_files(host_of(ada), "boats")}
+    assert listed.keys() == {"plan", "new"}
+    assert (listed["plan"].manifest_id, listed["new"].size_bytes) == (
+        adas.manifest_id,
+        len("changed meanwhile"),
+    )
+    assert {row.name for row in await ben.ps() if row.reason.startswith("not shared (")} == {"plan", "gone"}
+    await share_verb(ben, folder / "plan", force=True)
+    assert {row.name for row in await ben.ps() if row.reason.startswith("not shared (")} == {"gone"}
+
+
+async def test_a_waiting_share_does_not_go_to_another_group_of_the_same_name(
+    peers: Peers, tmp_path: Path
+) -> None:
+    (source := tmp_path / "plan").write_text("for the old group")
+    ada = await peers.open("ada")
+    engine = await ada.start_engine()
+    await engine.agent.ensure_token("boats")
+    await unreachable(peers.trackers)
+    request = ShareRequest(str(source), "boats", None, False, False, "", Given())
+    assert (await engine.waiting_shares.share(request, ignore, is_offline=True)).is_waiting
+    await peers.close(ada)
+    await reachable(peers.trackers)
+    assert (await peers.trackers.call("DELETE", "/v1/groups/boats", session=peers.owner)).status == 200
+    await peers.trackers.group("boats", peers.owner)
+    ada = await peers.open("ada")
+    await ada.start_engine()
+    await row_when(ada, lambda row: "another group has its name" in row.reason)
+    assert not await files.list_files(host_of(ada), "boats")

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from contextlib import asynccontextmanager, closing
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -17,17 +17,23 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from raw_line import RawLine
 
 from cluster.api.tokens import Claims, VerifyingKey, sign_token
-from peer.bitfield import full_mask, to_wire
+from peer.bitfield import to_wire
+from peer.chunks import SMALL_BYTES_MAX
+from peer.home.home import Home
+from peer.home.records import Copy, GroupKey
+from peer.home.state_db import StateDatabase
 from peer.sharing.server import PieceServer
-from peer.storage.content import Content, SourceChangedError
-from peer.storage.scanner import Hasher, scan
-from peer.storage.verification import is_piece_wrong
+from peer.storage.hasher import Hasher, manifest_of
+from peer.storage.index import Index
+from peer.storage.scanner import ScanOptions, scan
+from peer.storage.store import Store
 from peer.swarm.authorization import Authorizer
 from peer.swarm.messages import NextBody
 from peer.swarm.swarm import Swarm, Swarms
+from testkit.peers.piece_requester import WHOLE_PIECE
 
 PIECE = 256 << 10
-PIECES = 33
+PIECES = 5
 LAST = PIECES - 1  # a piece of a few bytes, for tests with many requests
 LAST_BYTES = 1000
 EPOCH = 100
@@ -48,7 +54,7 @@ class Seeder:
     bytes: bytes
     port: int
     key: Ed25519PrivateKey
-    withdrawn: list[str] = field(default_factory=list)
+    doubted: list[str]  # the files in which the store has missed a chunk
 
     def token(
         self, peer: str = "b", *, group: str = "boats", epoch: int = EPOCH, ends_ms: int = 600_000
@@ -64,22 +70,25 @@ class Seeder:
         self, index: int, more: str = "", *, token: str | None = None, manifest_id: str | None = None
     ) -> bytes:
         return (
-            f"GET /v1/swarms/{manifest_id or self.swarm.manifest_id}/pieces/{index} HTTP/1.1\r\nHost: peer\r\n"
-            f"Authorization: Bearer {token or self.token()}\r\n{more}\r\n"
-        ).encode()
+            f"POST /v2/swarms/{manifest_id or self.swarm.manifest_id}/pieces/{index} HTTP/1.1\r\nHost: peer\r\n"
+            f"Authorization: Bearer {token or self.token()}\r\nContent-Length: 1\r\n{more}\r\n"
+        ).encode() + WHOLE_PIECE
 
     def next(
         self, want: int, more: str = "", *, token: str | None = None, body: bytes | None = None
     ) -> bytes:
         if body is None:
-            body = msgspec.msgpack.encode(NextBody(to_wire(want, PIECES)))
+            body = msgspec.msgpack.encode(NextBody(to_wire(want, PIECES), to_wire(0, PIECES)))
         return (
-            f"POST /v1/swarms/{self.swarm.manifest_id}/next HTTP/1.1\r\nHost: peer\r\n"
+            f"POST /v2/swarms/{self.swarm.manifest_id}/next HTTP/1.1\r\nHost: peer\r\n"
             f"Authorization: Bearer {token or self.token()}\r\nContent-Length: {len(body)}\r\n{more}\r\n"
         ).encode() + body
 
     def data(self, index: int) -> bytes:
-        return self.bytes[index * PIECE : (index + 1) * PIECE]
+        """Return the answer with a whole piece."""
+        content = self.bytes[index * PIECE : (index + 1) * PIECE]
+        table = msgspec.msgpack.encode([(index * PIECE, index * PIECE + len(content))])
+        return content + table + len(table).to_bytes(4)
 
     def take_all_slots(self) -> list[int]:
         now = asyncio.get_running_loop().time()
@@ -90,51 +99,57 @@ class Seeder:
 
 
 @asynccontextmanager
-async def seeding(tmp_path: Path, *, file_bytes: int = 0) -> AsyncIterator[Seeder]:
-    """Start a piece server that shares one file, or a folder with files of `file_bytes`."""
-    source = tmp_path / "hull.bin"
+async def piece_server(
+    tmp_path: Path,
+    data: bytes,
+    peer_id: str,
+    access: Authorizer,
+    connect: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
+    on_doubt: Callable[[str], None] = lambda path: None,
+) -> AsyncIterator[tuple[PieceServer, Swarm]]:
+    """Share `data` as the folder `hull`. Each file is one chunk, so that all pieces have the same size.
+
+    The manifest is sent from the file in `tmp_path` that has its id as its name. The caller starts the server.
+    """
+    (source := tmp_path / "hull").mkdir()
+    for number, start in enumerate(range(0, len(data), SMALL_BYTES_MAX)):
+        (source / f"{number:04}").write_bytes(data[start : start + SMALL_BYTES_MAX])
+    copy = Copy(id=1, user="ada", group=GroupKey("boats", 0), name="hull", path=str(source))
+    with ThreadPoolExecutor(2) as executor, closing(StateDatabase(tmp_path / "state.db")) as database:
+        store = Store(Home(tmp_path / "home"), Index(database), {1: copy}, lambda _, path: on_doubt(path))
+        found = scan(source, ScanOptions())
+        hasher = Hasher(found, found.files, copy.group, store.index)
+        await hasher.run(executor, 1)
+        manifest = manifest_of("folder", hasher.rows)
+        store.index.change(copy, hasher.rows, saves_copy=True)
+        store.save_manifest(manifest)
+        (tmp_path / manifest.id).write_bytes(manifest.encode())
+        swarm, swarms = Swarm(peer_id, copy.group, manifest.id, manifest.pieces), Swarms()
+        swarm.names, swarm.is_whole = {"hull"}, True
+        swarm.add_pieces(swarm.all_pieces)
+        swarms.add(swarm)
+        server = PieceServer(
+            peer_id=peer_id, swarms=swarms, authorizer=access, executor=executor, store=store, compress="never",
+            manifest_file=lambda manifest_id: tmp_path / manifest_id, on_lack=lambda swarm: None, connect=connect,
+        )  # fmt: skip
+        try:
+            yield server, swarm
+        finally:
+            await server.stop()
+
+
+@asynccontextmanager
+async def seeding(tmp_path: Path) -> AsyncIterator[Seeder]:
     data = os.urandom(PIECE * (PIECES - 1) + LAST_BYTES)
-    if file_bytes:
-        source.mkdir()
-        for number, start in enumerate(range(0, len(data), file_bytes)):
-            (source / f"{number:04}").write_bytes(data[start : start + file_bytes])
-    else:
-        source.write_bytes(data)
-    found = scan(source, "sha256")
-    executor = ThreadPoolExecutor(2)
-    manifest = await Hasher(found, 1).run(executor)
-    assert manifest.pieces == PIECES
-    swarm = Swarm(
-        "s" * 52, "boats", 0, manifest, Content(source, manifest.layout, found.signatures), full_mask(PIECES)
-    )
-    swarm.names = {"hull.bin"}
-    swarms, access, key = Swarms(), Authorizer(), Ed25519PrivateKey.generate()
-    swarms.add(swarm)
+    access, key, doubted = Authorizer(), Ed25519PrivateKey.generate(), list[str]()
     access.set_keys([VerifyingKey("k", key.public_key().public_bytes_raw())])
-    withdrawn: list[str] = []
-
-    def source_changed(swarm: Swarm, change: SourceChangedError) -> None:
-        withdrawn.append(str(change))
-        swarm.withdrawn_reason = str(change)
-
-    async def find_damage(swarm: Swarm, index: int) -> bool:
-        return is_piece_wrong(swarm.content, swarm.manifest, index)
 
     async def connection(request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
         return web.Response(text="connected")
 
-    piece_server = PieceServer(
-        peer_id="s" * 52, swarms=swarms, authorizer=access, executor=executor,
-        manifest_file=lambda _: tmp_path / "manifest", source_changed=source_changed, find_damage=find_damage,
-        connect=connection,
-    )  # fmt: skip
-    (tmp_path / "manifest").write_bytes(manifest.encode())
-    _, port = await piece_server.start("127.0.0.1", 0, None)
-    try:
-        yield Seeder(piece_server, swarm, access, source, data, port, key, withdrawn)
-    finally:
-        await piece_server.stop()
-        executor.shutdown()
+    async with piece_server(tmp_path, data, "s" * 52, access, connection, doubted.append) as (server, swarm):
+        _, port = await server.start("127.0.0.1", 0, None)
+        yield Seeder(server, swarm, access, tmp_path / "hull", data, port, key, doubted)
 
 
 class Line(RawLine):

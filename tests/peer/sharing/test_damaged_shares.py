@@ -1,4 +1,4 @@
-"""Shares whose files changed, vanished or rotted: only the pieces that are wrong are lost."""
+"""Shares whose files changed, vanished or rotted: only the chunks that are wrong are lost."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ import os
 import shutil
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from cluster.client.client import TrackerClient
 from peer.strategy.events import WaitReason
 from peer.swarm import connections
+from testkit.peers.piece_requester import WHOLE_PIECE
 from testkit.peers.sessions import Peers, Session, get, share, silently_other_bytes
 from testkit.waiting import until
 from trimaran.reports import PsRow, State
@@ -68,11 +70,12 @@ async def test_one_rotten_piece_costs_only_that_piece_and_nobody_is_reported(
     assert not reported
 
 
-async def test_a_file_that_vanished_costs_only_its_pieces(
+async def test_a_file_that_vanished_costs_only_itself(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A folder was shared while a program had a temporary file in it."""
     monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.05)
+    monkeypatch.setattr("peer.download.runner.STUCK_SECONDS", 0.1)
     root = make_folder(tmp_path / "boat")
     draft = root / ".draft"
     draft.write_bytes(b"ada")
@@ -83,9 +86,10 @@ async def test_a_file_that_vanished_costs_only_its_pieces(
     assert row.reason == f"{draft} is gone; the rest is shared"
     getting = asyncio.create_task(get(ben, "boat", tmp_path / "there"))
     async with asyncio.timeout(10):
-        while not (rows := await ben.ps()) or rows[0].reason != WaitReason.PIECES_MISSING.value:
+        while not (rows := await ben.ps()) or not rows[0].reason.endswith("of .draft"):
             await asyncio.sleep(0.02)
-    assert rows[0].done_bytes == row.done_bytes == row.size_bytes - PIECE
+    assert rows[0].reason.startswith(WaitReason.PIECES_MISSING.value)
+    assert rows[0].done_bytes == 8 * PIECE
     draft.write_bytes(b"ada")  # the same bytes again, in a new file
     async with asyncio.timeout(20):
         await getting
@@ -153,10 +157,10 @@ async def test_replace_reads_a_file_anew_whose_time_was_kept(peers: Peers, tmp_p
     assert (tmp_path / "there/safe.img").read_bytes() == source.read_bytes()
 
 
-async def test_a_damaged_unfinished_download_is_checked_when_another_peer_says_so(
+async def test_a_damaged_unfinished_download_passes_on_no_wrong_bytes_and_is_mended(
     peers: Peers, tmp_path: Path
 ) -> None:
-    """Otherwise the wrong piece would be in the complete file."""
+    """Otherwise the wrong chunks would be in the complete file."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(24 * PIECE))
     ada, ben = await peers.open("ada"), await peers.open("ben")
@@ -167,16 +171,23 @@ async def test_a_damaged_unfinished_download_is_checked_when_another_peer_says_s
     assert engine is not None
     (swarm,) = engine.swarms
     index = next(each for each in range(24) if swarm.has(each))
-    with swarm.content.path.open("r+b") as part:
+    (staged,) = (tmp_path / "there").glob(".*.part/*")
+    with staged.open("r+b") as part:
         part.seek(index * PIECE)
-        part.write(b"rotten")
-    assert await engine.find_damage(swarm, index)
+        part.write(b"r" * PIECE)
+    token = await (await ada.start_engine()).agent.ensure_token("boats")
+    url = f"http://{ben.listen_address}/v2/swarms/{swarm.manifest_id}/pieces/{index}"
+    async with (
+        aiohttp.ClientSession(headers={"Authorization": f"Bearer {token}"}) as http,
+        http.post(url, data=WHOLE_PIECE) as answer,
+    ):
+        assert (answer.status, b"r" * 100 in await answer.read()) == (200, False)
     async with asyncio.timeout(30):
         await getting
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_verify_keeps_the_right_pieces_of_a_damaged_file_shared(peers: Peers, tmp_path: Path) -> None:
+async def test_verify_keeps_the_right_chunks_of_a_damaged_file_shared(peers: Peers, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(8 * PIECE))
     ada = await peers.open("ada")
@@ -186,10 +197,16 @@ async def test_verify_keeps_the_right_pieces_of_a_damaged_file_shared(peers: Pee
         file.write(b"rotten")
     os.utime(source, ns=(looks.st_atime_ns, looks.st_mtime_ns))
     row = await ada.verify("boats", "hull.bin")
-    assert (row.state, row.done_bytes) == (State.CHANGED, 7 * PIECE)
+    assert row.state is State.CHANGED
     await peers.close(ada)
     ada = await peers.open("ada")
     await ada.start_engine()
-    async with asyncio.timeout(10):  # the file is read again in the background
-        while (await only_row(ada)).done_bytes != 7 * PIECE:
-            await asyncio.sleep(0.02)
+    ben = await peers.open("ben")
+    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there"))
+
+    async def has_the_rest() -> bool:
+        return any(7 * PIECE <= row.done_bytes < 8 * PIECE for row in await ben.ps())
+
+    await until(has_the_rest, 20)
+    getting.cancel()
+    await asyncio.gather(getting, return_exceptions=True)

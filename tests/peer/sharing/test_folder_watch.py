@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import sqlite3
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from peer.sharing.folder_watch import FolderWatch
 from peer.sharing.publisher import Publisher
+from peer.storage import hasher
 from testkit.peers.sessions import Peers, Session, get, ignore, names, share
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
@@ -21,6 +25,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("peer.sharing.folder_watch.PAUSE_SECONDS_MIN", 0.05)
     monkeypatch.setattr("peer.sharing.folder_watch.PAUSE_FACTOR", 1)
     monkeypatch.setattr("peer.sharing.folder_watch.QUIET_SECONDS", 0.3)
+    monkeypatch.setattr("peer.sharing.folder_watch.BUSY_SECONDS", 0.6)
 
 
 def make_folder(root: Path) -> Path:
@@ -30,9 +35,7 @@ def make_folder(root: Path) -> Path:
 
 
 async def watch(session: Session, folder: Path) -> ShareReport:
-    return await session.share(
-        folder, "boats", None, replace=False, algorithm=None, watch=True, on_progress=ignore
-    )
+    return await session.share(folder, "boats", None, replace=False, watch=True, on_progress=ignore)
 
 
 async def row_with(session: Session, text: str) -> PsRow:
@@ -61,8 +64,7 @@ async def test_a_watched_folder_is_shared_again_when_it_is_quiet(peers: Peers, t
     photos = make_folder(tmp_path / "photos")
     ada, ben = await peers.open("ada"), await peers.open("ben")
     first = await watch(ada, photos)
-    (photos / "b.jpg").write_bytes(b"b")
-    (photos / "a.jpg").unlink()
+    (photos / "a.jpg").rename(photos / "b.jpg")
     async with asyncio.timeout(20):
         while (
             row := (await ada.ps())[0]
@@ -77,9 +79,7 @@ async def test_ps_lists_a_share_at_every_moment_of_its_replacement(peers: Peers,
     ada = await peers.open("ada")
     await share(ada, photos)
     (photos / "b.jpg").write_bytes(b"b")
-    sharing = asyncio.create_task(
-        ada.share(photos, "boats", None, replace=True, algorithm=None, on_progress=ignore)
-    )
+    sharing = asyncio.create_task(ada.share(photos, "boats", None, replace=True, on_progress=ignore))
     row_counts = set()
     while not sharing.done():
         row_counts.add(len(await ada.ps()))
@@ -88,7 +88,7 @@ async def test_ps_lists_a_share_at_every_moment_of_its_replacement(peers: Peers,
     assert row_counts == {1}
 
 
-@pytest.mark.parametrize("step", ["share", "publish"])
+@pytest.mark.parametrize("step", ["scan", "publish"])
 async def test_unshare_holds_while_a_watched_folder_is_being_shared_again(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -96,7 +96,7 @@ async def test_unshare_holds_while_a_watched_folder_is_being_shared_again(
     ada = await peers.open("ada")
     await watch(ada, photos)
     assert ada.engine is not None
-    began = {name: asyncio.Event() for name in ("share", "publish")}
+    began = {name: asyncio.Event() for name in ("scan", "publish")}
     ended = {name: asyncio.Event() for name in began}
 
     def observed(name: str, method: Any) -> Any:
@@ -115,7 +115,7 @@ async def test_unshare_holds_while_a_watched_folder_is_being_shared_again(
     async with asyncio.timeout(20):
         await began[step].wait()
         await ada.unshare("boats", "photos")
-        await ended["share"].wait()
+        await ended[step].wait()
     assert await ada.ps() == []
 
 
@@ -144,7 +144,7 @@ async def test_a_watched_folder_without_its_disk_is_not_shared_as_empty(peers: P
     first = await watch(ada, photos)
     shutil.move(photos, tmp_path / "disk")
     photos.mkdir()  # the mount point
-    row = await row_with(ada, "is empty now")
+    row = await row_with(ada, "most of its content is gone")
     assert row.manifest_id == first.manifest_id
 
 
@@ -162,8 +162,7 @@ async def test_the_old_version_is_shared_until_the_new_one_is_published(
     monkeypatch.setattr(ada.engine.publisher, "publish", refuse)
     (photos / "b.jpg").write_bytes(b"b")
     await row_with(ada, "No tracker answers")
-    (record,) = ada.engine.catalog.records.values()
-    assert (await ada.engine.catalog.check(record)).state is State.COMPLETE
+    assert (await ada.verify("boats", "photos")).state is State.COMPLETE
     await get(ben, "photos", tmp_path / "there")
     assert names(tmp_path / "there/photos") == {"a.jpg"}
 
@@ -175,18 +174,14 @@ async def test_the_watch_does_not_undo_what_the_user_excluded_meanwhile(
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await watch(ada, photos)
     assert ada.engine is not None
-    publish, ended = ada.engine.publisher.share, asyncio.Event()
+    ended, publish = asyncio.Event(), FolderWatch._publish
 
-    async def after_the_user(*arguments: Any, **options: Any) -> Any:
-        await publish(
-            photos, "boats", None, replace=True, algorithm="sha256", exclude=["b.jpg"], on_progress=ignore
-        )
-        try:
-            return await publish(*arguments, **options)
-        finally:
-            ended.set()
+    async def after_the_user(*arguments: Any) -> None:
+        await ada.share(photos, "boats", None, replace=True, exclude=["b.jpg"], on_progress=ignore)
+        await publish(*arguments)
+        ended.set()
 
-    monkeypatch.setattr(ada.engine.publisher, "share", after_the_user)
+    monkeypatch.setattr(FolderWatch, "_publish", after_the_user)
     (photos / "b.jpg").write_bytes(b"private")
     await asyncio.wait_for(ended.wait(), 20)
     await get(ben, "photos", tmp_path / "there")
@@ -224,3 +219,65 @@ async def test_a_watch_goes_on_when_the_answer_to_its_own_version_was_lost(
     monkeypatch.setattr(Publisher, "publish", lose_the_answer_once)
     (photos / "b.jpg").write_bytes(b"b")
     await until(is_shared)
+
+
+async def has_files(session: Session, *paths: str) -> None:
+    async def is_listed() -> bool:
+        return {file.path for file in await session.list_folder("boats", "photos")} == set(paths)
+
+    await until(is_listed)
+
+
+async def test_a_busy_file_is_named_and_holds_back_no_other(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    photos, ada = make_folder(tmp_path / "photos"), await peers.open("ada")
+    await watch(ada, photos)
+    scan = Publisher.scan
+
+    async def write_and_scan(*arguments: Any) -> Any:
+        found = await scan(*arguments)
+        with (photos / "train.log").open("a") as log:
+            log.write("one more step")
+        return found
+
+    monkeypatch.setattr(Publisher, "scan", write_and_scan)
+    (photos / "b.jpg").write_bytes(b"b")
+    await has_files(ada, "a.jpg", "b.jpg")
+    assert "unpublished since" in (await row_with(ada, "train.log is still changing")).reason
+    monkeypatch.setattr(Publisher, "scan", scan)
+    await has_files(ada, "a.jpg", "b.jpg", "train.log")
+    await row_with(ada, "")
+
+
+async def test_only_what_changed_is_read(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hasher, "_TICK_NS", 0)
+    photos, ada = make_folder(tmp_path / "photos"), await peers.open("ada")
+    await watch(ada, photos)
+    monkeypatch.setattr(hasher, "cut", cut := Mock(wraps=hasher.cut))
+    (photos / "b.jpg").write_bytes(b"b")
+    await has_files(ada, "a.jpg", "b.jpg")
+    assert [call.args[1] for call in cut.call_args_list] == [1]
+
+
+@pytest.mark.parametrize("loss", ["deleted", "emptied"])
+async def test_a_large_loss_waits_for_the_users_word(peers: Peers, tmp_path: Path, loss: str) -> None:
+    photos, ada = make_folder(tmp_path / "photos"), await peers.open("ada")
+    (photos / "note").write_text("note")
+    first = await watch(ada, photos)
+    (photos / "a.jpg").unlink() if loss == "deleted" else (photos / "a.jpg").write_bytes(b"")
+    (photos / "note").write_text("saved later")
+    row = await row_with(ada, "most of its content is gone: 1 of 2 files (a.jpg)")
+    assert (row.manifest_id, f"share {photos}" in row.reason) == (first.manifest_id, True)
+    assert (await share(ada, photos, replace=True)).kept == ("--watch",)
+
+
+async def test_an_open_database_is_warned_of(peers: Peers, tmp_path: Path) -> None:
+    database = sqlite3.connect(tmp_path / "lab.db")
+    database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE results (value)")
+    ada = await peers.open("ada")
+    assert "lab.db-wal" in (await watch(ada, tmp_path / "lab.db")).warnings[0]
+    await row_with(ada, "lab.db-wal")
+    database.close()

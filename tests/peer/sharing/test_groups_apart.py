@@ -6,6 +6,7 @@ ana has a secret in `board`. mal is only in `boats`. He knows the hashes of the 
 from __future__ import annotations
 
 import asyncio
+import io
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
@@ -13,20 +14,26 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from cluster.client.client import TrackerClient
-from peer.home.state_db import ShareRecord, StateDatabase
-from peer.manifest import FileEntry, Layout, Manifest
-from peer.storage.content import Content
+from peer.chunks import ChunkList, cut, hash_of
+from peer.home.records import GroupKey
+from peer.home.state_db import StateDatabase
+from peer.manifest import FileEntry, Manifest
 from peer.swarm.authorization import Authorizer
+from peer.swarm.messages import ListsBody
 from peer.tracker.saved_rights import SavedRights
-from testkit.peers.manifests import PIECE
+from testkit.peers import bait
+from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
 from testkit.peers.sessions import Peers, Session, get, ignore, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress, State
+
+PIECE = 256 << 10
 
 
 def folder_of_two_pieces(path: Path) -> Path:
@@ -38,24 +45,19 @@ def folder_of_two_pieces(path: Path) -> Path:
 
 async def share_in_board(peers: Peers, ana: Session, path: Path) -> Manifest:
     await peers.trackers.group("board", peers.owner)
-    report = await ana.share(path, "board", None, replace=False, algorithm=None, on_progress=ignore)
+    report = await ana.share(path, "board", None, replace=False, on_progress=ignore)
     manifest = (await ana.start_engine()).home.load_manifest(report.manifest_id)
     assert manifest is not None
     return manifest
 
 
-async def publish_bait(mal: Session, manifest: Manifest, *, sends_manifest: bool = True) -> None:
-    engine = await mal.start_engine()
-    await engine.agent.ensure_token("boats")
-    await engine.publisher.publish(manifest, "boats", "pay", replace=True)
-    if sends_manifest:
-        engine.home.save_manifest(manifest)
-        record = ShareRecord(
-            group="boats", name="pay", manifest_id=manifest.id, user="mal", origin="share", kind="folder", path="",
-            size_bytes=0, state=State.COMPLETE, group_id=engine.agent.credentials.group_id("boats") or 0,
-        )  # fmt: skip
-        engine.catalog.offer(record, manifest, Content(Path("nowhere"), manifest.layout, None), 0)
-        await engine.agent.announcer.flush()
+def lists_of(folder: Path) -> list[ChunkList]:
+    return [cut(io.BytesIO(file.read_bytes()), file.stat().st_size) for file in folder.iterdir()]
+
+
+async def publish_bait(mal: Session, manifest: Manifest, tmp_path: Path) -> None:
+    """mal knows even the hashes of the chunks."""
+    await bait.publish_bait(mal, "pay", manifest, lists_of(tmp_path / "own/pay"))
 
 
 @asynccontextmanager
@@ -74,19 +76,29 @@ async def getting(ana: Session, folder: Path, **options: Any) -> AsyncIterator[N
 
 
 async def is_sent(ana: Session, mal: Session, manifest_id: str, what: str = "pieces/0") -> bool:
+    """Whether mal gets the manifest, a chunk list, or any chunk of a piece."""
     token = await (await mal.start_engine()).agent.ensure_token("boats")
-    url = f"http://{ana.listen_address}/v1/swarms/{manifest_id}/{what}"
+    url = f"http://{ana.listen_address}/v2/swarms/{manifest_id}/{what}"
+    body = {"manifest": None, "lists": msgspec.msgpack.encode(ListsBody([0, 1]))}.get(what, WHOLE_PIECE)
     async with (
         aiohttp.ClientSession(headers={"Authorization": f"Bearer {token}"}) as http,
-        http.get(url) as answer,
+        http.request("POST" if body else "GET", url, data=body) as answer,
     ):
-        return answer.status == 200
+        assert answer.status in (200, 401, 403, 404)
+        if answer.status != 200 or what == "manifest":
+            return answer.status == 200
+        sent = await answer.read()
+        return any(msgspec.msgpack.decode(sent)) if what == "lists" else bool(chunks_in(sent))
 
 
-async def remove_group_ids(home: Path) -> None:
-    """Make ana's home one of a build that saved none."""
-    with closing(StateDatabase(home / "state.db")) as database:
-        database.put(replace(database.records()[0], group_id=0))
+async def close_without_group_ids(peers: Peers, ana: Session) -> None:
+    """Leave ana's home as trackers that named no ids would have."""
+    engine, without_id = await ana.start_engine(), GroupKey("boats", 0)
+    (copy,) = engine.catalog.copies.values()
+    engine.store.index.move_lists(copy.group, without_id)
+    await engine.catalog.move(copy.group, copy.name, without_id, copy.name)
+    await peers.close(ana)
+    with closing(StateDatabase(peers.folder / "ana/state.db")) as database:
         rights = SavedRights(database, "ana", Authorizer())
         rights.put_token("boats", replace(rights.tokens["boats"], group_id=0))
         await rights.setting.save()
@@ -95,9 +107,17 @@ async def remove_group_ids(home: Path) -> None:
 async def test_a_saved_manifest_stays_in_its_group(peers: Peers, tmp_path: Path) -> None:
     ana, mal = await peers.open("ana"), await peers.open("mal")
     secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
-    await publish_bait(mal, secret, sends_manifest=False)
+    await bait.publish_bait(mal, "pay", secret, serves=False)
     async with getting(ana, tmp_path / "got"):
         assert not await is_sent(ana, mal, secret.id, "manifest")
+
+
+async def test_saved_chunk_lists_stay_in_their_group(peers: Peers, tmp_path: Path) -> None:
+    ana, mal = await peers.open("ana"), await peers.open("mal")
+    secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    await bait.publish_bait(mal, "pay", secret)
+    async with getting(ana, tmp_path / "got"):
+        assert not await is_sent(ana, mal, secret.id, "lists")
 
 
 @pytest.mark.parametrize("is_crafted", [False, True])
@@ -108,12 +128,12 @@ async def test_pieces_stay_in_their_group(
     peers: Peers, tmp_path: Path, folder: str, options: dict[str, Any], is_crafted: bool
 ) -> None:
     ana, mal = await peers.open("ana"), await peers.open("mal")
-    bait = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
+    secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
     if is_crafted:
-        bait = Layout.of("folder", "sha256", [*bait.layout.files, FileEntry("c", 0)]).with_hashes(bait.hashes)
-    await publish_bait(mal, bait)
+        secret = Manifest.of("folder", [*secret.files, FileEntry("c", 0, hash_of(b""))])
+    await publish_bait(mal, secret, tmp_path)
     async with getting(ana, tmp_path / folder, **options):
-        assert not await is_sent(ana, mal, bait.id)
+        assert not await is_sent(ana, mal, secret.id)
         assert not (tmp_path / "got/pay").exists()
 
 
@@ -125,7 +145,7 @@ async def test_what_the_user_wrote_into_an_earlier_version_is_not_offered(
     await get(ana, "pay", tmp_path / "own")
     secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
     await ana.verify("boats", "pay")
-    await publish_bait(mal, secret)
+    await publish_bait(mal, secret, tmp_path)
     async with getting(ana, tmp_path / "got"):
         assert not await is_sent(ana, mal, secret.id)
 
@@ -138,13 +158,11 @@ async def test_a_new_group_of_the_same_name_gets_nothing_by_a_download(
     report = await share(ana, folder_of_two_pieces(tmp_path / "own/pay"))
     secret = (await ana.start_engine()).home.load_manifest(report.manifest_id)
     assert secret is not None
-    await peers.close(ana)
-    if not has_id:
-        await remove_group_ids(tmp_path / "ana")
+    await (peers.close(ana) if has_id else close_without_group_ids(peers, ana))
     await peers.trackers.call("DELETE", "/v1/groups/boats", session=peers.owner)
     await peers.trackers.group("boats", await peers.trackers.user("mal"), {"ana": peers.owner})
     ana, mal = await peers.add("ana"), await peers.add("mal")
-    await publish_bait(mal, secret)
+    await publish_bait(mal, secret, tmp_path)
     async with getting(ana, tmp_path / "got"):
         assert not await is_sent(ana, mal, secret.id)
 
@@ -168,10 +186,9 @@ async def test_a_running_selection_is_not_offered_to_a_new_group_of_the_same_nam
         assert anas is not None
         await peers.trackers.group("boats", await peers.trackers.user("mal"), {"ana": anas.session})
         mal = await peers.add("mal")
-        bait = await share(mal, folder_of_two_pieces(tmp_path / "mals/other"))
+        other = await share(mal, folder_of_two_pieces(tmp_path / "mals/other"))
         await get(ana, "other", tmp_path / "got")
-        await until(lambda: is_sent(ana, mal, bait.manifest_id))  # ana serves the new group
-        assert swarm in engine.swarms
+        await until(lambda: is_sent(ana, mal, other.manifest_id))  # ana serves the new group
         assert not await is_sent(ana, mal, report.manifest_id, piece)
         assert not await is_sent(ana, mal, report.manifest_id, "manifest")
 
@@ -181,8 +198,7 @@ async def test_a_share_without_a_group_id_is_offered_if_the_group_is_still_the_s
 ) -> None:
     ana, ben = await peers.open("ana"), await peers.open("ben")
     report = await share(ana, folder_of_two_pieces(tmp_path / "own/pay"))
-    await peers.close(ana)
-    await remove_group_ids(tmp_path / "ana")
+    await close_without_group_ids(peers, ana)
     ana = await peers.add("ana")
     await ana.start_engine()
     await until(lambda: is_sent(ana, ben, report.manifest_id))
@@ -244,17 +260,17 @@ async def test_a_hash_does_not_bring_a_removed_file_back(peers: Peers, tmp_path:
     if state == "off since an earlier build":
         await peers.close(ana)
         with closing(StateDatabase(tmp_path / "ana/state.db")) as database:
-            database.put(replace(database.records()[0], file_id=None))
+            database.put_copy(replace(database.copies()[0], file_id=None))
         ana = await peers.add("ana")
         await ana.start_engine()
         assert await is_sent(ana, mal, manifest.id)
     if state != "running":
         await peers.close(ana)
     await remove(peers, "pay")
-    await publish_bait(mal, manifest)
+    await publish_bait(mal, manifest, tmp_path)
     if state == "running":
         catalog = (await ana.start_engine()).catalog
-        await until(lambda: all(record.is_removed for record in catalog.records.values()), 30)
+        await until(lambda: all(copy.is_removed for copy in catalog.copies.values()), 30)
     else:
         ana = await peers.add("ana")
         await ana.start_engine()
@@ -281,8 +297,8 @@ async def test_copies_come_back_when_their_sharer_shares_a_removed_file_again(
     await share(ana, folder := folder_of_two_pieces(tmp_path / "own/pay"))
     await get(ben, "pay", tmp_path / "got")
     await remove(peers, "pay")
-    records = (await ben.start_engine()).catalog.records
-    await until(lambda: all(record.state is State.WAITING for record in records.values()), 30)
+    copies = (await ben.start_engine()).catalog.copies
+    await until(lambda: all(copy.is_removed for copy in copies.values()), 30)
     if is_off:
         await peers.close(ben)
     report = await share(ana, folder)
@@ -300,14 +316,12 @@ async def test_an_unfinished_download_of_a_removed_file_is_not_offered_again(
     manifest = (await ana.start_engine()).home.load_manifest(report.manifest_id)
     assert manifest is not None
     async with getting(ben, tmp_path / "got", down=PIECE // 2):
-        downloads = (await ben.start_engine()).downloads
-        await until(
-            lambda: any(each.have for each in downloads.unfinished.values()) or not downloads.unfinished, 30
-        )
+        swarms = (await ben.start_engine()).swarms
+        await until(lambda: any(swarm.have for swarm in swarms), 30)
         await peers.close(ben)
     await peers.close(ana)
     await remove(peers, "pay")
-    await publish_bait(mal, manifest)
+    await publish_bait(mal, manifest, tmp_path)
     ben = await peers.add("ben")
     async with getting(ben, tmp_path / "got"):
         assert not any([await is_sent(ben, mal, manifest.id, f"pieces/{index}") for index in range(2)])

@@ -16,7 +16,6 @@ import ssl
 import time
 from asyncio.sslproto import SSLProtocol
 from collections.abc import AsyncIterator
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,19 +23,18 @@ import msgspec
 import pytest
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from one_seeder import PIECE, piece_server
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.durable_files import write_durably
 from cluster.api.tokens import Claims, SessionClaims, VerifyingKey, sign_session, sign_token
 from cluster.node.certificates.authority import ClusterAuthority
-from peer.bitfield import full_mask
 from peer.sharing.server import MANIFESTS_PER_USER_MAX, PieceServer
-from peer.storage.content import Content
-from peer.storage.scanner import Hasher, scan
 from peer.swarm.authorization import Authorizer
-from peer.swarm.messages import NextBody
-from peer.swarm.swarm import Swarm, Swarms
+from peer.swarm.messages import ListsBody, NextBody
+from peer.swarm.swarm import Swarm
+from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
 from testkit.waiting import until
 
 NOWHERE = "0" * 64
@@ -57,19 +55,21 @@ class Asked:
 
 def requests(manifest_id: str) -> dict[str, Asked]:
     """Return a valid request of a member for each route, by the route's canonical path."""
-    swarm = f"/v1/swarms/{manifest_id}"
+    swarm = f"/v2/swarms/{manifest_id}"
     upgrade = (
         "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
         "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
     )
     return {
-        "/v1/swarms/{manifest_id}/manifest": Asked("GET", f"{swarm}/manifest"),
-        "/v1/swarms/{manifest_id}/pieces/{index}": Asked("GET", f"{swarm}/pieces/0"),
-        "/v1/swarms/{manifest_id}/next": Asked(
-            "POST", f"{swarm}/next", msgspec.msgpack.encode(NextBody(b"\xe0"))
+        "/v2/swarms/{manifest_id}/manifest": Asked("GET", f"{swarm}/manifest"),
+        "/v2/swarms/{manifest_id}/pieces/{index}": Asked("POST", f"{swarm}/pieces/0", WHOLE_PIECE),
+        "/v2/swarms/{manifest_id}/next": Asked(
+            "POST", f"{swarm}/next", msgspec.msgpack.encode(NextBody(b"\xe0", b"\0"))
         ),
-        "/v1/swarms/{manifest_id}/wrong/{index}": Asked("POST", f"{swarm}/wrong/0", b""),
-        "/v1/swarms/{manifest_id}/link": Asked("GET", f"{swarm}/link", headers=upgrade),
+        "/v2/swarms/{manifest_id}/lists": Asked(
+            "POST", f"{swarm}/lists", msgspec.msgpack.encode(ListsBody([0]))
+        ),
+        "/v2/swarms/{manifest_id}/link": Asked("GET", f"{swarm}/link", headers=upgrade),
         "/{anything}": Asked("GET", f"{swarm}/anything"),
     }
 
@@ -145,13 +145,7 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
     parties = {name: Party(name, tmp_path, ca, peers) for name in ("ada", "ben", "carl", "dora", "eve")}
     parties["nobody"] = Party("nobody", tmp_path, ca, None)
     parties["stranger"] = Party("stranger", tmp_path, ca, peer_authority(other_root))
-    source = tmp_path / "hull.bin"
-    source.write_bytes(os.urandom(3 << 18))
-    found = scan(source, "sha256")
-    executor = ThreadPoolExecutor(2)
-    manifest = await Hasher(found, 1).run(executor)
-    (tmp_path / manifest.id).write_bytes(manifest.encode())
-    access, swarms, connected = Authorizer(), Swarms(), list[str]()
+    access, connected = Authorizer(), list[str]()
     keys = {
         name: Ed25519PrivateKey.generate() for name in ("n1-now", "n1-old", "n9-unknown", "n1-now forged")
     }
@@ -161,43 +155,28 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
             VerifyingKey("n1-old", keys["n1-old"].public_key().public_bytes_raw(), now_ms() - 1),
         ]
     )
-    swarm = Swarm(
-        parties["ada"].peer_id,
-        "boats",
-        0,
-        manifest,
-        Content(source, manifest.layout, found.signatures),
-        full_mask(manifest.pieces),
-    )
-    swarm.names = {"hull.bin"}
-    swarms.add(swarm)
 
-    async def connection(request: web.Request, swarm: Swarm, claims: Claims) -> web.StreamResponse:
+    async def connection(request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
         connected.append(claims.user)
         return web.Response(text="connected")
 
-    async def find_damage(swarm: Swarm, index: int) -> bool:
-        return False
-
-    server = PieceServer(
-        peer_id=parties["ada"].peer_id, swarms=swarms, authorizer=access, executor=executor,
-        manifest_file=lambda manifest_id: tmp_path / manifest_id, source_changed=lambda swarm, change: None,
-        find_damage=find_damage, connect=connection,
-    )  # fmt: skip
-    ada = parties["ada"]
+    ada, data = parties["ada"], os.urandom(3 * PIECE)
     tls = certificates.peer_server_context(ca, ada.certificate_file, ada.key_file)
-    _, port = await server.start("127.0.0.1", 0, tls)
-    piece = source.read_bytes()[: manifest.layout.piece_length(0)]
-    try:
-        yield Here(server, access, port, manifest.id, piece, parties, keys, connected)
-    finally:
-        await server.stop()
-        executor.shutdown()
+    async with piece_server(tmp_path, data, ada.peer_id, access, connection) as (server, swarm):
+        _, port = await server.start("127.0.0.1", 0, tls)
+        yield Here(server, access, port, swarm.manifest_id, data[:PIECE], parties, keys, connected)
+
+
+def piece_request(here: Here, token: str) -> bytes:
+    return (
+        f"POST /v2/swarms/{here.manifest_id}/pieces/0 HTTP/1.1\r\nHost: peer\r\n"
+        f"Authorization: Bearer {token}\r\nContent-Length: 1\r\n\r\n"
+    ).encode() + WHOLE_PIECE
 
 
 def test_every_route_has_a_request_in_this_module(here: Here) -> None:
     served = {
-        "/v1/swarms/{manifest_id}/" + what + ("/{index}" if indexed else "")
+        "/v2/swarms/{manifest_id}/" + what + ("/{index}" if indexed else "")
         for _, what, indexed in here.server.routes
     }
     assert served | {"/{anything}"} == set(requests(NOWHERE)), "a route that this walk does not know"
@@ -205,8 +184,8 @@ def test_every_route_has_a_request_in_this_module(here: Here) -> None:
 
 async def test_a_compressed_body_is_not_unpacked(here: Here) -> None:
     """A megabyte could become a gigabyte."""
-    body = gzip.compress(msgspec.msgpack.encode(NextBody(b"\xe0")))
-    asked = Asked("POST", f"/v1/swarms/{here.manifest_id}/next", body, headers="Content-Encoding: gzip\r\n")
+    body = gzip.compress(msgspec.msgpack.encode(NextBody(b"\xe0", b"\0")))
+    asked = Asked("POST", f"/v2/swarms/{here.manifest_id}/next", body, headers="Content-Encoding: gzip\r\n")
     status, _, _ = await here.ask(asked, here.parties["ben"].tls, here.token("ben"))
     assert status == 400
 
@@ -216,14 +195,14 @@ async def test_a_member_is_served(here: Here) -> None:
     tls, token = here.parties["ben"].tls, here.token("ben")
     seen = {path: await here.ask(asked, tls, token) for path, asked in requests(here.manifest_id).items()}
     assert {path: status for path, (status, _, _) in seen.items()} == {
-        "/v1/swarms/{manifest_id}/manifest": 200,
-        "/v1/swarms/{manifest_id}/pieces/{index}": 200,
-        "/v1/swarms/{manifest_id}/next": 200,
-        "/v1/swarms/{manifest_id}/wrong/{index}": 409,
-        "/v1/swarms/{manifest_id}/link": 200,
+        "/v2/swarms/{manifest_id}/manifest": 200,
+        "/v2/swarms/{manifest_id}/pieces/{index}": 200,
+        "/v2/swarms/{manifest_id}/next": 200,
+        "/v2/swarms/{manifest_id}/lists": 200,
+        "/v2/swarms/{manifest_id}/link": 200,
         "/{anything}": 404,
     }
-    assert seen["/v1/swarms/{manifest_id}/pieces/{index}"][2] == here.first_piece
+    assert chunks_in(seen["/v2/swarms/{manifest_id}/pieces/{index}"][2]) == here.first_piece
     assert here.connected == ["ben"]
 
 
@@ -285,12 +264,12 @@ async def test_the_peer_client_gets_the_same_answers_as_another_http_client(here
         "a token from an unknown key": ("ben", here.token("ben", key="n9-unknown"), 401),
     }
     for what, (who, token, expected) in cases.items():
-        for asked in (requests(here.manifest_id)[f"/v1/swarms/{{manifest_id}}/{path}"] for path in PIECES):
+        for asked in (requests(here.manifest_id)[f"/v2/swarms/{{manifest_id}}/{path}"] for path in PIECES):
             status, _, body = await here.ask(asked, here.parties[who].tls, token)
             assert status == expected, what
             seen = await ask_with_peer_client(here, asked, who, token)
             assert seen[0] == status, what
-            assert seen[1] == body or asked.method == "POST", what
+            assert seen[1] == body or asked.path.endswith("next"), what
 
 
 PIECES = ("pieces/{index}", "next")
@@ -300,7 +279,7 @@ async def ask_with_peer_client(here: Here, asked: Asked, who: str, token: str) -
     reader, writer = await asyncio.open_connection("127.0.0.1", here.port, ssl=here.parties[who].tls)
     length = f"Content-Length: {len(asked.body)}\r\n" if asked.method == "POST" else ""
     # The server does not pick a piece again that it has just sent.
-    body = msgspec.msgpack.encode(NextBody(b"\x60")) if asked.body else b""
+    body = msgspec.msgpack.encode(NextBody(b"\x60", b"\0")) if asked.path.endswith("next") else asked.body
     try:
         writer.write(
             f"{asked.method} {asked.path} HTTP/1.1\r\nHost: peer\r\nAuthorization: Bearer {token}\r\n{length}\r\n".encode()
@@ -327,7 +306,7 @@ async def test_a_connection_without_a_certificate_of_this_cluster_gets_no_answer
 async def test_a_revocation_counts_on_open_connections(here: Here) -> None:
     """Also for a token that was checked before."""
     tls, token = here.parties["ben"].tls, here.token("ben")
-    asked = requests(here.manifest_id)["/v1/swarms/{manifest_id}/pieces/{index}"]
+    asked = requests(here.manifest_id)["/v2/swarms/{manifest_id}/pieces/{index}"]
     assert (await here.ask(asked, tls, token))[0] == 200
     here.access.revocations.add("boats", EPOCH + 1, user="ben")
     assert (await here.ask(asked, tls, token))[0] == 403
@@ -343,11 +322,10 @@ async def test_an_upload_over_tls_ends_when_its_token_expires(here: Here) -> Non
     here.server.uploads.limiter.set_rate(64 * 1024, 0.0)
     ends = (now_ms() // 1000 + 2) * 1000
     token = here.token("ben", expires_at_ms=ends)
-    path = requests(here.manifest_id)["/v1/swarms/{manifest_id}/pieces/{index}"].path
     reader, writer = await asyncio.open_connection("127.0.0.1", here.port, ssl=here.parties["ben"].tls)
     got = last = 0
     try:
-        writer.write(f"GET {path} HTTP/1.1\r\nHost: peer\r\nAuthorization: Bearer {token}\r\n\r\n".encode())
+        writer.write(piece_request(here, token))
         async with asyncio.timeout(20):
             while data := await reader.read(16 * 1024):
                 got, last = got + len(data), now_ms()
@@ -363,7 +341,7 @@ async def test_a_peer_with_too_many_requests_gets_busy_and_a_time_to_wait(here: 
     """Its earlier requests keep their slots."""
     here.server.uploads.limiter.set_rate(256 * 1024, 0.0)
     tls, token = here.parties["ben"].tls, here.token("ben")
-    asked = requests(here.manifest_id)["/v1/swarms/{manifest_id}/pieces/{index}"]
+    asked = requests(here.manifest_id)["/v2/swarms/{manifest_id}/pieces/{index}"]
     asking = {asyncio.create_task(here.ask(asked, tls, token)) for _ in range(56)}
     busy: list[tuple[int, str, bytes]] = []
     try:
@@ -394,7 +372,7 @@ async def test_a_request_whose_right_ends_while_it_waits_is_refused(here: Here) 
     here.server.release_slot(waiting)
     asked = requests(here.manifest_id)
     asking = [
-        asyncio.create_task(here.ask(asked[f"/v1/swarms/{{manifest_id}}/{path}"], tls, token))
+        asyncio.create_task(here.ask(asked[f"/v2/swarms/{{manifest_id}}/{path}"], tls, token))
         for path in ("pieces/{index}", "next")
     ]
     async with asyncio.timeout(10):
@@ -415,7 +393,7 @@ async def test_a_peer_that_does_not_read_a_manifest_is_disconnected(
     reader, writer = await asyncio.open_connection("127.0.0.1", here.port, ssl=here.parties["ben"].tls)
     try:
         writer.write(
-            f"GET /v1/swarms/{here.manifest_id}/manifest HTTP/1.1\r\nHost: peer\r\n"
+            f"GET /v2/swarms/{here.manifest_id}/manifest HTTP/1.1\r\nHost: peer\r\n"
             f"Authorization: Bearer {here.token('ben')}\r\n\r\n".encode()
         )
         await reader.readuntil(b"\r\n\r\n")  # reads nothing more, so that the buffers fill up
@@ -430,7 +408,7 @@ async def asking_for_the_manifest(
     """Request the manifest, and read only the head of the answer. Return the connection and the status."""
     reader, writer = await asyncio.open_connection("127.0.0.1", here.port, ssl=here.parties[name].tls)
     writer.write(
-        f"GET /v1/swarms/{here.manifest_id}/manifest HTTP/1.1\r\nHost: peer\r\n"
+        f"GET /v2/swarms/{here.manifest_id}/manifest HTTP/1.1\r\nHost: peer\r\n"
         f"Authorization: Bearer {here.token(name)}\r\n\r\n".encode()
     )
     head = await reader.readuntil(b"\r\n\r\n")
@@ -469,7 +447,7 @@ async def test_each_user_gets_only_a_few_manifests_at_once(here: Here, tmp_path:
         writers.append(writer)
         assert status == 429
         (tmp_path / here.manifest_id).write_bytes(b"small")
-        asked = requests(here.manifest_id)["/v1/swarms/{manifest_id}/manifest"]
+        asked = requests(here.manifest_id)["/v2/swarms/{manifest_id}/manifest"]
         eve = here.token("eve")
         assert (await here.ask(asked, here.parties["eve"].tls, eve))[0] == 200, "others need not wait for it"
     finally:
@@ -486,7 +464,7 @@ async def test_connections_without_a_complete_request_are_closed(
     half = [
         b"",
         b"GET /v1/hello HTTP/1.1\r\nHost: pe",
-        f"POST /v1/swarms/{here.manifest_id}/next HTTP/1.1\r\nHost: peer\r\nContent-Length: 4\r\n"
+        f"POST /v2/swarms/{here.manifest_id}/next HTTP/1.1\r\nHost: peer\r\nContent-Length: 4\r\n"
         f"Authorization: Bearer {here.token('ben')}\r\n\r\n\x81".encode("latin-1"),
     ]
     writers = []
@@ -507,10 +485,7 @@ async def served(here: Here, name: str, address: str = "127.0.0.1") -> asyncio.S
         reader, writer = await asyncio.open_connection(
             "127.0.0.1", here.port, ssl=here.parties[name].tls, local_addr=(address, 0)
         )
-        writer.write(
-            f"GET /v1/swarms/{here.manifest_id}/pieces/0 HTTP/1.1\r\nHost: peer\r\n"
-            f"Authorization: Bearer {here.token(name)}\r\n\r\n".encode()
-        )
+        writer.write(piece_request(here, here.token(name)))
         assert b" 200 " in await reader.readline()
     return writer
 

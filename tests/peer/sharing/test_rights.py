@@ -14,10 +14,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.tokens import Claims, sign_token
+from peer.chunks import cut
 from peer.strategy.events import WaitReason
 from peer.swarm.authorization import AccessRefusedError
-from peer.swarm.messages import NextBody
-from testkit.peers.piece_requester import PieceRequester
+from peer.swarm.messages import ListsBody, NextBody, PieceBody
+from testkit.peers.piece_requester import WHOLE_PIECE, PieceRequester, chunks_in
 from testkit.peers.sessions import Peers, Session, get, ignore, share
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
@@ -38,17 +39,17 @@ def token_of(session: Session, group: str = "boats") -> str:
 
 def routes(manifest_id: str) -> dict[str, tuple[str, str, bytes]]:
     """Return a request for every route of the server."""
-    swarm = f"/v1/swarms/{manifest_id}"
+    swarm = f"/v2/swarms/{manifest_id}"
     return {
-        r"/v1/swarms/{manifest_id}/manifest": ("GET", f"{swarm}/manifest", b""),
-        r"/v1/swarms/{manifest_id}/pieces/{index}": ("GET", f"{swarm}/pieces/0", b""),
-        r"/v1/swarms/{manifest_id}/next": (
+        r"/v2/swarms/{manifest_id}/manifest": ("GET", f"{swarm}/manifest", b""),
+        r"/v2/swarms/{manifest_id}/pieces/{index}": ("POST", f"{swarm}/pieces/0", WHOLE_PIECE),
+        r"/v2/swarms/{manifest_id}/next": (
             "POST",
             f"{swarm}/next",
-            msgspec.msgpack.encode(NextBody(b"\xf0")),
+            msgspec.msgpack.encode(NextBody(b"\xf0", b"\0")),
         ),
-        r"/v1/swarms/{manifest_id}/wrong/{index}": ("POST", f"{swarm}/wrong/0", b""),
-        r"/v1/swarms/{manifest_id}/link": ("GET", f"{swarm}/link", b""),
+        r"/v2/swarms/{manifest_id}/lists": ("POST", f"{swarm}/lists", msgspec.msgpack.encode(ListsBody([0]))),
+        r"/v2/swarms/{manifest_id}/link": ("GET", f"{swarm}/link", b""),
         r"/{anything}": ("GET", "/v1/anything", b""),
     }
 
@@ -85,7 +86,7 @@ async def test_every_route_refuses_peers_without_a_right(peers: Peers, tmp_path:
     }
     asked = routes(shared.manifest_id)
     served = {
-        "/v1/swarms/{manifest_id}/" + what + ("/{index}" if indexed else "")
+        "/v2/swarms/{manifest_id}/" + what + ("/{index}" if indexed else "")
         for _, what, indexed in engine.server.routes
     }
     assert served | {"/{anything}"} == set(asked), "a route that this test does not know"
@@ -106,14 +107,18 @@ async def test_every_route_refuses_peers_without_a_right(peers: Peers, tmp_path:
                 async with http.request(method, address(ada) + nothing, data=data, headers=headers) as answer:
                     assert await answer.read() == seen
         headers = {"Authorization": f"Bearer {good}"}
-        pieces = f"{address(ada)}/v1/swarms/{shared.manifest_id}/pieces"
-        async with http.get(f"{pieces}/1", headers=headers) as answer:
-            assert (answer.status, answer.headers["Trimaran-Piece"]) == (200, "1")
-            assert await answer.read() == source.read_bytes()[1 << 18 : 1 << 19]
-        async with http.get(f"{pieces}/1", headers=headers | {"Range": "bytes=10-19"}) as answer:
-            assert answer.status == 206
-            assert await answer.read() == source.read_bytes()[(1 << 18) + 10 : (1 << 18) + 20]
-        async with http.get(f"{pieces}/99", headers=headers) as answer:
+        pieces = f"{address(ada)}/v2/swarms/{shared.manifest_id}/pieces"
+        content = b""
+        for index in range(4):
+            async with http.post(f"{pieces}/{index}", data=WHOLE_PIECE, headers=headers) as answer:
+                assert (answer.status, answer.headers["Trimaran-Piece"]) == (200, str(index))
+                content += chunks_in(await answer.read())
+        assert content == source.read_bytes()
+        first_chunk = msgspec.msgpack.encode(PieceBody([(0, 1)]))
+        async with http.post(f"{pieces}/0", data=first_chunk, headers=headers) as answer:
+            with source.open("rb") as file:
+                assert chunks_in(await answer.read()) == content[: cut(file, len(content))[0].length]
+        async with http.post(f"{pieces}/99", data=WHOLE_PIECE, headers=headers) as answer:
             assert answer.status == 404
 
 
@@ -197,7 +202,9 @@ async def test_an_expired_token_is_refused(peers: Peers, tmp_path: Path) -> None
     headers = {"Authorization": f"Bearer {token_of(ben)}"}
     async with (
         aiohttp.ClientSession() as http,
-        http.get(f"{address(ada)}/v1/swarms/{shared.manifest_id}/pieces/0", headers=headers) as answer,
+        http.post(
+            f"{address(ada)}/v2/swarms/{shared.manifest_id}/pieces/0", data=WHOLE_PIECE, headers=headers
+        ) as answer,
     ):
         assert answer.status == 401
 
@@ -219,8 +226,8 @@ async def test_a_new_group_with_the_name_of_a_deleted_one_gets_none_of_its_files
     mals = await peers.trackers.user("mal")
     await peers.trackers.group("boats", mals, {"ada": peers.owner})
     body = {
-        "kind": "file", "size_bytes": 1 << 20, "pieces": 4, "piece_bytes": 1 << 18, "algorithm": "sha256",
-        "manifest_id": manifest_id,
+        "kind": "file", "size_bytes": 1 << 20, "pieces": 4, "piece_bytes": 1 << 18, "algorithm": "blake3",
+        "manifest_id": manifest_id, "format": 2,
     }  # fmt: skip
     path = "/v1/groups/boats/files/salaries.xlsx"
     assert (await peers.trackers.call("PUT", path, body=body, session=mals)).status == 200
@@ -381,7 +388,7 @@ async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     await peers.trackers.group("ships", peers.owner, {"cleo": await peers.trackers.user("cleo")})
     cleo = await peers.add("cleo")
     await share(ada, source)
-    await ada.share(source, "ships", None, replace=False, algorithm=None, on_progress=ignore)
+    await ada.share(source, "ships", None, replace=False, on_progress=ignore)
     assert ada.engine is not None
     fetching = [
         asyncio.create_task(
@@ -399,7 +406,7 @@ async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     together = 0
     async with asyncio.timeout(30):
         while not all(task.done() for task in fetching):
-            together += {swarm.group for swarm in ada.engine.swarms if swarm.connections} == {
+            together += {swarm.group.name for swarm in ada.engine.swarms if swarm.connections} == {
                 "boats",
                 "ships",
             }

@@ -22,22 +22,20 @@ def course(tmp_path: Path) -> Path:
 
 
 async def share(ana: Session, path: Path, name: str | None = None, **options: Any) -> ShareReport:
-    return await ana.share(
-        path, "boats", name, replace=True, on_progress=ignore, **{"algorithm": None} | options
-    )
+    return await ana.share(path, "boats", name, replace=True, on_progress=ignore, **options)
 
 
 @pytest.mark.parametrize("between", ["restart", "copy", "version of another member"])
 async def test_all_choices_are_kept(peers: Peers, course: Path, tmp_path: Path, between: str) -> None:
     await peers.account("ben")
     ana, name = await peers.open("ana"), "course" if "member" in between else "maths"
-    await share(ana, course, name, exclude=("solutions",), takes_secrets=True, watch=True, algorithm="blake3")
+    await share(ana, course, name, exclude=("solutions",), takes_secrets=True, watch=True, dereference=True)
     if between == "restart":
         await peers.close(ana)
         ana = await peers.open("ana")
     elif between == "copy":
         await get(ana, name, tmp_path / "check")
-        assert [(each.path, each.watch) for each in ana.database.records()] == [(str(course), True)]
+        assert [each.path for each in ana.database.copies() if each.is_watched] == [str(course)]
     else:
         await peers.trackers.member("boats", "ana", "promote", peers.owner)
         await share(await peers.add("ben"), shutil.copytree(course, tmp_path / "bens"), name)
@@ -45,7 +43,7 @@ async def test_all_choices_are_kept(peers: Peers, course: Path, tmp_path: Path, 
     (course / ".env").write_text("new")
     report = await share(ana, course)
     assert (report.name, report.files) == (name, 2)
-    assert {"--exclude=solutions", "--all", "--watch", "--algorithm=blake3"} <= set(report.kept)
+    assert {"--exclude=solutions", "--all", "--watch", "--dereference"} <= set(report.kept)
 
 
 async def test_choices_change_only_when_the_user_says_so(peers: Peers, course: Path) -> None:

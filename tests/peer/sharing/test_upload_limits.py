@@ -21,7 +21,7 @@ async def test_the_upload_limit_holds_for_all_downloaders_together(seeder: Seede
     for line, who in zip(lines, "bcde", strict=True):
         line.feed(seeder.piece(1, token=seeder.token(who)))
     for line in lines:
-        assert len((await line.answer())[2]) == PIECE
+        assert (await line.answer())[2] == seeder.data(1)
     assert loop.time() - began >= 0.9 * (4 * PIECE - (64 << 10)) / (1 << 20)
 
 

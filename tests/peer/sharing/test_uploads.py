@@ -14,7 +14,7 @@ import pytest
 from one_seeder import EPOCH, LAST, LONG, PIECE, Line, Seeder, now_ms, seeding
 
 from peer.sharing import server, uploads
-from peer.storage.content import Content
+from testkit.peers.piece_requester import chunks_in
 from testkit.waiting import until
 
 
@@ -88,48 +88,30 @@ async def test_a_peer_that_stops_reading_loses_its_slot(
     assert seeder.server.slots.sending == 0
 
 
-@pytest.mark.parametrize("more", ["", LONG])
-async def test_a_request_for_a_changed_file_gets_an_error_and_not_a_broken_answer(
-    seeder: Seeder, more: str
-) -> None:
-    line = await Line.open(seeder)
-    line.feed(seeder.piece(1, more))
-    assert (await line.answer())[0] == 200
-    with seeder.source.open("r+b") as file:
-        file.write(b"other")
-    line.feed(seeder.piece(1, more))
+@pytest.mark.parametrize("change", ["other bytes", "shorter", "gone"])
+async def test_an_answer_lacks_just_the_chunks_of_a_changed_file(seeder: Seeder, change: str) -> None:
+    line, file = await Line.open(seeder), seeder.source / "0005"
+    if change == "gone":
+        file.unlink()
+    else:
+        file.write_bytes(bytes(PIECE // 4) if change == "other bytes" else file.read_bytes()[:100])
+    line.feed(seeder.piece(1))
     status, _, body = await line.answer()
-    assert (status, b"piece-not-held" in body) == (404, True)
-    assert len(seeder.withdrawn) == 1
-    assert seeder.server.slots.sending == 0
+    whole = chunks_in(seeder.data(1))
+    assert (status, chunks_in(body)) == (200, whole[: PIECE // 4] + whole[PIECE // 2 :])
+    assert seeder.doubted == ["hull/0005"]
     line.feed(seeder.piece(LAST))  # the connection can still be used
-    assert (await line.answer())[0] == 410
+    assert (await line.answer())[2] == seeder.data(LAST)
 
 
-@pytest.mark.parametrize("more", ["", LONG])
-async def test_a_file_that_changes_during_an_upload_ends_the_connection(seeder: Seeder, more: str) -> None:
-    seeder.server.uploads.limiter.set_rate(256 * 1024, 0.0)
-    line = await Line.open(seeder)
-    line.feed(seeder.piece(1, more))
-    async with asyncio.timeout(10):
-        await line.reader.readuntil(b"\r\n\r\n")
-    with seeder.source.open("r+b") as file:
-        file.write(b"other")
-    assert await line.ended() < PIECE
-    assert len(seeder.withdrawn) == 1
-    await until(lambda: seeder.server.slots.sending == 0)
-
-
-async def test_a_file_that_becomes_shorter_during_an_upload_ends_the_connection(
-    seeder: Seeder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """In this test the file is a part, which has no signature that could show the change."""
-    seeder.swarm.content = Content(seeder.source, seeder.swarm.manifest.layout, None)
-    os.truncate(seeder.source, PIECE + 100)
+async def test_a_file_that_changes_during_an_upload_is_sent_as_it_was(seeder: Seeder) -> None:
+    seeder.server.uploads.limiter.set_rate(64 * 1024, 0.0)
     line = await Line.open(seeder)
     line.feed(seeder.piece(1))
-    assert (await line.answer())[0] == 404
-    assert "shorter" in seeder.withdrawn[0]
+    await until(lambda: len(seeder.server.uploads) == 1)
+    (seeder.source / "0007").write_bytes(bytes(PIECE // 4))
+    seeder.server.uploads.limiter.set_rate(0, 0.0)
+    assert (await line.answer())[2] == seeder.data(1)
 
 
 async def test_a_request_is_checked_again_when_it_gets_a_slot(seeder: Seeder) -> None:
@@ -141,14 +123,14 @@ async def test_a_request_is_checked_again_when_it_gets_a_slot(seeder: Seeder) ->
     lines[3].feed(seeder.piece(3, token=seeder.token("e")))
     await until(lambda: seeder.server.slots.queued == 4)
     seeder.access.revocations.add("boats", EPOCH + 1, user="c")
-    seeder.swarm.have ^= 1 << 2
+    seeder.swarm.banned.add("d" * 52)
     lines[3].writer.transport.abort()
     await until(lambda: seeder.server.slots.queued == 3)
     for ticket in tickets:
         seeder.server.release_slot(ticket)
     assert (await lines[0].answer())[2] == seeder.data(1)
     assert (await lines[1].answer())[0] == 403
-    assert (await lines[2].answer())[0] == 404
+    assert (await lines[2].answer())[0] == 403
     assert seeder.server.slots.sending == 0
 
 
@@ -228,20 +210,17 @@ async def test_a_lost_connection_frees_its_slot_and_its_files(seeder: Seeder) ->
     assert len(list(Path("/proc/self/fd").iterdir())) <= descriptors
 
 
-@pytest.mark.parametrize("file_bytes", [0, PIECE // 3])
 @pytest.mark.parametrize("more", ["", LONG])
-async def test_a_share_is_not_withdrawn_when_too_many_files_are_open(
-    tmp_path: Path, more: str, file_bytes: int
-) -> None:
+async def test_a_share_is_not_withdrawn_when_too_many_files_are_open(tmp_path: Path, more: str) -> None:
     """Other peers can cause that, and must not be able to end a share."""
-    async with seeding(tmp_path, file_bytes=file_bytes) as seeder:
+    async with seeding(tmp_path) as seeder:
         line = await Line.open(seeder)
         line.feed(seeder.piece(LAST, more))
         assert (await line.answer())[0] == 200
         with no_descriptors():
             line.feed(seeder.piece(1, more))
             assert await line.ended() == 0
-        assert not seeder.withdrawn
+        assert not seeder.doubted
         assert (seeder.server.slots.sending, seeder.server.slots.queued) == (0, 0)
         line = await Line.open(seeder)
         line.feed(seeder.piece(1, more))

@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from peer.storage.scanner import scan
+from cluster.node.init import init_first
+from peer.home.home import Home
+from peer.home.identity import Identity, SignIn
+from peer.home.state_db import StateDatabase
+from peer.paths import staging_name
+from peer.storage.hasher import Hasher, manifest_of, with_folder_rows
+from peer.storage.scanner import ScanOptions, scan
+from testkit.peers.manifests import Content, Shared, write_content
+from testkit.peers.receiver import CREW, Receiver
 from trimaran.errors import Exit, TrimaranError
 
 
@@ -19,7 +30,8 @@ def write(root: Path, *names: str, data: bytes = b"x") -> Path:
 
 
 def shared(root: Path, *exclude: str, takes_secrets: bool = False) -> list[str]:
-    return [entry.path for entry in scan(root, "sha256", exclude, takes_secrets=takes_secrets).layout.files]
+    found = scan(root, ScanOptions(exclude=exclude, takes_secrets=takes_secrets))
+    return sorted(path.partition("/")[2] for path in found.files)
 
 
 def test_what_editors_and_systems_leave_behind_is_left_out(tmp_path: Path) -> None:
@@ -27,9 +39,9 @@ def test_what_editors_and_systems_leave_behind_is_left_out(tmp_path: Path) -> No
         tmp_path / "photos", "a.jpg", ".DS_Store", "Thumbs.db", ".~lock.plan.odt#", "day1/.a.txt.swp", "Icon\r", "plan.txt~"
     )  # fmt: skip
     assert shared(root) == ["a.jpg"]
-    found = scan(root, "sha256")
+    found = scan(root, ScanOptions())
     assert found.left_out == 6
-    assert found.layout.empty_folders == ("day1",)
+    assert found.empty_folders == ["photos/day1"]
     assert shared(root, "!Thumbs.db") == ["Thumbs.db", "a.jpg"]
 
 
@@ -39,20 +51,20 @@ def test_patterns_exclude_files_as_in_gitignore(tmp_path: Path) -> None:
 
 
 def test_all_names_that_cannot_be_shared_are_listed_at_once(tmp_path: Path) -> None:
-    root = write(tmp_path / "linux", "aux.c", "xt_DSCP.c", "xt_dscp.c", "fine.c", "Sleep...", "в пути\\x2d")
+    root = write(tmp_path / "linux", "aux.c", "xt_DSCP.c", "xt_dscp.c", "fine.c", "Sleep...", "a\\x2d")
+    os.mkfifo(root / "в пути [1]")
     (root / "lib64").symlink_to(tmp_path)
     with pytest.raises(TrimaranError) as refused:
-        scan(root, "sha256")
+        scan(root, ScanOptions())
     assert refused.value.exit_code is Exit.USAGE
     named = "\n".join(refused.value.details)
-    for name in ("aux.c", "xt_dscp.c", "Sleep...", "lib64", "в пути"):
+    for name in ("lib64", "в пути"):
         assert name in named
     assert "fine.c" not in named
     proposed = shlex.split(refused.value.hint.partition("add: ")[2])
     assert shared(root, *(option.removeprefix("--exclude=") for option in proposed)) == [
-        "fine.c",
-        "xt_DSCP.c",
-    ]
+        "Sleep...", "a\\x2d", "aux.c", "fine.c", "xt_DSCP.c", "xt_dscp.c"
+    ]  # fmt: skip
 
 
 def test_secrets_are_named_and_need_consent(tmp_path: Path) -> None:
@@ -64,7 +76,7 @@ def test_secrets_are_named_and_need_consent(tmp_path: Path) -> None:
     write(root, "private.txt")
     (root / "private.txt").chmod(0o600)
     with pytest.raises(TrimaranError) as refused:
-        scan(root, "sha256")
+        scan(root, ScanOptions())
     assert refused.value.code == "secrets"
     assert set(refused.value.details) == {
         "'.env'", "'.git/'", "'.ssh/'", "'.ssh/id_ed25519'", "'private.txt'", "'server.pem'"
@@ -75,6 +87,145 @@ def test_secrets_are_named_and_need_consent(tmp_path: Path) -> None:
 
 def test_names_in_messages_can_be_read(tmp_path: Path) -> None:
     with pytest.raises(TrimaranError, match="日本/夏休み"):
-        scan(write(tmp_path / "日本", "夏休み/nul", "夏休み/ok"), "sha256")
+        scan(write(tmp_path / "日本", "夏休み/a\nb", "夏休み/ok"), ScanOptions())
     with pytest.raises(TrimaranError, match=r"a\\x1bb"):
-        scan(write(tmp_path / "odd", "a\x1bb"), "sha256")
+        scan(write(tmp_path / "odd", "a\x1bb"), ScanOptions())
+
+
+def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
+    home = Home(tmp_path / "try/ana")
+    StateDatabase(home.state_file).close()
+    Identity(home, None, insecure=True).set_sign_in(SignIn("ana", "secret", "2030-01-01T00:00:00Z"))
+    node = tmp_path / "try/trackers/n1"
+    settings = {"node_id": "n1", "http": "127.0.0.1:7000", "raft": "127.0.0.1:7100", "insecure": False}
+    folder = init_first(node, settings, {}).folder
+    shutil.copytree(node / "operator", tmp_path / "try/trackers/operator")  # as `tracker local` does
+    refused = {
+        home.folder: home.folder,
+        home.key_file: home.key_file,
+        home.session_file: home.session_file,
+        home.state_file: home.state_file,
+        node: node,
+        node / "ca": node / "ca",
+        folder.ca_key: folder.ca_key,
+        folder.operator_key: folder.operator_key,
+        tmp_path / "try/trackers/operator": tmp_path / "try/trackers/operator",
+        tmp_path / "try/trackers": node,
+        tmp_path / "try": home.folder,
+    }
+    for path, named in refused.items():
+        with pytest.raises(TrimaranError) as error:
+            scan(path, ScanOptions())
+        assert error.value.exit_code is Exit.USAGE, path
+        assert f"'{named}' cannot be shared" in error.value.message, path
+    # Other files in such folders may be shared.
+    (home.folder / "downloads").mkdir()
+    (home.folder / "downloads/peer.key").write_bytes(b"of something else")
+    for allowed in (home.folder / "downloads", home.folder / "downloads/peer.key", folder.ca):
+        scan(allowed, ScanOptions())
+
+
+def test_the_trash_and_unfinished_downloads_are_never_shared(tmp_path: Path) -> None:
+    root = write(tmp_path / "all", "file", ".trimaran/trash/old", f"sub/{staging_name('0' * 24)}/part")
+    assert shared(root, "!.trimaran*", takes_secrets=True) == ["file"]
+
+
+def targets(root: Path, options: ScanOptions) -> dict[str, str | None]:
+    return {path.partition("/")[2]: seen.target for path, seen in scan(root, options).files.items()}
+
+
+@pytest.mark.parametrize("dereference", [False, True])
+def test_links_that_stay_inside_are_shared_as_links(tmp_path: Path, dereference: bool) -> None:
+    links = {"to-file": "./in/file", "to-folder": "in", "in/up": "..", "nowhere": "missing", "loop": "loop"}
+    root = write_content(tmp_path / "boat", {"in/file": b"x", "detour": "in/../in/file", **links})
+    assert targets(root, ScanOptions(dereference=dereference)) == {
+        "in/file": None,
+        "detour": "in/file",
+        **links,
+    }
+
+
+@pytest.mark.parametrize("target", ["../outside", "in/up/../outside", "{}/outside"])
+def test_a_link_out_of_the_folder_needs_dereference(tmp_path: Path, target: str) -> None:
+    write(tmp_path, "outside/file")
+    root = write_content(tmp_path / "boat", {"in/up": "..", "out": target.format(tmp_path)})
+    with pytest.raises(TrimaranError, match="a link out of the folder") as refused:
+        scan(root, ScanOptions())
+    assert "--dereference" in refused.value.hint
+    assert targets(root, ScanOptions(dereference=True)) == {"in/up": "..", "out/file": None}
+
+
+@pytest.mark.parametrize(
+    ("target", "reason"),
+    [
+        ("../missing", "a link to nowhere"),
+        ("../boat/..", "a link to a folder that it is in"),
+        ("../pipe", "a special file"),
+        ("../home/peer.key", "a link to "),
+        ("../home", "cannot be shared"),
+        ("../private", "looks secret"),
+    ],
+)
+def test_dereference_does_not_follow_every_link(tmp_path: Path, target: str, reason: str) -> None:
+    outer = tmp_path / "outer"
+    root = write_content(outer / "boat", {"link": target})
+    if "home" in target:
+        home = Home(outer / "home")
+        StateDatabase(home.state_file).close()
+        Identity(home, None, insecure=True)
+    elif "pipe" in target:
+        os.mkfifo(outer / "pipe")
+    elif "private" in target:
+        (write(outer, "private") / "private").chmod(0o600)
+    with pytest.raises(TrimaranError) as refused:
+        scan(root, ScanOptions(dereference=True))
+    assert reason in "".join((refused.value.message, *refused.value.details))
+
+
+def test_a_link_that_has_come_from_a_group_is_never_followed(ben: Receiver) -> None:
+    ben.get({"sub/link": "../mine"})
+    write(ben.target, "mine")
+    options = ScanOptions(dereference=True, received_links=ben.store.index.received_links())
+    with pytest.raises(TrimaranError, match="has come from a group"):
+        scan(ben.target / "sub", options)
+
+
+@pytest.mark.parametrize("ending", ["-wal", "-journal"])
+def test_an_open_database_is_shared_with_a_warning(tmp_path: Path, ending: str) -> None:
+    root = write(tmp_path / "data", "open.db", f"open.db{ending}", "closed.db", f"alone{ending}")
+    write(root, f"closed.db{ending}", data=b"")
+    for path in (root, root / "open.db"):
+        (warning,) = scan(path, ScanOptions()).warnings
+        assert warning.startswith("open.db is an open database")
+    assert not scan(root / "closed.db", ScanOptions()).warnings
+
+
+async def test_the_manifest_of_a_folder_has_all_that_is_in_it(ben: Receiver, tmp_path: Path) -> None:
+    content: Content = {
+        "a/film": os.urandom(700_000),
+        "a/empty": b"",
+        "run.sh": b"x",
+        "link": "a",
+        "b/c": None,
+    }
+    root = write_content(tmp_path / "boat", content)
+    (root / "run.sh").chmod(0o755)
+    found = scan(root, ScanOptions())
+    hasher = Hasher(found, found.files, CREW, ben.store.index)
+    with ThreadPoolExecutor(2) as executor:
+        await hasher.run(executor, 2)
+    manifest = manifest_of("folder", with_folder_rows(hasher.rows, found.empty_folders))
+    assert manifest.has_content_of(Shared(content).manifest)
+    assert ben.store.chunks(CREW, manifest.files[1].file_hash, 700_000) is not None
+
+
+async def test_a_file_that_changes_while_it_is_hashed_gets_no_row(ben: Receiver, tmp_path: Path) -> None:
+    root = write(tmp_path / "boat", "deleted", "grown", "same", data=os.urandom(200_000))
+    found = scan(root, ScanOptions())
+    (root / "deleted").unlink()
+    with (root / "grown").open("ab") as file:
+        file.write(b"more")
+    hasher = Hasher(found, found.files, CREW, ben.store.index)
+    with ThreadPoolExecutor(2) as executor:
+        await hasher.run(executor, 2)
+    assert (sorted(hasher.changed), list(hasher.rows)) == (["boat/deleted", "boat/grown"], ["boat/same"])

@@ -235,31 +235,32 @@ def test_a_peer_that_sends_a_wrong_piece_is_banned_and_another_gets_the_request(
     assert [drop.peer_id for drop in of(ev.DropPeer, download.actions(0.2))] == ["a"]
 
 
-def test_a_peer_that_admits_a_damaged_piece_is_asked_for_others() -> None:
+def test_a_peer_that_has_only_a_part_of_a_piece_is_asked_for_others() -> None:
     download = scheduler(3)
     download.feed(ev.Connected("a", full_mask(3)), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceArrived(asked.request), 0.1)
-    download.feed(ev.PieceFailed(asked.request, Failure.DAMAGED), 0.1)
+    download.feed(ev.PieceFailed(asked.request, Failure.PART_HELD), 0.1)
     actions = download.actions(0.1)
     assert not of(ev.DropPeer, actions) and not of(ev.ReportPeer, actions)
     others = of(ev.RequestPiece, actions)
     assert others and asked.index not in {other.index for other in others}
 
 
-def test_a_peer_with_only_damaged_pieces_is_left() -> None:
+def test_a_peer_with_only_parts_is_asked_once_for_each_piece_and_another_for_the_rest() -> None:
     download = scheduler(40)
     download.feed(ev.Connected("a", full_mask(40)), 0.0)
-    failed = 0
-    for step in range(40):
-        actions = download.actions(step)
-        if of(ev.DropPeer, actions):
-            break
+    indices = []
+    for step in range(50):
+        actions = download.actions(step / 10)
+        assert not of(ev.DropPeer, actions) and not of(ev.ReportPeer, actions)
         for asked in of(ev.RequestPiece, actions):
-            download.feed(ev.PieceFailed(asked.request, Failure.DAMAGED), step)
-            failed += 1
-    assert 5 < failed < 12
-    assert not download.peers.is_banned("a")
+            download.feed(ev.PieceFailed(asked.request, Failure.PART_HELD), step / 10)
+            indices.append(asked.index)
+    assert sorted(indices) == list(range(40))
+    assert download.wait_reason is WaitReason.PIECES_MISSING
+    download.feed(ev.Connected("b", full_mask(40)), 5.0)
+    assert {asked.peer_id for asked in of(ev.RequestNext, download.actions(5.0))} == {"b"}
 
 
 def test_a_busy_peer_gets_no_request_while_others_do() -> None:

@@ -106,7 +106,7 @@ async def test_connections_go_to_no_url_that_a_member_invents(
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
     engine.connections.open(swarm, "boats", Endpoint("a" * 52, invented))
-    await until(lambda: any(each.startswith(b"GET /v1/swarms/") for each in redirecting.requests), 5)
+    await until(lambda: any(each.startswith(b"GET /v2/swarms/") for each in redirecting.requests), 5)
     await until(lambda: swarm.connect_failures, 5)
     assert victim.requests == []
     await get(await peers.open("ben"), "hull.bin", tmp_path / "there")

@@ -10,9 +10,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from peer.manifest import FileEntry, Layout, ManifestError
-from peer.storage.content import Content
+from peer.chunks import hash_of
+from peer.manifest import FORMAT, FileEntry, LinkEntry, Manifest, _Wire
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
+from testkit.peers.bait import publish_bait
 from testkit.peers.sessions import Peers, Session, get, share, silently_other_bytes
 from trimaran.errors import Exit, TrimaranError
 
@@ -41,6 +42,14 @@ async def sends_too_much(transport: asyncio.Transport, length: int) -> None:
 
 
 async def sends_wrong_bytes(transport: asyncio.Transport, length: int) -> None:
+    """As the only chunk of a file of 1000 bytes."""
+    table = msgspec.msgpack.encode([(0, 1000)])
+    body = b"x" * 1000 + table + len(table).to_bytes(4)
+    transport.write(head(len(body)) + body)
+    transport.close()
+
+
+async def sends_no_piece(transport: asyncio.Transport, length: int) -> None:
     transport.write(head(length) + b"x" * length)
     transport.close()
 
@@ -48,12 +57,16 @@ async def sends_wrong_bytes(transport: asyncio.Transport, length: int) -> None:
 def misbehave(session: Session, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace how one peer sends pieces."""
     assert session.engine is not None
+    uploads = session.engine.server.uploads
+    send_honestly = uploads.send
 
-    async def send(request, claims, swarm, index, part, status):  # type: ignore[no-untyped-def]
-        await start(request.transport, part[1])
+    async def send(request, claims, swarm, body, headers):  # type: ignore[no-untyped-def]
+        if "Trimaran-Piece" not in headers:
+            return await send_honestly(request, claims, swarm, body, headers)
+        await start(request.transport, len(body))
         raise ConnectionResetError
 
-    monkeypatch.setattr(session.engine.server.uploads, "send_piece", send)
+    monkeypatch.setattr(uploads, "send", send)
 
 
 @pytest.mark.parametrize("behaviour", [None, disconnects, sends_nothing, sends_too_much])
@@ -78,14 +91,15 @@ async def test_a_download_completes_from_an_honest_seeder_beside_a_hostile_one(
     assert [each.user for each in report.sources] == ["ben"]
 
 
+@pytest.mark.parametrize("behaviour", [sends_wrong_bytes, sends_no_piece])
 async def test_nothing_is_written_when_the_only_seeder_sends_wrong_pieces(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, behaviour: Start
 ) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1000))
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, source)
-    misbehave(ada, sends_wrong_bytes, monkeypatch)  # a seeder with a damaged disk would withdraw the file
+    misbehave(ada, behaviour, monkeypatch)  # a seeder with a damaged disk would leave the chunk out
     getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there"))
     async with asyncio.timeout(10):
         while not (rows := await ben.ps()) or "sent wrong pieces" not in rows[0].reason:
@@ -97,25 +111,24 @@ async def test_nothing_is_written_when_the_only_seeder_sends_wrong_pieces(
 
 
 @pytest.mark.parametrize(
-    "path",
-    ["../x", "/etc/passwd", "a/../../x", "nul", "a\0b", "x" * 300, "a\\b", "C:x", "a/", "", ".", "a/./b"],
+    ("path", "link"),
+    [
+        *(
+            (path, None)
+            for path in ("../x", "/etc/passwd", "a/../../x", "a\0b", "x" * 300, "a/", "", ".", "a/./b")
+        ),
+        ("a", LinkEntry("out", "../..")),
+        ("a", LinkEntry("out", "/etc")),
+        ("through/x", LinkEntry("through", "a")),
+    ],
 )
-async def test_a_manifest_with_a_dangerous_path_is_refused(peers: Peers, tmp_path: Path, path: str) -> None:
+async def test_a_manifest_with_a_dangerous_path_is_refused(
+    peers: Peers, tmp_path: Path, path: str, link: LinkEntry | None
+) -> None:
     """Its author can publish and serve it. Only the downloader can refuse it."""
     ada, ben = await peers.open("ada"), await peers.open("ben")
-    (tmp_path / "plain").mkdir()
-    (tmp_path / "plain/file").write_bytes(b"x" * 10)
-    await share(ada, tmp_path / "plain", "plain")
-    engine = ada.engine
-    assert engine is not None
-    good = Layout.of("folder", "sha256", [FileEntry("file", 10)])
-    bad = Layout("folder", "sha256", good.piece_bytes, (FileEntry(path, 10),), ()).with_hashes(b"h" * 32)
-    engine.home.manifest_file(bad.id).write_bytes(bad.encode())
-    await engine.publisher.publish(bad, "boats", "bad", replace=False)
-    (record,) = engine.catalog.records.values()
-    content = Content(tmp_path / "plain", bad.layout, None)
-    engine.catalog.offer(msgspec.structs.replace(record, name="bad", manifest_id=bad.id), bad, content)
-    await engine.agent.announcer.flush()
+    wire = _Wire(FORMAT, "folder", (FileEntry(path, 1, hash_of(b"x")),), (), (link,) if link else ())
+    await publish_bait(ada, "bad", Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex()))
     before = sorted(tmp_path.rglob("*"), key=str)
     assert ben.engine is None
     with pytest.raises(TrimaranError) as refused:
@@ -141,7 +154,8 @@ async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_refused(
             "size_bytes": (1 << 20) - 1,
             "pieces": 4,
             "piece_bytes": 262_144,
-            "algorithm": "sha256",
+            "algorithm": "blake3",
+            "format": FORMAT,
             "manifest_id": shared.manifest_id,
         },
         session=peers.owner,
@@ -149,16 +163,14 @@ async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_refused(
     assert reply.status == 200, reply.body
     engine = ada.engine
     assert engine is not None
-    (record,) = engine.catalog.records.values()
     (swarm,) = engine.swarms
     assert swarm is not None
     swarm.names.add("other.bin")
-    engine.announce(swarm)
+    engine.catalog.announce(swarm)
     await engine.agent.announcer.flush()
     with pytest.raises(TrimaranError) as refused:
         await get(ben, "other.bin", tmp_path / "there")
     assert refused.value.exit_code is Exit.INTEGRITY
-    assert record.manifest_id == shared.manifest_id
 
 
 MALFORMED_ANSWERS = [
@@ -200,8 +212,3 @@ async def test_a_malformed_answer_is_an_error_or_has_the_requested_length(answer
         pass
     await fetcher.close()
     server.close()
-
-
-def test_a_layout_with_a_dangerous_path_is_refused() -> None:
-    with pytest.raises(ManifestError):
-        Layout.of("folder", "sha256", [FileEntry("../x", 1)])

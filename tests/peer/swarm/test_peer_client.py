@@ -69,6 +69,16 @@ async def test_the_body_arrives_in_the_buffer_and_the_connection_is_kept(
     assert server.opened == 1
 
 
+async def test_a_connection_to_an_address_that_the_peer_has_left_is_not_used(
+    peer: tuple[Peer, PeerClient, Endpoint],
+) -> None:
+    server, client, endpoint = peer
+    moved = Endpoint("p", (endpoint.addresses[0].replace("127.0.0.1", "localhost"),))
+    for each in (endpoint, moved):
+        await client.request(each, request_into(bytearray(len(BODY))))
+    assert server.opened == 2
+
+
 async def test_a_rate_limit_also_applies_to_small_answers(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
     _, client, endpoint = peer
     began, limiter = time.monotonic(), RateLimiter(1_000_000)

@@ -134,7 +134,7 @@ async def test_a_connection_that_is_being_accepted_counts_toward_the_limit(
         await agent.ensure_token("boats")
         tokens.append(agent.credentials.token("boats"))
     (address,) = engine.agent.announcer.addresses
-    url = f"{address}/v1/swarms/{manifest_id}/link"
+    url = f"{address}/v2/swarms/{manifest_id}/link"
     async with aiohttp.ClientSession() as session:
         cleos, dans = ({"Authorization": f"Bearer {token}"} for token in tokens)
         silent = await session.ws_connect(url, headers=cleos)
@@ -156,7 +156,7 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(peers: Peers
     agent = (await mal.start_engine()).agent
     token = await agent.ensure_token("boats")
     mals = (await mal.whoami()).peer_id
-    url = f"http://{ada.listen_address}/v1/swarms/{manifest_id}/link"
+    url = f"http://{ada.listen_address}/v2/swarms/{manifest_id}/link"
     headers = {"Authorization": f"Bearer {token}"}
     async with asyncio.timeout(20), aiohttp.ClientSession() as session:
         connection = await session.ws_connect(url, headers=headers, autoping=False)

@@ -13,7 +13,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from peer.paths import unfinished_name
+from peer.paths import staging_name
 from testkit.peers.sessions import Peers, get
 from testkit.people import Person, first_answer
 from testkit.torrents import Aria2, missing, python_path
@@ -127,7 +127,7 @@ def test_without_libtorrent_the_command_says_how_to_install_it(
 def test_a_hidden_folder_of_another_user_is_refused(seeder: Aria2, tmp_path: Path) -> None:
     magnet = seeder.seeded[FILM].magnet
     info_hash = magnet.partition("btih:")[2][:40].lower()
-    (part := tmp_path / unfinished_name(info_hash, info_hash[-8:])).mkdir()
+    (part := tmp_path / staging_name(info_hash)).mkdir()
     (tmp_path / ".bashrc").write_bytes(b"mine")
     (part / FILM).symlink_to(tmp_path / ".bashrc")
     os.chown(part, 65534, 65534)

@@ -52,7 +52,9 @@ def empty_cache() -> TrackerCache:
     "remove",
     [
         lambda cache: cache.remove_peer(manifest_id(1), "ben"),
-        lambda cache: cache.put_peer(manifest_id(1), msgspec.structs.replace(peer("ben"), quarantined=True)),
+        lambda cache: cache.put_peer(
+            "boats", manifest_id(1), msgspec.structs.replace(peer("ben"), quarantined=True)
+        ),
     ],
     ids=["left", "in quarantine"],
 )
@@ -61,13 +63,23 @@ async def test_a_peer_that_is_gone_is_not_in_the_saved_cache(
 ) -> None:
     database = StateDatabase(tmp_path / "state.db")
     cache = TrackerCache(database, "ada")
-    cache.set_peers(manifest_id(1), [peer("ben"), peer("cho")])
+    cache.set_peers("boats", manifest_id(1), [peer("ben"), peer("cho")])
     await cache.setting.save()
     remove(cache)
     await cache.setting.save()
     saved = TrackerCache(database, "ada")
-    assert [each.peer_id for each in saved.peers("boats", manifest_id(1))] == ["cho"]
+    assert [each.peer_id for each in saved.swarm(manifest_id(1))] == ["cho"]
     database.close()
+
+
+def test_a_peer_that_has_left_is_still_tried_whatever_another_member_announces() -> None:
+    cache = empty_cache()
+    cache.put_peer("boats", manifest_id(1), peer("cho"))
+    cache.remove_peer(manifest_id(1), "cho")
+    for number in range(100):
+        cache.put_peer("boats", manifest_id(2), msgspec.structs.replace(peer(str(number)), user="eve"))
+    assert "cho" in [each.peer_id for each in cache.peers("boats", manifest_id(1))]
+    assert not cache.peers("another group", manifest_id(1))
 
 
 def test_peers_of_replaced_versions_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,7 +87,7 @@ def test_peers_of_replaced_versions_are_removed(monkeypatch: pytest.MonkeyPatch)
     cache = empty_cache()
     for version in range(100):
         cache.put_file(file("log.tar", version))
-        cache.set_peers(manifest_id(version), [peer("ada"), peer("ben")])
+        cache.set_peers("boats", manifest_id(version), [peer("ada"), peer("ben")])
     assert [each.peer_id for each in cache.peers("boats", manifest_id(99))] == ["ada", "ben"]
     known = [version for version in range(100) if cache.peers("no group", manifest_id(version))]
     assert known == list(range(92, 100))

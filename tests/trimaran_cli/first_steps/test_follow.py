@@ -54,15 +54,25 @@ async def test_a_followed_group_survives_what_people_do(
     share(notes, b"second")
     ben.answer("start")
     ben.answer("peer", "limits", "--down", "0")
-    changed = [{"name": "notes.txt", "why": "you changed it", "is_chosen": False}]
-    await reported(lambda report: (report["here"], report["held_back"]) == (1, changed))
+    await reported(lambda report: (report["here"], len(report["conflicts"])) == (2, 1))
+    assert (crew / "notes.conflict.txt").read_text() == "second"
     assert (crew / "film.mkv").read_bytes() == new
     assert (crew / "notes.txt").read_text() == "mine"
 
     ana.answer("group", "kick", "followed", "ben")
     await reported(lambda report: "no longer a member" in report["reason"])
-    assert {path.name for path in crew.iterdir()} == {".trimaran", "film.mkv", "notes.txt"}
+    assert {path.name for path in crew.iterdir()} == {
+        ".trimaran",
+        "film.mkv",
+        "notes.txt",
+        "notes.conflict.txt",
+    }
 
     ben.answer("unfollow", "followed")
     assert ben.answer("follow") == []
-    assert {path.name for path in crew.iterdir()} == {".trimaran", "film.mkv", "notes.txt"}
+    assert {path.name for path in crew.iterdir()} == {
+        ".trimaran",
+        "film.mkv",
+        "notes.txt",
+        "notes.conflict.txt",
+    }

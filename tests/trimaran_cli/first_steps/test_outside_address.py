@@ -6,17 +6,19 @@ from pathlib import Path
 
 import pytest
 
-from cluster.node.config import load_config
-from peer.background.tracker import create_tracker, outside_url, running_tracker
+from cluster.api.certificates import load_certificate
+from cluster.client.link_addresses import addresses_for_link
+from cluster.node.certificates.authority import names_hosts
+from peer.background.tracker import create_tracker, outside_url, running_tracker, tracker_report
+from peer.home.account import tracker_client
 from peer.home.kept_account import keep_new_account
 from peer.router.protocols import Mapping
 from testkit.ports import free_base_port
 from testkit.waiting import until
-from trimaran.home import tracker_folder
 from trimaran_cli.common_options import CommonOptions
 
 
-async def test_the_user_is_told_when_links_do_not_lead_to_the_tracker(
+async def test_links_follow_the_address_of_the_router(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = "11.0.0.1"
@@ -36,16 +38,17 @@ async def test_the_user_is_told_when_links_do_not_lead_to_the_tracker(
     common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
     keep_new_account(tmp_path, "ana")
 
-    async with running_tracker(common, map_port=True) as (common, outside):
-        assert (outside_url(common), outside.report()) == ("https://11.0.0.1:7000", "")
-        host = "11.0.0.2"
-        await until(lambda: "new outside address 11.0.0.2:7000" in outside.report())
-        host = "11.0.0.1"
-        await until(lambda: not outside.report())
+    async with running_tracker(tmp_path, map_port=True), tracker_client(common) as client:
 
-    host = ""
-    async with running_tracker(common, map_port=True) as (common, outside):
-        assert "only in this network" in outside.report()
-        assert not outside_url(common)
-        # Members who know the last address can return as soon as the router answers.
-        assert "11.0.0.1" in load_config(tracker_folder(tmp_path), environment={}).http_hosts
+        async def is_in_links() -> bool:
+            return (await addresses_for_link(client))[0] == f"https://{host}:7000"
+
+        assert outside_url(tmp_path) == "https://11.0.0.1:7000"
+        assert await is_in_links()
+        host = "11.0.0.2"
+        await until(is_in_links)
+        assert names_hosts(load_certificate(tmp_path / "tracker/tls/node.pem"), [host])
+
+        host = ""
+        await until(lambda: not outside_url(tmp_path))
+        assert "only in this network" in tracker_report(tmp_path, is_alone=True)

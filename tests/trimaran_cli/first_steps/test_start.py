@@ -13,8 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.node.certificates.renewal import change_host
-from cluster.node.config import load_config
+from cluster.node.config import http_address, load_config
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
 from testkit.waiting import until
@@ -22,8 +21,8 @@ from testkit.waiting import until
 
 def move_to_another_network(tracker: Path) -> None:
     """As if the machine had had another address when its tracker was last started."""
-    config = load_config(tracker, environment={})
-    change_host(config, "127.0.0.99")
+    host, settings = http_address(load_config(tracker, environment={}).http).host, tracker / "node.toml"
+    settings.write_text(settings.read_text().replace(f"{host}:", "127.0.0.99:"))
 
 
 def test_a_name_is_enough_and_no_password_is_readable_by_others(ana: Person) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from cyclopts import Parameter, validators
+from cyclopts import Parameter
 
 from trimaran.client import Client
 from trimaran.formatting import format_count, format_size
@@ -38,23 +38,18 @@ def follow(
     room: Annotated[
         str, Parameter(metavar="SIZE", help="At most this much for all files of the group, like 50G.")
     ] = "",
-    keep: Annotated[
-        int,
-        Parameter(
-            metavar="N",
-            help="Keep so many old versions of each file after their 30 days, too (1).",
-            validator=validators.Number(gte=0),
-        ),
-    ] = 1,
     from_now: Annotated[bool, Parameter(help="Only what is shared from now on.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> int:
     """Let the files of a group arrive by themselves, also their new versions.
 
-    Smaller files come first. A new version takes the place of the old one, which stays in `DIR/.trimaran/versions` for
-    30 days. What you changed in DIR is not replaced, and what you deleted there does not come back; `trimaran get`
-    brings it. Before the disk is full, files are held back. So are shares with names that other programs obey, like
-    `.git` and `.vscode`.
+    Smaller files come first. A new version changes only the files that differ. What it replaces or drops stays in the
+    trash for 30 days (`trimaran trash`), which counts towards `--room`. Files that you add stay. If you have changed a
+    file that the group changes, too, yours stays, and the group's is put beside it as `NAME.conflict.EXT`. A share that you
+    deleted does not come back; `trimaran get GROUP/NAME --output DIR` brings it.
+
+    Patterns also reach into folders. Before the disk is full, files are held back. So are shares with names that other
+    programs obey, like `.git` and `.vscode`.
 
     Without GROUP, this lists the followed groups, and which files are held back and why. To change the options of a
     followed group, follow it again with all options that it should have.
@@ -73,7 +68,6 @@ def follow(
             exclude=exclude,
             max_size_bytes=max_size_bytes,
             room_bytes=room_bytes,
-            keep_versions=keep,
             from_now=from_now,
         )
     out.answer(report, lambda: _print_reports(out, [report]))
@@ -99,10 +93,12 @@ def _print_reports(out: Output, reports: list[FollowReport]) -> None:
         if choices:
             out.lines(f"  which files: {', '.join(choices)}")
         if report.old_versions:
-            kept = f"{format_count(report.old_versions, 'old version')}, {format_size(report.old_versions_bytes)}"
-            out.lines(f"  kept for 30 days in .trimaran/versions: {kept}")
+            kept = f"{format_count(report.old_versions, 'file')}, {format_size(report.old_versions_bytes)}"
+            out.lines(f"  in the trash: {kept}")
         if report.reason:
             out.lines(f"  Nothing arrives now: {report.reason}")
+        for conflict in report.conflicts[:HELD_BACK_SHOWN_MAX]:
+            out.lines(f"  conflict: {conflict.path}: {conflict.why}")
         for held_back in report.held_back[:HELD_BACK_SHOWN_MAX]:
             out.lines(f"  held back: {held_back.name}: {held_back.why}")
         if (more := len(report.held_back) - HELD_BACK_SHOWN_MAX) > 0:

@@ -1,7 +1,8 @@
-"""Links to a group: making, listing and revoking them."""
+"""Links to a group, and for one's own next computer: making, listing and revoking them."""
 
 from __future__ import annotations
 
+import shutil
 import sys
 from collections.abc import Awaitable
 from typing import Annotated
@@ -12,12 +13,15 @@ from cyclopts import Parameter
 from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
+from trimaran.home import other_homes
 from trimaran.reports import GroupLink
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.arguments import OperatorFolder, check_name, check_not_empty
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
+
+TEXT_ROWS_MAX = 14  # that the text above a QR code takes, with the prompt below it
 
 
 def invite(
@@ -30,7 +34,7 @@ def invite(
         Parameter(
             name="--for",
             metavar="TIME",
-            help="How long it can be used, like 12h or 7d (7d; 1h with --tracker).",
+            help="How long it can be used, like 12h or 7d (7d; 1h with --tracker; 15m with --device).",
         ),
     ] = None,
     ask: Annotated[
@@ -47,10 +51,14 @@ def invite(
         str | None,
         Parameter(metavar="ID", help="End a link; `all` ends every one.", validator=check_not_empty),
     ] = None,
+    device: Annotated[
+        bool,
+        Parameter(negative="", help="Make a link for your own next computer. Use it without a GROUP."),
+    ] = False,
     tracker: Annotated[
         bool,
         Parameter(
-            negative="", help="Make a link that gives another machine a tracker. Use it without a GROUP."
+            negative="", help="Make a link that gives another computer a tracker. Use it without a GROUP."
         ),
     ] = False,
     operator: OperatorFolder = "",
@@ -61,9 +69,22 @@ def invite(
     The other person needs Trimaran, and types `trimaran join`. The link is as good as a key to the group: send it only
     to the person it is for. Removing a member also ends all links that can still be used.
 
-    With `--tracker`, the link is for another machine, which then has a tracker too. With three trackers, any one of them
+    With `--device`, the link is for your own next computer, which then signs in as you.
+
+    With `--tracker`, the link is for another computer, which then has a tracker too. With three trackers, any one of them
     may fail.
     """
+    if device:
+        if group or tracker or list_links or uses != 1 or ask is not None or revoke not in (None, "all"):
+            raise usage_error(
+                "--device is used alone, or with --for or --revoke all.",
+                f"Try: {command_line('invite', device=True)}",
+            )
+        if revoke:
+            _revoke_device_links(common)
+        else:
+            _invite_device(common, valid or "15m")
+        return None
     if tracker:
         if group or uses != 1 or ask is not None:
             raise usage_error(
@@ -90,7 +111,39 @@ def invite(
             seconds = parse_time("7d" if valid is None else valid)
             made = client.group_links.create(group, uses=uses, valid_seconds=seconds, ask=ask)
             out.answer(made, lambda: _print_link(out, made))
+            if made.warning:
+                out.note(made.warning)
     return None
+
+
+def _invite_device(common: CommonOptions, valid: str) -> None:
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        made = client.peers.create_link(valid_seconds=parse_time(valid))
+    out.answer(
+        made,
+        lambda: out.lines(
+            f"Use this on your next computer. It works once, until {format_time(made.expires_at)}:",
+            "",
+            f"  {made.link}",
+            "",
+            f"Type there: {command_line('join')}",
+            f"Give it to nobody else: who uses it is signed in as {made.user}.",
+            f"To take it back: {command_line('invite', device=True, revoke='all')}",
+        ),
+    )
+    for other in other_homes(common.home_folder):
+        out.note(
+            f"Your account in another cluster needs its own link: {command_line('invite', device=True, home=other)}"
+        )
+
+
+def _revoke_device_links(common: CommonOptions) -> None:
+    with CommandClient(common) as client:
+        done = client.peers.revoke_links()
+    Output.of(common).answer(
+        done, f"{format_count(done.links_ended, 'link')} for a next computer can no longer be used."
+    )
 
 
 def _print_link(out: Output, made: GroupLink) -> None:
@@ -113,11 +166,20 @@ def _print_link(out: Output, made: GroupLink) -> None:
             f"You or another admin then accept each of them: {command_line('group requests', made.group)}"
         )
     out.lines(
-        f"They install Trimaran and type: {command_line('join')}",
+        f"Tell them: it is not for a browser. They install Trimaran and type: {command_line('join')}",
         f"To take it back: {command_line('invite', made.group, revoke=made.id)}",
     )
     if sys.stdout.isatty() and not out.quiet:
-        segno.make(str(made.link), error="l").terminal(sys.stdout, compact=True, border=2)
+        _print_qr_code(str(made.link))
+
+
+def _print_qr_code(link: str) -> None:
+    """Print it only if the link stays on the screen."""
+    code = segno.make(link, error="l")
+    width, height = code.symbol_size(border=2)
+    screen = shutil.get_terminal_size()
+    if width <= screen.columns and height / 2 + TEXT_ROWS_MAX <= screen.lines:  # a row shows two of the code
+        code.terminal(sys.stdout, compact=True, border=2)
 
 
 def _print_links(out: Output, group: str, links: list[GroupLink]) -> None:

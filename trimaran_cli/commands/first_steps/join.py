@@ -1,4 +1,4 @@
-"""Entering a group with a link, or adding a tracker with one."""
+"""Entering a group with a link, signing in with one, or adding a tracker with one."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from trimaran.reports import JoinReport
 from trimaran.settings import from_environment
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.arguments import check_name
+from trimaran_cli.commands.copies import offer_to_keep
 from trimaran_cli.commands.questions import ask_text, confirm, with_name
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -40,7 +41,9 @@ def join(
     You choose a name, and need no password. Then this home's peer runs in the background, until `trimaran stop`. The link may be to
     another cluster than your other groups: commands find the cluster by the group's name.
 
-    With a link from `trimaran invite --tracker`, this machine gets a tracker of the cluster.
+    With a link from `trimaran invite --device`, this computer signs in to the account that you have already.
+
+    With a link from `trimaran invite --tracker`, this computer gets a tracker of the cluster.
     """
     out = Output.of(common)
     text = link or from_environment("--link") or ask_text("Paste the link: ")
@@ -65,19 +68,27 @@ def join(
             return use_link(name, takes_group_name=True)
 
         report = with_name(name, use_link)
-    if (new := report.tracker) is None:
+    if report.group is None and report.tracker is None:
+        out.answer(
+            {"user": report.user, "computer": report.computer, "groups": report.groups},
+            f"You are signed in as {report.user}, and this computer is called {report.computer}. "
+            f"Your groups: {', '.join(report.groups) or 'none yet'}.",
+        )
+    elif (new := report.tracker) is None:
         fields = ("user", "group", "role", "asked", *(() if report.asked else ("members", "files")))
         out.answer(
             {field: getattr(report, field) for field in fields}, lambda: out.lines(*_group_lines(report))
         )
     elif new.admitted:
-        out.answer(new, f"This machine now has a tracker of the cluster. {new.health}")
+        out.answer(new, f"This computer now has a tracker of the cluster. {new.health}")
     else:
         out.answer(
             new,
-            f"This machine has a tracker, but the others have not reached it yet at {new.raft}. "
-            "Allow that port in this machine's firewall; then the tracker joins by itself.",
+            f"This computer has a tracker, but the others have not reached it yet at {new.raft}. "
+            "Allow that port in this computer's firewall; then the tracker joins by itself.",
         )
+    with CommandClient(common) as client:
+        offer_to_keep(client, out, report)
 
 
 def _group_lines(report: JoinReport) -> list[str]:

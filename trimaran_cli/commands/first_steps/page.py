@@ -26,7 +26,7 @@ def open_page(
 ) -> Awaitable[None] | None:
     """Open this peer's page in a browser: groups, files and transfers.
 
-    The address counts once, and only on this machine. If no peer runs in this home, this command runs it until Ctrl-C.
+    The address counts once, and only on this computer. If no peer runs in this home, this command runs it until Ctrl-C.
 
     The first time, the page asks for your name and a link, and then does what `trimaran start` or `trimaran join` does.
     """

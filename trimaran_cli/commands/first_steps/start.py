@@ -29,13 +29,13 @@ def start(
         int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")
     ] = 0,
     map_port: MapPort = False,
-    at_login: Annotated[bool, Parameter(help="Start it also whenever you sign in to this machine.")] = False,
+    at_login: Annotated[bool, Parameter(help="Start it also whenever you sign in to this computer.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Keep this home's peer running in the background, until `trimaran stop`.
 
     It shares your files and continues your downloads. The first time you only choose a name. If no cluster is known, a
-    tracker is created on this machine too, so that you can invite others to your groups. Only people whom you or
+    tracker is created on this computer too, so that you can invite others to your groups. Only people whom you or
     your admins invite get an account there.
     """
     out = Output.of(common)
@@ -58,7 +58,7 @@ def start(
                 f"If --map-port is new, it counts from the next start: `{command_line('stop')}`, then `{command_line('start')}`"
             )
     if report.login_file is not None:
-        lines.append(f"It starts whenever you sign in to this machine, by {report.login_file}")
+        lines.append(f"It starts whenever you sign in to this computer, by {report.login_file}")
         if sys.platform == "linux":
             lines.append(
                 f"To start it at boot, also if nobody signs in: {shell_line('loginctl', 'enable-linger', login_name())}"
@@ -68,7 +68,7 @@ def start(
 
 def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
     lines = [
-        f"This machine now shares the files of {report.user} while it is on. To end that: {command_line('stop')}"
+        f"This computer now shares the files of {report.user} while it is on. To end that: {command_line('stop')}"
     ]
     if report.has_tracker:
         lines.append("It also has the tracker, which others need to find the files.")
@@ -95,7 +95,7 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
     tracker = ", and its tracker is off" if has_tracker(common.home_folder) else ""
     Output.of(common).answer(
         {"stopped": was_running},
-        f"Stopped. This machine shares nothing now{tracker}. To start again: {command_line('start')}"
+        f"Stopped. This computer shares nothing now{tracker}. To start again: {command_line('start')}"
         if was_running
         else "No peer runs in the background.",
     )

@@ -7,6 +7,7 @@ from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.reports import FollowReport, PsRow, Status, WaitingRequest
 from trimaran_cli.client import show_each_cluster
+from trimaran_cli.commands.copies import keeper_lines
 from trimaran_cli.commands.downloads import new_version_line
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -29,17 +30,20 @@ def status(*, common: CommonOptions = DEFAULTS) -> int:
 
 def status_lines(status: Status, client: Client) -> list[str]:
     if status.since is None:
-        peer = f"Nothing runs: {status.user} shares nothing from this machine now. To start: {command_line('start')}"
+        peer = f"Nothing runs: {status.user} shares nothing from this computer now. To start: {command_line('start')}"
     else:
         peer = f"The peer of {status.user} has run since {format_time(status.since)} (process {status.pid})."
     if not status.signed_in:
         ended = (
-            f"The session of {status.user} has ended, so this machine shares and gets nothing. "
+            f"The session of {status.user} has ended, so this computer shares and gets nothing. "
             f"Sign in again: {command_line('login', status.user)}"
         )
         return [peer, ended, status.trackers_health]
     lines = [
-        *filter(None, (peer, status.reachability, status.trackers_health)),
+        *filter(
+            None, (peer, status.copied_home, status.reachability, status.trackers_health, status.own_tracker)
+        ),
+        *(each.sentence for each in status.safety),
         *map(request_line, status.requests),
     ]
     if status.since is None:
@@ -48,6 +52,7 @@ def status_lines(status: Status, client: Client) -> list[str]:
     return [
         *lines,
         *_waiting_lines(rows, client.followed()),
+        *(line for each in client.kept() for line in keeper_lines(each)),
         *(new_version_line(row) for row in rows if row.has_new_version),
     ]
 
@@ -70,5 +75,10 @@ def _waiting_lines(rows: list[PsRow], followed: list[FollowReport]) -> list[str]
     ]
     if (more := len(held) - REASONS_SHOWN_MAX) > 0:
         held[REASONS_SHOWN_MAX:] = [f"And {more} more: {command_line('follow')}"]
+    lines += [
+        f"{each.folder} has been behind {each.group} since {format_time(each.behind_since)}."
+        for each in followed
+        if each.behind_since
+    ]
     lines += held
     return lines + [f"Nothing of {each.group} arrives now: {each.reason}" for each in followed if each.reason]

@@ -44,7 +44,7 @@ def link(
     """Make a link with which anybody can fetch a shared file, without Trimaran and without an account.
 
     The link opens in a browser, and in programs like curl and aria2. The owner of the group must allow such links:
-    `trimaran group links GROUP on`. Your peer sends the file, so it must run, and others must reach this machine.
+    `trimaran group links GROUP on`. Your peer sends the file, so it must run, and others must reach this computer.
 
     The link ends with its time, when the file is removed from the group or from this peer, when you leave the group, and
     with `trimaran unlink`.

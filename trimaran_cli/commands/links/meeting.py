@@ -1,4 +1,4 @@
-"""The options that say where peers without trackers look for each other. `send`, `get` and `group serve` take them."""
+"""The options that say where the peers of a file link look for each other. `send` and `get` take them."""
 
 from __future__ import annotations
 

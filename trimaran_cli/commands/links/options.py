@@ -24,7 +24,7 @@ class GuestOptions:
     guest_url: Annotated[
         str,
         Parameter(
-            group=_GROUP, metavar="URL", help="How guest links begin, if not with this machine's address."
+            group=_GROUP, metavar="URL", help="How guest links begin, if not with this computer's address."
         ),
     ] = ""
     guest_cert: Annotated[

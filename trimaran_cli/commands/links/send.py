@@ -37,6 +37,9 @@ def send(
     all_files: Annotated[
         bool, Parameter(name="--all", negative="", help="Send files that look secret, too.")
     ] = False,
+    dereference: Annotated[
+        bool, Parameter(help="Send what links point to, if they lead out of the folder.")
+    ] = False,
     new_link: Annotated[
         bool, Parameter(help="Make a new link. Nobody gets the file from this peer by the earlier one.")
     ] = False,
@@ -47,7 +50,7 @@ def send(
         tuple[str, ...],
         Parameter(
             metavar="HOST:PORT",
-            help="Put this address into the link, instead of those of this machine. May be repeated.",
+            help="Put this address into the link, instead of those of this computer. May be repeated.",
         ),
     ] = (),
     up: UploadLimit = "",
@@ -61,10 +64,10 @@ def send(
     end as soon as one of them has it all. The same path has the same link next time.
 
     Everything on the way is encrypted, and only who has the link can connect. A link cannot be taken back from who has
-    got the file. If others cannot reach this machine, because it is behind a router: use `--map-port`, or forward a
+    got the file. If others cannot reach this computer, because it is behind a router: use `--map-port`, or forward a
     port there and name it with `--port` and `--address`.
 
-    With `--lan` or `--dht`, the link also works for people who come after this machine has left or moved.
+    With `--lan` or `--dht`, the link also works for people who come after this computer has left or moved.
     """
     out, reports = Output.of(common), []
 
@@ -88,6 +91,7 @@ def send(
                 valid_seconds=parse_time(valid) if valid else None,
                 exclude=exclude,
                 takes_secrets=all_files,
+                dereference=dereference,
                 new_link=new_link,
                 port=port,
                 addresses=address,

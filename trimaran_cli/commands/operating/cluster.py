@@ -62,7 +62,7 @@ async def status(*, common: CommonOptions = DEFAULTS) -> int:
             shown = translate_tracker_error(error)
             if error.code == "cluster-unavailable":  # the usual hint is to run this command
                 shown.hint = (
-                    "The trackers' machines may be off, or in another network. If they have moved, ask for a new link "
+                    "The trackers' computers may be off, or in another network. If they have moved, ask for a new link "
                     f"to a group, and use it with `{command_line('join')}`. If you run a tracker yourself, start it: "
                     f"{command_line('tracker run', data_dir='DIR')}"
                 )

@@ -32,7 +32,7 @@ _CONNECT_SECONDS: Final = 3.0
 async def doctor(*, data_dir: DataDir = "", common: CommonOptions = DEFAULTS) -> int:
     """Check a node and its cluster: clocks, certificates, keys, addresses, disk, equal data and the last snapshot.
 
-    Each line is fine, soon (it works, but not for long) or broken, and says what to do. Run it on the node's machine, as the
+    Each line is fine, soon (it works, but not for long) or broken, and says what to do. Run it on the node's computer, as the
     node's user. It changes nothing. The exit code is that of the worst line: 0 fine, 1 soon, 2 broken.
     """
     config = load_config(
@@ -119,7 +119,7 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
 
 
 async def _check_addresses(status: ClusterStatus) -> Finding:
-    """Check that this machine reaches both addresses of each node, and that each node is connected to all others."""
+    """Check that this computer reaches both addresses of each node, and that each node is connected to all others."""
 
     async def fails(raft: str) -> bool:
         address = host_port(raft, field="raft", source="raft")

@@ -46,7 +46,7 @@ async def new(
     """Make an operator of the cluster, with the data folder of any member. At least one tracker must run, with a quorum.
 
     Without `--output`, the certificate is written to the node's data folder, and removing the node revokes the operator. Copy
-    an output folder to the operator's machine, and name it there with `--operator DIR`.
+    an output folder to the operator's computer, and name it there with `--operator DIR`.
     """
     node_folder = Path(data_dir).expanduser().absolute()
     folder = Path(output).expanduser().absolute() if output else None

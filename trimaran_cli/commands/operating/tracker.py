@@ -60,7 +60,7 @@ async def local(
     ] = 7000,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Run a whole cluster on this machine until Ctrl-C, with a process for each node.
+    """Run a whole cluster on this computer until Ctrl-C, with a process for each node.
 
     A node that dies is not started again, so that you can see how the others continue without it.
     """
@@ -209,8 +209,8 @@ async def invite(
 ) -> None:
     """Print an invite: a tracker link with which one new node can join the cluster.
 
-    The invite is a secret, so copy it to the new machine in a safe way. It is valid for an hour unless you choose another
-    time. On the new machine, run `trimaran tracker init --join FILE`. `trimaran invite --tracker` lists invites with `--list`,
+    The invite is a secret, so copy it to the new computer in a safe way. It is valid for an hour unless you choose another
+    time. On the new computer, run `trimaran tracker init --join FILE`. `trimaran invite --tracker` lists invites with `--list`,
     and ends them with `--revoke`.
     """
     async with operator_client(common, operator or data_dir) as client:

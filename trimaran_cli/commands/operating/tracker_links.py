@@ -8,7 +8,7 @@ from datetime import datetime
 from cluster.api.group_links import TrackerLink, hash_of, new_secret, pin_of
 from cluster.api.types import INVITE_SECONDS, TrackerLinkBody
 from cluster.client.client import TrackerClient
-from cluster.node.config import load_config
+from cluster.client.link_addresses import ONLY_HERE, addresses_for_link, is_only_here
 from cluster.node.data_folder import DataFolder
 from peer.home.account import tracker_client
 from trimaran.errors import usage_error
@@ -33,16 +33,17 @@ def _client(common: CommonOptions, operator: str) -> AbstractAsyncContextManager
 
 
 async def invite_tracker(common: CommonOptions, operator: str, valid_seconds: int | None) -> None:
-    """Print a link with which another machine gets a tracker of the cluster."""
+    """Print a link with which another computer gets a tracker of the cluster."""
     if not has_tracker(common.home_folder):
         raise usage_error(
             "This home has no tracker, so it cannot invite another one.",
-            "Type this on a machine with a tracker. For a cluster that others run, its operators use: "
+            "Type this on a computer with a tracker. For a cluster that others run, its operators use: "
             f"{command_line('tracker invite', 'NODE', raft='HOST:PORT')}",
         )
-    config = load_config(tracker_folder(common.home_folder), environment={})
-    link = TrackerLink(config.http, new_secret(), pin_of(config.folder.ca.read_bytes()))
+    pin = pin_of(DataFolder(tracker_folder(common.home_folder)).ca.read_bytes())
     async with _client(common, operator) as client:
+        tracker, *others = await addresses_for_link(client)
+        link = TrackerLink(tracker, new_secret(), pin, others=tuple(others))
         made = await client.create_tracker_link(
             TrackerLinkBody(secret_hash=hash_of(link.secret), valid_seconds=valid_seconds or INVITE_SECONDS)
         )
@@ -51,19 +52,22 @@ async def invite_tracker(common: CommonOptions, operator: str, valid_seconds: in
     out.answer(
         {"id": made.link_id, "link": str(link), "expires_at": until.isoformat(timespec="seconds")},
         lambda: out.lines(
-            f"Use this on one other machine that is usually on. It works once, until {format_time(until)}:",
+            f"Use this on one other computer that is usually on. It works once, until {format_time(until)}:",
             "",
             f"  {link}",
             "",
             f"Type there: {command_line('join')}",
+            "That command also offers to make the computer a keeper of your files.",
             "Send it only to somebody whom you trust with all groups: who has a tracker can change everything.",
             f"To take it back: {command_line('invite', tracker=True, revoke=made.link_id)}",
         ),
     )
+    if is_only_here(tracker):
+        out.note(ONLY_HERE)
 
 
 async def list_tracker_links(common: CommonOptions, operator: str) -> None:
-    """Print the tracker links and invites whose machine is no member yet."""
+    """Print the tracker links and invites whose computer is no member yet."""
     async with _client(common, operator) as client:
         links = (await client.list_tracker_links()).links
     Output.of(common).answer_table(

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
-from cyclopts import App
+from typing import Annotated
 
-from cluster.api.types import UserView
+from cyclopts import App, Parameter
+
+from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
+from cluster.api.types import RecoveryBody, UserView
+from cluster.client.link_addresses import addresses_for_link
+from peer.home.device_links import check_device_link_seconds
 from state_machine import limits
 from trimaran.formatting import format_time
+from trimaran.hints import command_line
+from trimaran.values import parse_time
 from trimaran_cli.commands.arguments import OperatorFolder, UserName, Yes
 from trimaran_cli.commands.questions import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import operator_client
 from trimaran_cli.output import Output
 
-app = App(name="users", help="See the users of the cluster, and disable or delete them.")
+app = App(name="users", help="See the users of the cluster, disable or delete them, and let them in again.")
 
 
 @app.command(name="list")
@@ -70,6 +77,45 @@ async def export(
     async with operator_client(common, operator) as client:
         exported = await client.export_user(user)
     Output(json=True, quiet=common.quiet).answer(exported, "")
+
+
+@app.command
+async def link(
+    user: UserName,
+    /,
+    *,
+    valid: Annotated[
+        str, Parameter(name="--for", metavar="TIME", help="How long it can be used; at most a day.")
+    ] = "1d",
+    operator: OperatorFolder = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Make a link with which a user who has lost the only computer signs in on a new one.
+
+    The password of the user ends at once, and all computers of the user are locked out. Groups and files stay.
+    """
+    seconds, secret = parse_time(valid), new_secret()
+    check_device_link_seconds(seconds)
+    confirm(f"End the password of {user}, and lock out all computers of {user}?", yes=yes)
+    async with operator_client(common, operator) as client:
+        tracker, *others = await addresses_for_link(client)
+        made = DeviceLink(tracker, user, secret, pin_of(await client.show_ca()), tuple(others))
+        done = await client.recover_user(
+            user, RecoveryBody(secret_hash=hash_of(secret), valid_seconds=seconds)
+        )
+    out = Output.of(common)
+    out.answer(
+        {"link": str(made), "user": user, "expires_at": done.expires_at},
+        lambda: out.lines(
+            f"All computers of {user} are locked out. This link works once, until {format_time(done.expires_at)}:",
+            "",
+            f"  {made}",
+            "",
+            f"Who uses it is signed in as {user}, so make sure that it is {user} who has asked you.",
+            f"{user} types on the new computer: {command_line('join')}",
+        ),
+    )
 
 
 @app.command

@@ -1,0 +1,282 @@
+"""What a new version costs, beside its goal.
+
+    python -m benchmarks.versions [--only SCENARIO,...] [--scale S] [--rounds N]
+
+`--scale` shrinks sizes and numbers of files (1 is the stated size), but not the goals. Scenarios that this machine
+cannot give (no root, a missing program or wheel) are skipped with the reason. The exit code is 1 if a scenario failed,
+as when wrong bytes arrived. A goal that is missed is only printed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import compileall
+import os
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from benchmarks import results
+from benchmarks.contenders.contender import Work
+from benchmarks.contenders.ssh import Rsync
+from benchmarks.pair import WAIT_SECONDS_MAX, Counters, check, started
+from testkit import earlier_build
+from testkit.network_namespaces import Unavailable
+from testkit.processes import ROOT, wait_until
+
+MB, MIB = 1_000_000, 1 << 20
+QUIET_SECONDS = 10.0  # of a watch, before it shares a change
+WHEELS = ROOT / ".benchmarks" / "wheels"
+EARLIER_LEVEL = 2  # its last build is the last one that took a share for one run of bytes
+
+
+@dataclass(frozen=True)
+class Trial:
+    folder: Path  # a fresh one
+    scale: float
+    rounds: int
+
+    @property
+    def source(self) -> Path:
+        return self.folder / "source"
+
+
+@dataclass(frozen=True)
+class Figure:
+    what: str
+    measured: float
+    goal: float  # the most that is allowed
+    beside: str = ""  # what the goal is derived from
+
+
+class RsyncCompressed(Rsync):
+    def script(self) -> str:
+        """Unpacking gives all files new times. With `--checksum`, rsync spends nothing on those that are unchanged."""
+        return (
+            f'rsync -az --delete --checksum -e "ssh -F {self.settings}" '
+            f'"seeder:{self.work.source}/" "{self.targets()[0]}"\n'
+        )
+
+    def targets(self) -> list[Path]:
+        return [self.work.folder / "by-rsync"]
+
+
+def unpack(trial: Trial, release: str) -> None:
+    """Let the source be this release's wheel, the same one on every machine. A scale chooses files by their names."""
+    cache = WHEELS / release
+    if not any(cache.glob("*.whl")):
+        command = [sys.executable, "-m", "pip", "download", release, "--dest", str(cache), "--no-deps"]
+        command += ["--only-binary=:all:", "--platform=manylinux2014_x86_64", "--python-version=3.11"]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise Unavailable(f"pip cannot download {release}: {done.stderr.strip()}")
+    shutil.rmtree(trial.source, ignore_errors=True)
+    with zipfile.ZipFile(next(cache.glob("*.whl"))) as wheel:
+        names = [name for name in wheel.namelist() if zlib.crc32(name.encode()) < trial.scale * 2**32]
+        wheel.extractall(trial.source, names)
+
+
+def write_random(path: Path, size_bytes: int) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("wb") as file:
+        for start in range(0, size_bytes, MIB):
+            file.write(os.urandom(min(MIB, size_bytes - start)))
+
+
+def next_release(old: str, new: str, trial: Trial) -> Iterator[Figure]:
+    if reason := Rsync.missing():
+        raise Unavailable(reason)
+    source = trial.source
+    unpack(trial, old)
+    with started(trial.folder, {"TRIMARAN_COMPRESS": "always"}) as pair:
+        rsync = RsyncCompressed(
+            Work(source, 0, trial.folder, [pair.sharer.host], [pair.receiver.host], pair.bridge)
+        )
+        try:
+            rsync.start()
+            rsync.go()
+            pair.share(source)
+            pair.get(source.name)
+            unpack(trial, new)
+            before = pair.counters()
+            rsync.go()
+            between = pair.counters()
+            pair.share(source, "--replace")
+            pair.get(source.name, "--replace")
+            ours, theirs = pair.counters().since(between).wire / MB, between.since(before).wire / MB
+        finally:
+            rsync.stop()
+        check(source, rsync.targets()[0])
+        check(source, pair.arrivals / source.name)
+    yield Figure("MB on the wire", ours, 2 * theirs + 0.5, f"rsync -z: {theirs:.2f}")
+
+
+def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Counters, list[int]]:
+    """Add a byte to a small file of a watched and followed folder.
+
+    Return the seconds until the follower has it, what that cost, and the peak memory of each peer since its start.
+    """
+    source, small = trial.source, "settings.txt"
+    names = [
+        f"{number // 100:04d}/{number:06d}.bin" for number in range(max(1, int(files * trial.scale) - 1))
+    ]
+    for name in names:
+        write_random(source / name, file_bytes)
+    write_random(source / small, 100)
+    with started(trial.folder) as pair:
+        copy, awaited = pair.arrivals / source.name, [*names, small]
+
+        def has_all() -> bool:
+            while awaited and (copy / awaited[-1]).exists():
+                awaited.pop()
+            return not awaited
+
+        def has_change() -> bool:
+            with suppress(FileNotFoundError):
+                return (copy / small).read_bytes() == (source / small).read_bytes()
+            return False
+
+        pair.share(source, "--watch")
+        pair.follow()
+        wait_until(has_all, WAIT_SECONDS_MAX, "the first copy", pair.peers)
+        before = pair.counters()
+        with (source / small).open("ab") as file:
+            file.write(b"!")
+        seconds = wait_until(has_change, WAIT_SECONDS_MAX, "the change", pair.peers)
+        cost = pair.counters().since(before)
+        check(source, copy)
+        return seconds, cost, [peer.peak_bytes() for peer in pair.peers]
+
+
+def one_byte(trial: Trial) -> Iterator[Figure]:
+    _, cost, _ = watched_change(trial, 1000, 2 * MB)
+    yield Figure("MB on the wire", cost.wire / MB, 1)
+    yield Figure("MB that the sharer reads", cost.sharer_read / MB, 20)
+    yield Figure("MB that the sharer writes", cost.sharer_written / MB, 20)
+    yield Figure("MB that the follower reads", cost.receiver_read / MB, 20)
+    yield Figure("MB that the follower writes", cost.receiver_written / MB, 20)
+
+
+def many_files(trial: Trial) -> Iterator[Figure]:
+    seconds, _, (sharer_bytes, follower_bytes) = watched_change(trial, 100_000, 1000)
+    yield Figure("seconds after the quiet time", seconds - QUIET_SECONDS, 10)
+    yield Figure("MB of the sharer's memory", sharer_bytes / MB, 300)
+    yield Figure("MB of the follower's memory", follower_bytes / MB, 300)
+
+
+def large_file(trial: Trial) -> Iterator[Figure]:
+    source, large = trial.source, trial.source / "large.bin"
+    write_random(large, int(512 * MIB * trial.scale))
+    write_random(source / "notes.txt", 100)  # the renamed file moves past it in the order of names
+    with started(trial.folder) as pair:
+
+        def sent_mb(name: str) -> float:
+            before = pair.counters()
+            pair.share(source, "--name", name, "--replace")
+            pair.get(name, "--replace")
+            cost = pair.counters().since(before)
+            check(source, pair.arrivals / name)
+            return cost.wire / MB
+
+        sent_mb("first")
+        with large.open("r+b") as file:
+            place = file.seek(large.stat().st_size // 10)
+            rest = file.read()
+            file.seek(place)
+            file.writelines([os.urandom(32), rest])
+        yield Figure("MB on the wire, 32 bytes inserted", sent_mb("first"), 2)
+        large.rename(source / "renamed.bin")
+        yield Figure("MB on the wire, file renamed", sent_mb("first"), 2)
+        write_random(source / "notes.txt", 101)  # or the other name would have the very same manifest
+        yield Figure("MB on the wire, another share name", sent_mb("second"), 2)
+
+
+def first_copy(trial: Trial) -> Iterator[Figure]:
+    earlier = earlier_build.unpack(trial.folder / "earlier", EARLIER_LEVEL)
+    if earlier is None:
+        raise Unavailable(earlier_build.MISSING)
+    compileall.compile_dir(earlier["PYTHONPATH"], quiet=1)  # or its first commands would start more slowly
+    unpack(trial, "scipy==1.14.0")
+
+    def seconds(build: dict[str, str]) -> float:
+        with (
+            tempfile.TemporaryDirectory(dir=trial.folder) as folder,
+            started(Path(folder), build, upload_bytes_per_second=100_000_000 // 8) as pair,
+        ):
+            pair.share(trial.source)
+            os.sync()  # what the run before left is not this one's work
+            begun = time.monotonic()
+            pair.get(trial.source.name)
+            taken = time.monotonic() - begun
+            check(trial.source, pair.arrivals / trial.source.name)
+            return taken
+
+    turns = [(seconds({}), seconds(earlier)) for _ in range(trial.rounds)]
+    ours, theirs = map(statistics.median, zip(*turns, strict=True))
+    yield Figure("seconds", ours, theirs / 2, f"{earlier_build.LAST_OF_LEVEL[EARLIER_LEVEL]}: {theirs:.2f}")
+
+
+SCENARIOS: dict[str, Callable[[Trial], Iterator[Figure]]] = {
+    "django": partial(next_release, "django==5.1.3", "django==5.1.4"),
+    "scipy": partial(next_release, "scipy==1.14.0", "scipy==1.14.1"),
+    "one-byte": one_byte,
+    "large-file": large_file,
+    "many-files": many_files,
+    "first-copy": first_copy,
+}
+
+
+def row_of(scenario: str, figure: Figure) -> dict[str, Any]:
+    return {
+        "scenario": scenario,
+        "what": figure.what,
+        "measured": round(figure.measured, 3),
+        "goal": round(figure.goal, 3),
+        "verdict": "met" if figure.measured <= figure.goal else "missed",
+        "beside": figure.beside,
+    }
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.versions", description=__doc__.splitlines()[0]
+    )
+    parser.add_argument("--only", default="", help=f"some of {','.join(SCENARIOS)}")
+    parser.add_argument("--scale", type=float, default=1.0)
+    parser.add_argument("--rounds", type=int, default=3, help="of first-copy")
+    parser.add_argument("--keep", default="versions", help="the name of the results file; empty: keep none")
+    options = parser.parse_args()
+    chosen = options.only.split(",") if options.only else list(SCENARIOS)
+    if unknown := set(chosen) - set(SCENARIOS):
+        parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
+    rows = []
+    has_failed = False
+    for name in chosen:
+        with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder:
+            try:
+                for figure in SCENARIOS[name](Trial(Path(folder), options.scale, options.rounds)):
+                    rows.append(row_of(name, figure))
+                    print(rows[-1], flush=True)
+            except Unavailable as reason:
+                print(f"{name}: skipped: {reason}", file=sys.stderr)
+            except (RuntimeError, OSError, subprocess.CalledProcessError) as error:
+                has_failed = True
+                print(f"{name}: failed: {error}", file=sys.stderr)
+    if options.keep and rows:
+        results.keep(options.keep, rows, note=f"scale {options.scale}, {options.rounds} rounds")
+    return 1 if has_failed else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,222 @@
+"""The computers of the disasters, as real processes with TLS. Three have a tracker and a keeper each.
+
+A computer is a folder, which is its disk. The operator's certificate and the snapshots are on none of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trimaran
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from cluster.node.config import NodeConfig, parse_config
+from cluster.node.init import create_cluster, init_join
+from cluster.node.recovery.new_cluster import restore
+from cluster.node.recovery.saved_snapshots import save_snapshot
+from peer.home.machine import VARIABLE
+from testkit.peers.processes import PASSWORD, PROGRAM, Peer
+from testkit.ports import free_ports
+from testkit.trackers.processes import Tracker
+from testkit.waiting import until
+from trimaran.errors import TrimaranError
+
+GROUP: Final = "crew"
+ADMIN, SHARER, READER = "ana", "ben", "cho"  # the keepers are the admin's
+SECONDS_MAX: Final = 120.0  # for anything that must happen
+PASSPHRASE: Final = "of the disasters"
+TRACKER_SETTINGS: Final = {
+    "TRIMARAN_SERVICE_SILENCE_SECONDS": "2",
+    "TRIMARAN_SERVICE_LEASE_SECONDS": "3",
+    "TRIMARAN_SERVICE_ANNOUNCE_SECONDS": "0.7",
+    "TRIMARAN_SERVICE_RENEW_SECONDS": "0.5",
+    "TRIMARAN_SERVICE_HASH_MEMORY_KIB": "256",
+    "TRIMARAN_SERVICE_HASH_PASSES": "1",
+}
+
+
+class Computer:
+    """`client` must be called in a thread, and only while the peer runs: else it starts one of its own."""
+
+    def __init__(self, site: Site, name: str, user: str, program: tuple[str, ...] = PROGRAM) -> None:
+        self.name, self.disk = name, site.folder / name
+        self.kept = self.disk / "kept"
+        log = site.folder / f"{name}.log"
+        self.peer = Peer(user, self.disk / "home", site.urls, site.ca, log=log, program=program)
+        self.client = trimaran.connect(self.peer.home)
+
+    async def set_up(self) -> Computer:
+        await self.peer.run("login", self.peer.name, seconds=SECONDS_MAX)
+        await self.start()
+        return self
+
+    async def start(self) -> None:
+        await self.peer.start(environment={VARIABLE: self.name})
+
+    async def sign_in_if_needed(self) -> None:
+        """A session ends with a restore if a tracker has signed it that the snapshot does not know."""
+        try:
+            await asyncio.to_thread(self.client.files.list, GROUP)
+        except TrimaranError:
+            await asyncio.to_thread(self.client.account.login, self.peer.name, PASSWORD)
+
+    async def keep(self) -> None:
+        await asyncio.to_thread(self.client.keep, GROUP, self.kept)
+
+    def kill(self) -> None:
+        self.client.close()
+        self.peer.kill()
+
+    def destroy(self) -> None:
+        self.kill()
+        for log in self.peer.home.glob("*.log"):
+            shutil.copy(log, self.disk.with_suffix(f".{log.name}"))
+        shutil.rmtree(self.disk)
+
+
+class Site:
+    """A new computer takes the addresses of the one that it replaces. `keeper_program` runs the keepers' peers."""
+
+    def __init__(self, folder: Path, keeper_program: tuple[str, ...]) -> None:
+        self.folder, self._keeper_program = folder, keeper_program
+        self.ca, self._snapshot = folder / "ca.pem", folder / "old.snapshot"
+        self._certificate = folder / "operator.pem", folder / "operator.key"
+        ports = free_ports(6)
+        self._addresses = [
+            {"http": f"127.0.0.1:{ports.pop()}", "raft": f"127.0.0.1:{ports.pop()}"} for _ in range(3)
+        ]
+        self.urls = [f"https://{each['http']}" for each in self._addresses]
+        self.trackers: dict[int, Tracker] = {}  # by seat
+        self.keepers: dict[int, Computer] = {}  # by seat
+        self._computers: list[Computer] = []
+        self._tracker_count = 0
+        self._client: TrackerClient | None = None
+
+    async def set_up(self) -> None:
+        flags = [self._tracker_flags(seat) for seat in range(3)]
+        configs = [parse_config(self.folder / each["node_id"], flags=each, environment={}) for each in flags]
+        for seat, config in enumerate(create_cluster(configs)):
+            self._start_tracker(seat, config)
+        shutil.copy(configs[0].folder.ca, self.ca)
+        self._take_operator(configs[0])
+        await self._until_voting()
+        client = self._client = TrackerClient(self.urls, ca=self.ca)
+        for user in (ADMIN, SHARER, READER):
+            await client.register(user, PASSWORD)
+        self.admin = client.as_session((await client.login(ADMIN, PASSWORD)).session)
+        await self.admin.create_group(GROUP)
+        for user in (SHARER, READER):
+            await client.as_session((await client.login(user, PASSWORD)).session).request_join(GROUP)
+            await self.admin.put_member(GROUP, user, "accept")
+        self.sharer, self.reader = self.computer(SHARER), self.computer(READER)
+        async with asyncio.TaskGroup() as tasks:
+            for work in (self.sharer.set_up(), self.reader.set_up(), *map(self._add_keeper, range(3))):
+                tasks.create_task(work)
+
+    async def close(self) -> None:
+        for computer in self._computers:
+            computer.kill()
+        for tracker in self.trackers.values():
+            tracker.kill()
+        if self._client is not None:
+            await self._client.close()
+
+    def computer(self, user: str, program: tuple[str, ...] = PROGRAM) -> Computer:
+        self._computers.append(Computer(self, f"{user}-{len(self._computers) + 1}", user, program))
+        return self._computers[-1]
+
+    async def _add_keeper(self, seat: int) -> None:
+        keeper = await self.computer(ADMIN, self._keeper_program).set_up()
+        await keeper.keep()
+        self.keepers[seat] = keeper
+
+    def destroy(self, seat: int) -> None:
+        """Destroy the tracker, the keeper and the disk of one computer."""
+        self._destroy_tracker(seat)
+        self.keepers.pop(seat).destroy()
+
+    async def replace(self, seat: int) -> None:
+        """The dead keeper is not removed from the group: it falls silent."""
+        async with self._operator() as operator:
+            await until(
+                lambda: _remove_tracker(operator, self.trackers[seat].node_id), SECONDS_MAX, "the removal"
+            )
+        await self._add_tracker(seat)
+        await self._add_keeper(seat)
+
+    # --- trackers -------------------------------------------------------------------------------
+
+    def _tracker_flags(self, seat: int) -> dict[str, str]:
+        self._tracker_count += 1
+        return {"node_id": f"n{self._tracker_count}", **self._addresses[seat]}
+
+    def _start_tracker(self, seat: int, config: NodeConfig) -> None:
+        self.trackers[seat] = Tracker(config)
+        self.trackers[seat].start(TRACKER_SETTINGS)
+
+    def _destroy_tracker(self, seat: int) -> None:
+        self.trackers[seat].kill()
+        shutil.rmtree(self.trackers[seat].folder)
+
+    def _take_operator(self, first: NodeConfig) -> None:
+        shutil.copy(first.folder.operator, self._certificate[0])
+        shutil.copy(first.folder.operator_key, self._certificate[1])
+
+    def _operator(self) -> TrackerClient:
+        return TrackerClient(self.urls, ca=self.ca, client_certificate=self._certificate)
+
+    async def _add_tracker(self, seat: int) -> None:
+        flags = self._tracker_flags(seat)
+        async with self._operator() as operator:
+            invite = (await operator.invite_node(flags["node_id"], flags["raft"])).invite
+        self._start_tracker(seat, await init_join(invite, self.folder / flags["node_id"], flags, {}))
+        await self._until_voting()
+
+    async def _until_voting(self) -> None:
+        running = {each.node_id: each.url for each in self.trackers.values() if each.is_alive}
+
+        async def do_all_vote() -> bool:
+            with suppress(TrackerError):
+                statuses = [await operator.status(at=url) for url in running.values()]
+                return all(
+                    each.ready and {n.id for n in each.nodes if n.role != "learner"} == running.keys()
+                    for each in statuses
+                )
+            await asyncio.sleep(0.1)
+            return False
+
+        async with self._operator() as operator:
+            await until(do_all_vote, SECONDS_MAX, "all trackers vote")
+
+    async def save_snapshot(self) -> None:
+        ca_key = self.trackers[0].config.folder.ca_key
+        async with self._operator() as operator:
+            await save_snapshot(operator, self._snapshot, ca=self.ca, ca_key=ca_key, passphrase=PASSPHRASE)
+
+    async def restore_snapshot(self) -> None:
+        """Lose the data of all trackers, and begin anew with the snapshot. The peers go on running."""
+        for seat in self.trackers:
+            self._destroy_tracker(seat)
+        flags = self._tracker_flags(0)
+        folder = self.folder / flags["node_id"]
+        await restore(self._snapshot, folder, flags, {}, passphrase=PASSPHRASE)
+        self._start_tracker(0, config := parse_config(folder, flags=flags, environment={}))
+        self._take_operator(config)
+        await self._until_voting()
+        for seat in (1, 2):
+            await self._add_tracker(seat)
+        for computer in (self.sharer, self.reader, *self.keepers.values()):
+            await computer.sign_in_if_needed()
+
+
+async def _remove_tracker(operator: TrackerClient, node_id: str) -> bool:
+    """Remove a dead tracker. The others may still be choosing a leader."""
+    with suppress(TrackerError):
+        await operator.remove_node(node_id)
+    with suppress(TrackerError):
+        return all(each.id != node_id or each.role == "removed" for each in (await operator.status()).nodes)
+    return False

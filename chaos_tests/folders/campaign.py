@@ -1,0 +1,338 @@
+"""Two real peers and their folders, driven by hypothesis: `python -m chaos_tests.folders.campaign`, or `make folders`.
+
+Ana shares a folder, and Ben follows it. Both edit, rename and delete files. Ben gets second copies. Peers are restarted and
+killed, also in the middle of an update, and Ben's disk fills up (that needs root). Three things must hold:
+
+1. No byte that a person wrote is destroyed: it is in a folder or in a trash, until that person overwrites it.
+2. Each file at Ben's is wholly one that a person wrote.
+3. Ben reaches the newest version, or his peer names the reason.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from hypothesis import HealthCheck, Phase, note, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
+
+import trimaran
+from chaos_tests.small_disks import SmallDisks, fill
+from testkit.peers.processes import Peer
+from testkit.trackers.processes import Trackers
+from trimaran.errors import TrimaranError
+from trimaran.reports import FollowReport
+
+T = TypeVar("T")
+
+PATHS: Final = st.sampled_from(["a", "b", "d", "d/a", "d/e/b", "big"])
+DISK_BYTES: Final = 256 << 20
+WAIT_SECONDS: Final = 120.0
+# Ben's peer looks often, so that a run need not wait for it.
+_QUICK: Final = (
+    "from peer.follow import follower as f; f.LOOK_SECONDS = f.CONFLICT_SECONDS = 0.5; "
+    "from trimaran_cli.cli.main import main; main()"
+)
+
+
+class World:
+    """One tracker and two peers. Each run has a group and folders of its own."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.loop = asyncio.new_event_loop()
+        self.disks = SmallDisks(DISK_BYTES)
+        self.runs = count()
+        self.trackers = Trackers(folder / "trackers", 1)
+        self.peers: dict[str, Peer] = {}
+
+    def wait(self, work: Coroutine[Any, Any, T]) -> T:
+        return self.loop.run_until_complete(work)
+
+    async def start(self) -> None:
+        self.disks.mount(self.folder / "disk")
+        await self.trackers.start()
+        for name in ("ana", "ben"):
+            peer = Peer(
+                name, self.folder / name, self.trackers.urls, self.trackers.ca, program=("-c", _QUICK)
+            )
+            self.peers[name] = peer
+            await peer.run("register", name)
+            await peer.start()
+
+    def client(self, name: str) -> trimaran.Client:
+        return trimaran.connect(self.peers[name].home, trackers=self.trackers.urls, ca=self.trackers.ca)
+
+    async def close(self) -> None:
+        for peer in self.peers.values():
+            peer.kill()
+        await self.trackers.close()
+        self.disks.unmount()
+
+
+def contents(folder: Path) -> dict[str, bytes]:
+    """Return the files below a folder, without those of unfinished downloads."""
+    found = {}
+    for inner, folders, names in os.walk(folder):
+        folders[:] = [name for name in folders if not name.endswith(".part")]
+        for name in names:
+            with suppress(OSError):  # it has just been moved
+                found[os.path.relpath(Path(inner, name), folder)] = Path(inner, name).read_bytes()
+    return found
+
+
+def are_related(one: str, other: str) -> bool:
+    return f"{one}/".startswith(f"{other}/") or f"{other}/".startswith(f"{one}/")
+
+
+class Folders(RuleBasedStateMachine):
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self.world = world
+        self.group, self.name = f"run{next(world.runs)}", "doc"
+        self.ana, self.ben = world.client("ana"), world.client("ben")
+        self.source, self.disk = world.folder / self.group / "doc", world.folder / "disk" / self.group
+        self.numbers = count()
+        self.base = os.urandom(1 << 20)
+        self.written: set[bytes] = set()  # by anybody
+        self.safe: set[bytes] = set()  # must stay at Ben's: what he wrote, and what a settled version had
+        self.bens: set[bytes] = set()
+        self.touched: set[str] = set()  # paths at which Ben has made a change
+        self.published: dict[str, bytes] = {}
+        self.version = 0
+        self.is_full = False
+        self.source.mkdir(parents=True)
+        (self.source / "first").write_bytes(self.new_content("first"))
+        self.ana.groups.create(self.group)
+        self.ben.groups.join(self.group)
+        self.ana.groups.accept(self.group, "ben")
+        self.ben.follow(self.group, self.disk / "followed")
+        self.publish()
+        self.ben_catches_up()
+
+    def new_content(self, path: str) -> bytes:
+        """All large files have most of their chunks in common."""
+        text = f"{self.group} {next(self.numbers)}".encode()
+        content = self.base[:400_000] + text + self.base[400_000:] if path == "big" else text
+        self.written.add(content)
+        return content
+
+    @property
+    def followed(self) -> Path:
+        return self.disk / "followed" / self.name
+
+    def publish(self) -> None:
+        self.version = self.ana.share(self.source, self.group, name=self.name, replace=True).version
+        self.published = contents(self.source)
+
+    def clear(self, path: str) -> Path:
+        """Make a path at Ana's free for a file."""
+        for each in (self.source / path).parents:
+            if each.is_file():
+                each.unlink()
+        shutil.rmtree(self.source / path, ignore_errors=True)
+        (self.source / path).parent.mkdir(parents=True, exist_ok=True)
+        return self.source / path
+
+    # --- Ana ------------------------------------------------------------------------------------
+
+    @rule(paths=st.lists(PATHS, min_size=1, max_size=3))
+    def ana_writes(self, paths: list[str]) -> None:
+        for path in paths:
+            self.clear(path).write_bytes(self.new_content(path))
+        self.publish()
+
+    @rule(path=PATHS)
+    def ana_deletes(self, path: str) -> None:
+        self.clear(path).unlink(missing_ok=True)
+        self.publish()
+
+    @rule(number=st.integers(0, 9), path=PATHS)
+    def ana_moves_a_file(self, number: int, path: str) -> None:
+        if movable := sorted(self.published.keys() - {"first"}):
+            (self.source / movable[number % len(movable)]).rename(aside := self.source.parent / "aside")
+            aside.rename(self.clear(path))
+            self.publish()
+
+    @rule()
+    def ana_renames_the_share(self) -> None:
+        name = f"doc{next(self.numbers)}"
+        self.ana.files.rename(f"{self.group}/{self.name}", name)
+        self.name = name
+
+    # --- Ben ------------------------------------------------------------------------------------
+
+    @precondition(lambda self: not self.is_full)
+    @rule(path=PATHS, in_place=st.booleans())
+    def ben_writes(self, path: str, in_place: bool) -> None:
+        """The follower may replace the file at any moment, so he learns what he destroys from the file that he has open."""
+        if not in_place:
+            self.ben_deletes(path)
+        self.touched.add(path)
+        content = self.new_content(path)
+        with suppress(OSError), open(os.open(self.followed / path, os.O_RDWR | os.O_CREAT), "r+b") as file:
+            self.safe.discard(old := file.read())
+            self.bens.discard(old)
+            file.seek(0)
+            file.write(content)
+            file.truncate()
+            self.safe.add(content)
+            self.bens.add(content)
+
+    @rule(path=PATHS)
+    def ben_deletes(self, path: str) -> None:
+        self.touched.add(path)
+        with suppress(FileNotFoundError, NotADirectoryError):
+            (self.followed / path).rename(aside := self.disk / "aside")
+            gone = set(contents(aside).values()) if aside.is_dir() else {aside.read_bytes()}
+            self.safe, self.bens = self.safe - gone, self.bens - gone
+            shutil.rmtree(aside) if aside.is_dir() else aside.unlink()
+
+    @precondition(lambda self: not self.is_full)
+    @rule(changes_it=st.booleans())
+    def ben_gets_a_second_copy(self, changes_it: bool) -> None:
+        copy = Path(self.ben.get(f"{self.group}/{self.name}", self.disk / "second", replace=True).path)
+        assert contents(copy) == self.published
+        if changes_it:
+            (copy / "first").write_bytes(content := self.new_content("first"))
+            self.safe.add(content)
+            self.bens.add(content)
+
+    # --- faults ---------------------------------------------------------------------------------
+
+    @rule(name=st.sampled_from(["ana", "ben"]))
+    def a_peer_restarts(self, name: str) -> None:
+        peer = self.world.peers[name]
+        self.world.wait(peer.stop())
+        self.world.wait(peer.start())
+
+    @rule(
+        name=st.sampled_from(["ana", "ben", "ben"]),
+        paths=st.lists(PATHS, min_size=2),
+        delay=st.integers(0, 40),
+    )
+    def a_peer_is_killed_during_an_update(self, name: str, paths: list[str], delay: int) -> None:
+        self.ana_writes(paths)
+        time.sleep(delay / 100)  # only chooses the moment
+        self.world.peers[name].kill()
+        self.all_files_are_whole_and_nothing_is_lost()
+        self.world.wait(self.world.peers[name].start())
+
+    @precondition(lambda self: self.world.disks.are_mounted)
+    @rule()
+    def bens_disk_fills_up_or_gets_room(self) -> None:
+        filler = self.disk.parent / "filler"
+        filler.unlink() if self.is_full else fill(filler)
+        self.is_full = not self.is_full
+
+    # --- what must hold -------------------------------------------------------------------------
+
+    @rule()
+    def ben_catches_up(self) -> None:
+        deadline = time.monotonic() + WAIT_SECONDS
+        while why := self.why_behind(report := self.report()):
+            if self.is_full and any(each.why for each in report.held_back):
+                return
+            assert time.monotonic() < deadline, f"{why}; {report}; {self.ben.ps()}"
+            time.sleep(0.05)
+        self.safe |= set(contents(self.followed).values())
+
+    def report(self) -> FollowReport:
+        return next(each for each in self.ben.followed() if each.group == self.group)
+
+    def why_behind(self, report: FollowReport) -> str:
+        rows = [row for row in self.ben.ps() if row.path == str(self.followed)]
+        current = self.ana.files.info(f"{self.group}/{self.name}").manifest_id
+        if report.here != 1 or [row.manifest_id for row in rows] != [current]:
+            return "the version has not arrived"
+        there = contents(self.followed)
+        for path in there.keys() | self.published.keys():
+            is_bens = any(are_related(path.replace(".conflict", ""), each) for each in self.touched)
+            if there.get(path) != self.published.get(path) and not is_bens:
+                return f"{path} differs"
+        return ""
+
+    @invariant()
+    def all_files_are_whole_and_nothing_is_lost(self) -> None:
+        # On a full disk, old versions may leave the trash. What Ben wrote may not.
+        self.safe = set(self.bens) if self.is_full else self.safe
+        found: set[bytes] = set()
+        for _ in range(3):  # a file can move past one walk
+            there = contents(self.disk)
+            found |= set(there.values())
+            if self.safe <= found:
+                break
+        assert not [content[:40] for content in self.safe - found], "lost"
+        assert not [path for path, content in there.items() if content not in self.written], "not whole"
+        assert contents(self.source) == self.published
+
+    def teardown(self) -> None:
+        try:
+            if self.is_full:
+                self.bens_disk_fills_up_or_gets_room()
+            self.ben_catches_up()
+            self.all_files_are_whole_and_nothing_is_lost()
+        finally:
+            note(self.world.peers["ben"].log.read_text()[-2000:])
+            with suppress(TrimaranError):
+                self.ben.unfollow(self.group)
+                self.ana.groups.delete(self.group)
+            self.ana.close()
+            self.ben.close()
+            shutil.rmtree(self.disk, ignore_errors=True)
+
+
+@contextmanager
+def running_world(folder: Path) -> Iterator[World]:
+    world = World(folder)
+    try:
+        world.wait(world.start())
+        yield world
+    finally:
+        world.wait(world.close())
+        world.loop.close()
+
+
+def run(folder: Path, runs: int, steps: int, *, derandomize: bool = False) -> None:
+    """Raises AssertionError. A run depends on timing, so hypothesis does not try to shorten it."""
+    chosen = settings(
+        max_examples=runs,
+        stateful_step_count=steps,
+        deadline=None,
+        database=None,
+        derandomize=derandomize,
+        phases=[Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
+    with running_world(folder) as world:
+        run_state_machine_as_test(lambda: Folders(world), settings=chosen)  # type: ignore[arg-type]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--runs", type=int, default=30)
+    parser.add_argument("--steps", type=int, default=30)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder:
+        run(Path(folder).resolve(), options.runs, options.steps)
+    print(f"{options.runs} runs: nothing was lost, and the follower reached each newest version.")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,83 @@
+"""Handlers for the several computers of a person: device links, and the runs of a peer. `dispatcher.py` calls them.
+
+As with group links, the client chooses every secret and sends its hash.
+"""
+
+from __future__ import annotations
+
+from cluster.api import types as t
+from cluster.api.group_links import hash_of
+from cluster.service.authority import AuthorityError
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import queries
+from state_machine.commands import ClaimRun, CreateDeviceLink, EndDeviceLinks, RecoverUser, UseDeviceLink
+from state_machine.timestamps import rfc3339
+
+from .swarms import own_peer_id_of, problem_of_authority
+from .users import check_password, last_session_expiry_ms, registration_caller
+
+
+async def create_device_link(service: Service, request: Request) -> t.DeviceLinkAnswer:
+    body: t.DeviceLinkBody = request.body
+    user, peer_id = request.user, own_peer_id_of(request)
+    await service.barrier()
+    state = service.machine.state
+    # Not on the caller's word: a thief with a session could then replace a password that the user has chosen.
+    keeps_account_password = (
+        body.kept_password is not None
+        and queries.peer_with_password(state, user, hash_of(body.kept_password)) is None
+        and await check_password(
+            service, request, user, body.kept_password, queries.password_hash(state, user)
+        )
+    )
+    now_ms = service.wall_ms()
+    expires_ms = now_ms + body.valid_seconds * 1000
+    command = CreateDeviceLink(
+        peer_id, body.secret_hash, expires_ms, body.is_for_copy, keeps_account_password, user, now_ms
+    )
+    outcome = await service.write(request, command, request_hash=request.request_hash({"kept_password": ""}))
+    return t.DeviceLinkAnswer(expires_at=rfc3339(expires_ms), revision=outcome.revision)
+
+
+async def revoke_device_links(service: Service, request: Request) -> t.LinksEndedAnswer:
+    outcome = await service.write(request, EndDeviceLinks(request.user, service.wall_ms()))
+    return t.LinksEndedAnswer(links_ended=outcome.value["links_ended"], revision=outcome.revision)
+
+
+async def recover_user(service: Service, request: Request) -> t.DeviceLinkAnswer:
+    body: t.RecoveryBody = request.body
+    now_ms = service.wall_ms()
+    expires_ms = now_ms + body.valid_seconds * 1000
+    command = RecoverUser(
+        request.params["user"], body.secret_hash, expires_ms, now_ms, service.token_expiry_ms()
+    )
+    outcome = await service.write(request, command)
+    return t.DeviceLinkAnswer(expires_at=rfc3339(expires_ms), revision=outcome.revision)
+
+
+async def use_device_link(service: Service, request: Request) -> t.Done:
+    body: t.NewComputerBody = request.body
+    hashed = hash_of(body.secret)
+    await service.barrier()
+    if service.authority is not None and service.machine.state.device_links.get(body.user, hashed):
+        try:  # only as a proof of the key: nobody may take the id of another person's peer
+            await service.authority.certify_peer(body.peer_id, body.csr_pem)
+        except AuthorityError as error:
+            raise problem_of_authority(error) from None
+    expiry_ms = last_session_expiry_ms(service, body.user)
+    command = UseDeviceLink(
+        body.user, hashed, body.peer_id, body.name, body.password_hash, service.wall_ms(), expiry_ms
+    )
+    request_hash = request.request_hash({"secret": hashed})
+    outcome = await service.write(
+        request, command, caller=registration_caller(body.user), request_hash=request_hash
+    )
+    return t.Done(revision=outcome.revision)
+
+
+async def claim_run(service: Service, request: Request) -> t.RunAnswer:
+    body: t.RunBody = request.body
+    command = ClaimRun(own_peer_id_of(request), body.run, body.later_run, request.user, service.wall_ms())
+    outcome = await service.write(request, command)
+    return t.RunAnswer(run=outcome.value, revision=outcome.revision)

@@ -1,0 +1,487 @@
+"""The keeper of one group: asks the trackers which files need it, claims them, and has their versions downloaded.
+
+It works in rounds. A round looks at the files of which it has heard something. From time to time a round looks at all
+files, because no event tells that another keeper has become silent. `rules.py` decides about each file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import heapq
+import logging
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct
+
+from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from peer.download.activity import STALLED_SECONDS, Activity
+from peer.download.completion_wait import NewerVersionError
+from peer.download.download import DownloadContext
+from peer.download.manager import DownloadManager
+from peer.home.records import Copy, GroupKey, Mode
+from peer.keep import archive
+from peer.keep.holder import Holder, forgotten_versions, identity, kept_of
+from peer.keep.rules import Held, Leave, Take, decide
+from peer.manifest import FORMAT
+from peer.storage.index import disk_bytes
+from state_machine import limits
+from trimaran.errors import TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import HeldBack, KeepReport, KeptFile, State
+
+log = logging.getLogger("trimaran.peer.keep")
+
+DOWNLOADS_MAX: Final = 8  # at once, without those that are stalled
+PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, with those that are stalled
+GATHER_SECONDS: Final = 0.1  # after a change; further changes in this time are handled together
+LOOK_SECONDS: Final = 60.0  # between rounds that look at all files, at most half of a claim's patience
+PAUSE_FACTOR: Final = 20  # but the pause is at least so many times as long as the last such round
+REST_FACTOR: Final = 4  # the same when news ask for such a round
+RETRY_SECONDS: Final = 3.0  # after a round that failed
+PARTS_FACTOR: Final = 60  # a version that nobody has whole is tried so many times less often
+NO_ROOM: Final = "it does not fit into the room of this keeper"
+TOO_MANY: Final = "this peer has as many versions as one may have; the group needs another keeper"
+
+
+class Keeping(Struct, kw_only=True):
+    """A kept group. Saved in the home: fields keep their names, and new ones need a default."""
+
+    group: GroupKey
+    folder: str
+    room_bytes: int
+    is_ended: bool = False  # by the user; the files and their records stay
+
+
+class _Waiting(Struct, frozen=True):
+    """A file with a version to fetch. `claim` is None unless the keeper has claimed the file."""
+
+    file: t.FileView
+    claim: int | None
+
+
+class _Attempt(Struct, frozen=True):
+    waiting: _Waiting
+    task: asyncio.Task[None]
+    activity: Activity
+
+
+class _Obstacle(Struct, frozen=True):
+    """Why the download of a version failed, and when it is tried again."""
+
+    name: str
+    reason: str
+    until: float
+    is_room: bool
+
+
+class _Steps(Struct):
+    """What a keeper will do about some files, all by name."""
+
+    claims: dict[str, int] = {}
+    releases: list[str] = []
+    downloads: dict[str, _Waiting] = {}
+    free_bytes: int | None = None  # after those downloads; None until it is needed
+
+
+class Keeper:
+    """Works while `run` does. `on_listed` gets the group's files. For the event loop only."""
+
+    def __init__(
+        self,
+        context: DownloadContext,
+        downloads: DownloadManager,
+        keeping: Keeping,
+        on_listed: Callable[[str, t.FilesAnswer], None],
+    ) -> None:
+        self._context = context
+        self._downloads = downloads
+        self._on_listed = on_listed
+        self.keeping = keeping
+        self.holder = Holder(context, downloads, keeping.group, Path(keeping.folder))
+        self.lock = asyncio.Lock()  # held during a round
+        self._name = keeping.group.name
+        self._reason = "the trackers have not answered yet"  # why it does not work now
+        self._woken = asyncio.Event()
+        self._changed: set[str] = set()  # names
+        self._offered: set[str] = set()  # manifests of which a peer has got all since the last round began
+        self._awaited: dict[str, str] = {}  # names, by the manifests that no running peer has
+        self._queue: dict[str, _Waiting] = {}  # by name
+        self._attempts: dict[str, _Attempt] = {}  # by name
+        self._obstacles: dict[str, _Obstacle] = {}  # by manifest id
+        self._failed: set[str] = set()  # manifests whose last download has failed
+        self._unplaceable: dict[str, float] = {}  # by manifest id: until when it is only kept as history
+        self._unfit: dict[str, str] = {}  # by name: why the keeper is too full for it
+        self._is_full = False  # as the trackers know it
+        self._look_seconds = LOOK_SECONDS
+        self._look_at = self._rested_at = self._renew_at = 0.0
+
+    @property
+    def _client(self) -> TrackerClient:
+        assert isinstance(self._context.client, TrackerClient), "a keeper has a cluster"
+        return self._context.client
+
+    # --- news -----------------------------------------------------------------------------------
+
+    def look_at(self, name: str) -> None:
+        self._changed.add(name)
+        self._woken.set()
+
+    def look_at_all(self) -> None:
+        """Any member can cause this, so the keeper rests in between."""
+        self._look_at = min(self._look_at, self._rested_at)
+        self._woken.set()
+
+    def peer_has(self, manifest_id: str) -> None:
+        self._offered.add(manifest_id)
+        self._woken.set()
+
+    # --- rounds ---------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        reading = asyncio.create_task(self._keep_reading())
+        try:
+            while True:
+                self._woken.clear()
+                seconds = await self.try_round()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(seconds):
+                        await self._woken.wait()
+                await asyncio.sleep(GATHER_SECONDS)
+        finally:
+            await cancel_and_wait(reading, *(each.task for each in self._attempts.values()))
+
+    async def try_round(self, *, looks_at_all: bool = False) -> float:
+        """Return the seconds until the next round is due."""
+        async with self.lock:
+            if looks_at_all:
+                self._look_at = 0.0
+            try:
+                self._reason = await self._round()
+            except TrackerError as error:
+                self._reason = f"the trackers say: {error.message}"
+            except OSError as error:
+                self._reason = f"its disk reports: {error.strerror}"
+            except Exception as error:  # a defect, which must not end the keeping in silence
+                log.exception("keeping %s failed", self._name)
+                self._reason = f"something unexpected happened: {error!r}"
+        if self._reason:
+            self._look_at = 0.0  # the round may have lost some news
+            self.holder.surplus_since.clear()
+            return RETRY_SECONDS
+        seconds = self._look_at - asyncio.get_running_loop().time()
+        return min(seconds, STALLED_SECONDS) if self._attempts or self._queue else seconds
+
+    async def check_folder(self) -> str:
+        """Let the kept versions count only while the folder is this keeper's. Return why it is not, or ""."""
+        context, group, folder = self._context, self.keeping.group, self.holder.folder
+        owner = await asyncio.to_thread(archive.owner_of, folder)
+        context.catalog.set_keeping(group, is_keeping=owner == (str(group), context.peer_id))
+        again = command_line("keep", self._name, folder)
+        if owner is None:
+            return f"{folder} is gone, or its disk is not connected. If you moved it, name its new place: {again}"
+        return (
+            ""
+            if group in context.catalog.keeping
+            else f"another keeper uses {folder}. To take it back: {again}"
+        )
+
+    async def _round(self) -> str:
+        """Return why this keeper does not work, or ""."""
+        context, loop = self._context, asyncio.get_running_loop()
+        if context.agent.credentials.is_earlier_group(*self.keeping.group):
+            return "the group was deleted, and another has its name. The files stay"
+        if context.agent.credentials.session_error is not None:
+            return f"the session has ended. Sign in again: {command_line('login', context.user)}"
+        if lost := context.catalog.lost_groups.get(self._name):
+            return f"{lost.partition(';')[0]}. The files stay"
+        if reason := await self.check_folder():
+            return reason
+        names, offered, self._changed, self._offered = self._changed, self._offered, set(), set()
+        for manifest_id in offered & self._awaited.keys():
+            names.add(self._awaited.pop(manifest_id))
+            self._obstacles.pop(manifest_id, None)
+        if (started_at := loop.time()) >= self._look_at:
+            self._look_at = float("inf")  # news that come meanwhile lower it again
+            if reason := await self._look_at_all():
+                return reason
+            seconds = loop.time() - started_at
+            self._rested_at = loop.time() + REST_FACTOR * seconds
+            due_at = loop.time() + max(self._look_seconds, PAUSE_FACTOR * seconds)
+            self._look_at = max(self._rested_at, min(self._look_at, due_at))
+        elif names := names | self._next_in_queue():
+            await self._look(sorted(names))
+        await self._tell_trackers()
+        return ""
+
+    async def _look_at_all(self) -> str:
+        await self._context.agent.ensure_token(self._name)
+        if self._context.agent.credentials.is_earlier_group(*self.keeping.group):
+            return "the group was deleted, and another has its name. The files stay"
+        keepers = (await self._client.list_keepers(self._name)).keepers
+        own = next((each for each in keepers if each.peer_id == self._context.peer_id), None)
+        if own is None:
+            again = command_line("keep", self._name, self.holder.folder)
+            return f"it is no keeper of the group any more. The files stay. To make it one again: {again}"
+        if not own.accepted:
+            accept = command_line("group keepers", self._name, accept=f"{own.user}/{own.computer}")
+            return f"an admin must accept it, with: {accept}"
+        self._is_full = own.full
+        # In this order: a file that is restored in between must not be missing in both lists.
+        removed = await self._client.list_removed(self._name)
+        listed = await self._client.list_files(self._name)
+        self._on_listed(self._name, listed)
+        await self._context.changes.settled()
+        await asyncio.to_thread(self._context.trash.rows, self.holder.folder)  # finds what was deleted there
+        self.holder.refresh()
+        present = {identity(each.file_id, each.name) for each in listed.files}
+        if gone := [copy for key, copy in self.holder.copies.items() if key not in present]:
+            await self.holder.set_aside(gone, removed)
+        now = asyncio.get_running_loop().time()
+        self._obstacles = {key: each for key, each in self._obstacles.items() if each.until > now}
+        self._unplaceable = {key: until for key, until in self._unplaceable.items() if until > now}
+        self._queue, self._awaited, self._unfit = {}, {}, {}
+        await self._look([each.name for each in sorted(listed.files, key=lambda each: each.size_bytes)])
+        return ""
+
+    def _next_in_queue(self) -> set[str]:
+        may_start = self._may_start()
+        waiting = (each.file for each in self._queue.values() if may_start(each.file))
+        return {
+            each.name for each in heapq.nsmallest(DOWNLOADS_MAX, waiting, key=lambda each: each.size_bytes)
+        }
+
+    def _may_start(self, *starting: t.FileView) -> Callable[[t.FileView], bool]:
+        """Each member has one download, however slow those of the others are."""
+        attempts = self._attempts.values()
+        moving = len(starting) + sum(not each.activity.is_stalled for each in attempts)
+        by_member = Counter(each.shared_by for each in (*starting, *(each.waiting.file for each in attempts)))
+        return lambda file: by_member[file.shared_by] < (PER_MEMBER_MAX if moving < DOWNLOADS_MAX else 1)
+
+    async def _look(self, names: list[str]) -> None:
+        """Asks also without names, because the answer says how often to look."""
+        while True:
+            asked = names[: limits.CLAIMS_PER_REQUEST_MAX]
+            answer = await self._client.list_duties(self._name, self._context.peer_id, asked)
+            await self._context.changes.settled()
+            self._look_seconds = min(LOOK_SECONDS, answer.patience_seconds / 2)
+            for name in asked[: answer.answered]:
+                self._queue.pop(name, None)
+                self._unfit.pop(name, None)
+            await self._do_duties(answer)
+            if not (names := names[answer.answered :]):
+                return
+
+    async def _do_duties(self, answer: t.DutiesAnswer) -> None:
+        steps = _Steps()
+        for duty in answer.duties:
+            await self._plan(duty, answer, steps)
+        granted = t.ClaimsAnswer(claimed=[], released=[])
+        if steps.claims or steps.releases:
+            granted = await self._send_claims(steps.claims, steps.releases)
+        for duty in answer.duties:
+            name, current = duty.name, duty.versions[-1]
+            copy = self._copy_of(current)
+            if name in granted.released and copy is not None:
+                await self.holder.release(copy)
+            if name in granted.claimed:
+                self.look_at(name)
+            if (waiting := steps.downloads.get(name)) and (
+                name not in steps.claims or name in granted.claimed
+            ):
+                copy, activity = copy or await self.holder.add(current), Activity()
+                fetching = self._fetch(copy, waiting.file, waiting.file is current, answer, activity)
+                self._attempts[name] = _Attempt(waiting, asyncio.create_task(fetching), activity)
+
+    async def _plan(self, duty: t.Duty, answer: t.DutiesAnswer, steps: _Steps) -> None:
+        """Add what should be done about one file."""
+        name, copy = duty.name, self._copy_of(duty.versions[-1])
+        if copy is not None and copy.name != name and not copy.is_removed:
+            return  # the news of its new name are on their way
+        held = Held() if copy is None else await self.holder.compare(copy, duty, answer)
+        decision = decide(duty, held, partial(self._may_fetch, copy, duty))
+        self._awaited |= {each.manifest_id: name for each in duty.versions if not each.seeders}
+        if copy is not None and decision is Leave.DELETE:
+            await self.holder.leave(copy, answer)
+        elif copy is not None:
+            self.holder.surplus_since.pop(copy.id, None)
+        if decision is Leave.RELEASE:
+            steps.releases.append(name)
+        if not isinstance(decision, Take) or name in self._attempts:
+            return
+        if (file := decision.fetch) is None:
+            if duty.first is None and held.whole:
+                steps.claims[name] = decision.first
+        elif not self._may_start(*(each.file for each in steps.downloads.values()))(file):
+            self._queue[name] = _Waiting(file, duty.first)
+        elif reason := await self._why_unfit(file, steps, is_new=copy is None):
+            self._unfit[name] = reason
+        else:
+            steps.downloads[name] = _Waiting(file, decision.first)
+            # Repeating a claim keeps others from the version. After a failure, they should get their chance.
+            if decision.first != duty.first or file.manifest_id not in self._failed:
+                steps.claims[name] = decision.first
+
+    async def _why_unfit(self, file: t.FileView, steps: _Steps, *, is_new: bool) -> str:
+        """Of a file that is not new, most bytes may be here. Its download finds out whether the rest fits."""
+        context, keeping = self._context, self.keeping
+        begun = len(self._attempts) + len(steps.downloads)
+        is_offered = context.catalog.knows((keeping.group, file.manifest_id))
+        if not is_offered and context.agent.announcer.offered_count + begun >= limits.FACTS_PER_ANNOUNCE_MAX:
+            return TOO_MANY
+        if not is_new:
+            return ""
+        if steps.free_bytes is None:
+            free = await asyncio.to_thread(
+                archive.free_bytes, context, keeping.group, self.holder.folder, keeping.room_bytes
+            )
+            moving = (each.waiting.file for each in self._attempts.values() if not each.activity.is_stalled)
+            steps.free_bytes = free - sum(each.size_bytes for each in moving)
+        if disk_bytes(file.size_bytes) > steps.free_bytes:
+            return NO_ROOM
+        steps.free_bytes -= disk_bytes(file.size_bytes)
+        return ""
+
+    def _copy_of(self, file: t.FileView) -> Copy | None:
+        return self.holder.copies.get(identity(file.file_id, file.name))
+
+    def _may_fetch(self, copy: Copy | None, duty: t.Duty, file: t.FileView) -> bool:
+        update, obstacle = copy and copy.update, self._obstacles.get(file.manifest_id)
+        if obstacle is not None and obstacle.is_room:
+            self._unfit[duty.name] = NO_ROOM
+        if obstacle is not None or file.format != FORMAT or (update and update.state is State.PAUSED):
+            return False
+        is_current = file is duty.versions[-1]
+        if is_current and file.manifest_id in self._unplaceable and self._is_kept(file):
+            return False
+        # Several peers together may have a version that none has whole, as when two disks have damaged it.
+        known = kept_of(copy).versions.get(file.manifest_id) if copy is not None else None
+        return file.seeders > 0 or (
+            known is not None
+            and (known.was_whole or is_current)
+            and file.leechers > (0 if known.was_whole else 1)
+        )
+
+    def _is_kept(self, file: t.FileView) -> bool:
+        offers = self._context.catalog.offers(self.keeping.group, file.name)
+        return any(each.is_kept and each.manifest_id == file.manifest_id for each in offers)
+
+    async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsAnswer:
+        """Each request also tells whether this keeper is full."""
+        bodies = [t.ClaimBody(name=name, version=number) for name, number in claims.items()]
+        body = t.ClaimsBody(claims=bodies, releases=releases, full=self._is_full)
+        return await self._client.change_claims(self._name, self._context.peer_id, body)
+
+    async def _tell_trackers(self) -> None:
+        """Tell whether this keeper is full; and that the claimed versions are on their way, but only while bytes arrive."""
+        if self._is_full != bool(self._unfit):
+            self._is_full = bool(self._unfit)
+            await self._send_claims({}, [])
+        now, attempts = asyncio.get_running_loop().time(), self._attempts.values()
+        moving = [
+            each.waiting for each in attempts if each.activity.done_bytes and not each.activity.is_stalled
+        ]
+        if moving and now >= self._renew_at:
+            self._renew_at = now + self._look_seconds
+            claims = [(each.file.name, each.claim) for each in (*moving, *self._queue.values()) if each.claim]
+            for start in range(0, len(claims), limits.CLAIMS_PER_REQUEST_MAX):
+                await self._send_claims(dict(claims[start : start + limits.CLAIMS_PER_REQUEST_MAX]), [])
+
+    # --- downloads ------------------------------------------------------------------------------
+
+    async def _fetch(
+        self, copy: Copy, file: t.FileView, is_current: bool, answer: t.DutiesAnswer, activity: Activity
+    ) -> None:
+        mode = Mode.KEEP if is_current and file.manifest_id not in self._unplaceable else Mode.HISTORY
+        try:
+            manifest = await self._downloads.fetch_manifest(file, STALLED_SECONDS, activity.note)
+            self.holder.note(copy, file, answer)
+            await self._context.catalog.save(copy)
+            await self._downloads.keep(copy, file, manifest, mode, self.keeping.room_bytes, activity.note)
+            self._failed.discard(file.manifest_id)
+            await self.holder.tidy(copy)
+            if mode is Mode.KEEP and (copy.conflicts or copy.state is not State.COMPLETE):
+                self._unplaceable[file.manifest_id] = self._after(PARTS_FACTOR)
+            elif not self._is_kept(file):
+                self._hold_back(file, "it has changed on the disk at once")
+        except NewerVersionError:
+            self._hold_back(file, "its sharer has a newer version")
+        except TrimaranError as error:
+            if error.code == "obeyed-name" and not kept_of(copy).has_obeyed_name:
+                kept_of(copy).has_obeyed_name = True
+            elif error.code in ("in-home", "target-unwritable", "file-too-large") and mode is Mode.KEEP:
+                self._unplaceable[file.manifest_id] = self._after(PARTS_FACTOR)
+            elif error.code in ("no-peers", "unfinished"):
+                self._hold_back(file, activity.reason)
+                self._awaited[file.manifest_id] = file.name
+            else:
+                self._hold_back(file, error.message, is_room=error.code in ("no-room", "no-space"))
+        except (TrackerError, OSError) as error:
+            self._hold_back(file, str(getattr(error, "strerror", None) or error))
+        except Exception as error:  # a defect, which must not be tried again at once
+            log.exception("keeping %s/%s failed", self._name, file.name)
+            self._hold_back(file, f"something unexpected happened: {error!r}")
+        finally:
+            del self._attempts[file.name]
+            self.look_at(copy.name)
+
+    def _hold_back(self, file: t.FileView, reason: str, *, is_room: bool = False) -> None:
+        self._failed.add(file.manifest_id)
+        until = self._after(1 if file.seeders else PARTS_FACTOR)
+        self._obstacles[file.manifest_id] = _Obstacle(file.name, reason, until, is_room)
+
+    def _after(self, looks: int) -> float:
+        return asyncio.get_running_loop().time() + looks * self._look_seconds
+
+    async def _keep_reading(self) -> None:
+        while True:
+            await asyncio.sleep(self._look_seconds)
+            for copy in self.holder.due():
+                if (
+                    self.keeping.group in self._context.catalog.keeping
+                    and copy.id in self._context.catalog.copies
+                ):
+                    try:
+                        await self.holder.read_again(copy, is_slow=True)
+                    except OSError as error:
+                        log.warning("%s cannot be read again now: %s", copy.path, error.strerror)
+
+    # --- the report -----------------------------------------------------------------------------
+
+    async def report(self) -> KeepReport:
+        keeping, holder = self.keeping, self.holder
+        used_bytes = await asyncio.to_thread(archive.used_bytes, self._context, keeping.group, holder.folder)
+        copies = sorted(holder.copies.values(), key=lambda copy: copy.name)
+        current = [
+            each for each in copies if each.version and not each.is_removed and not kept_of(each).released_at
+        ]
+        held_back = {each.name: each.reason for each in self._obstacles.values()}
+        held_back |= self._unfit
+        return KeepReport(
+            group=self._name,
+            folder=keeping.folder,
+            room_bytes=keeping.room_bytes,
+            used_bytes=used_bytes,
+            files=len(current),
+            coming=len(self._attempts) + len(self._queue),
+            is_full=bool(self._unfit),
+            held_back=[HeldBack(name=name, why=why) for name, why in sorted(held_back.items())],
+            elsewhere=[KeptFile(name=each.name, path=each.path) for each in current if each.top != each.name],
+            forgotten=[
+                KeptFile(
+                    name=each.name,
+                    path=each.path,
+                    versions=[kept_of(each).versions[key].number for key in keys],
+                )
+                for each in copies
+                if (keys := forgotten_versions(each))
+            ],
+            reason=self._reason,
+        )

@@ -1,0 +1,73 @@
+"""What a keeper does about one file: claim it, fetch a version, release it, or delete it.
+
+`keeper.py` applies these rules. They do no I/O, so that a simulation can run them for a year.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from enum import Enum, auto
+
+from msgspec import Struct
+
+from cluster.api import types as t
+from peer.home.records import KeptVersion
+
+
+class Held(Struct, frozen=True, kw_only=True):
+    """What a keeper has of a file."""
+
+    exists: bool = False  # it has begun to fetch the file
+    whole: Container[str] = ()  # ids of the manifests of which it has all files
+    was_whole: Container[str] = ()  # and of those that it has had whole; some may be damaged now
+    is_placed: bool = False  # the current version is there as plain files
+    is_released: bool = False
+    has_forgotten: bool = False  # versions that the trackers do not know
+
+
+class Leave(Enum):
+    RELEASE = auto()  # ask the trackers to end the claim
+    DELETE = auto()  # they have: delete the file, after a wait
+
+
+class Take(Struct, frozen=True):
+    """Hold the versions from the number `first` on. `fetch` is the next one to get, if any can be got now."""
+
+    first: int
+    fetch: t.FileView | None
+
+
+def decide(duty: t.Duty, held: Held, may_fetch: Callable[[t.FileView], bool]) -> Take | Leave | None:
+    """The current version is fetched first, and then the earlier ones, the newest first."""
+    # The trackers know only what this keeper has announced, and nothing of the sound parts of a damaged version.
+    own = (
+        each for each in duty.versions if each.manifest_id in held.whole or each.manifest_id in held.was_whole
+    )
+    is_needed = held.has_forgotten or not {each.version for each in own} <= set(duty.covered)
+    if duty.short is None and duty.surplus and not is_needed:
+        if duty.first is not None:
+            return Leave.RELEASE
+        return Leave.DELETE if held.exists else None
+    firsts = [number for number in (duty.first, duty.short) if number is not None]
+    if duty.first is None and not held.is_released:  # the trackers have forgotten its claim
+        firsts += [each.version for each in duty.versions if each.manifest_id in held.whole]
+    if not firsts:
+        return None
+    first, current = min(firsts), duty.versions[-1]
+    lacking = (
+        each
+        for each in reversed(duty.versions)
+        if each.version >= first
+        and (each.manifest_id not in held.whole or (each is current and not held.is_placed))
+    )
+    return Take(first, next(filter(may_fetch, lacking), None))
+
+
+def is_forgotten(version: KeptVersion, current: t.FileView, answer: t.DutiesAnswer) -> bool:
+    """Whether the trackers do not list a version because they have lost their memory of it. Else it was withdrawn."""
+    return not version.is_purged and (
+        version.is_forgotten
+        or version.era != answer.era
+        or version.revision > answer.revision
+        or version.number > current.version
+    )

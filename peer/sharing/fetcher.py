@@ -1,0 +1,230 @@
+"""The fetcher: gets the manifest of a version, and the chunk lists of its files, from the peers that have them.
+
+Downloads call it, and the publisher, to find out whether the group has a content already. It asks several peers at once,
+because some may not answer. A peer may also lie, so each answer is limited in size, and compared with its hash.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Annotated, Any, Final, NamedTuple, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait
+from cluster.client.errors import TrackerError
+from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_of_list, list_bytes_max
+from peer.errors import in_quarantine, is_refusal, translate_tracker_error
+from peer.home.records import GroupKey
+from peer.manifest import MANIFEST_BYTES_MAX, Manifest, OtherManifestError
+from peer.sharing.catalog import SharingContext
+from peer.strategy.events import WaitReason
+from peer.swarm.client import Endpoint, FetchError, Request, Response
+from peer.swarm.connection_errors import refusal
+from peer.swarm.messages import LISTS_MAX, ListsBody, swarm_path
+from peer.swarm.pieces import LISTS_BYTES
+from peer.tracker.trackers import Trackers
+from trimaran.errors import UnfinishedError
+
+T = TypeVar("T")
+
+PATIENCE_SECONDS: Final = 0.5  # until the next peer is asked as well
+ASKED_AT_ONCE: Final = 3
+RETRY_SECONDS: Final = 1.0
+UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they count as unreachable
+FAILURES_SHOWN_MAX: Final = 3  # of connections, in one message
+NOBODY_RUNS: Final = "no peer that has this file is running"
+
+_lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=LISTS_MAX)])
+
+
+class Asked(NamedTuple):
+    """A version, and how long to wait for it: `on_waiting` gets the reason before each new attempt. None: for ever."""
+
+    group: GroupKey
+    name: str
+    manifest_id: str
+    on_waiting: Callable[[str], None] = lambda reason: None
+    patience_seconds: float | None = None
+
+
+class Answered(Struct):
+    """The peers of a swarm, and the ids of those that have answered. A download asks these first."""
+
+    peers: list[t.SwarmPeer] = []
+    peer_ids: set[str] = set()
+
+    def seeders(self) -> list[t.SwarmPeer]:
+        return [peer for peer in self.peers if peer.complete and peer.peer_id in self.peer_ids]
+
+
+def quick_client(context: SharingContext) -> Trackers:
+    """Return the client for the trackers; with a short deadline while they count as unreachable."""
+    return (
+        context.client.within(UNREACHABLE_SECONDS_MAX)
+        if context.agent.trackers_unreachable
+        else context.client
+    )
+
+
+class Fetcher:
+    """For one version. Its methods raise TrimaranError, and OSError if the home is full."""
+
+    def __init__(self, context: SharingContext, asked: Asked, answered: Answered | None = None) -> None:
+        self._context = context
+        self._asked = asked
+        self.answered = answered or Answered()
+
+    async def manifest(self) -> Manifest:
+        """Return the manifest, and save it in the home. Raises ManifestError if it cannot be used."""
+        context, (group, name, manifest_id, *_) = self._context, self._asked
+        # The home has the manifests of all groups, so a saved one counts only if it has come from this group.
+        is_known = context.catalog.knows((group, manifest_id)) or any(
+            (copy.group, copy.publishing) == (group, manifest_id)
+            for copy in context.catalog.find(group.name, name)
+        )
+        if is_known and (saved := await asyncio.to_thread(context.store.manifest, manifest_id)) is not None:
+            return saved
+
+        def decode(body: memoryview) -> Manifest | None:
+            try:
+                return Manifest.decode(body, manifest_id)
+            except OtherManifestError:
+                return None
+
+        manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
+        await asyncio.to_thread(context.store.save_manifest, manifest)
+        return manifest
+
+    async def lists(self, manifest: Manifest, numbers: Sequence[int]) -> None:
+        """Save the chunk lists of these files in the index. Raises ChunkListError for a list that cannot be used."""
+        index, group = self._context.store.index, self._asked.group
+        large = {
+            manifest.files[n].file_hash: n for n in numbers if manifest.files[n].size_bytes > SMALL_BYTES_MAX
+        }
+        listed = await asyncio.to_thread(index.listed, group, large) if large else set()
+        left = [number for file_hash, number in large.items() if file_hash not in listed]
+        while left:
+            batch = left[:LISTS_MAX]
+
+            def decode(body: memoryview, batch: list[int] = batch) -> dict[int, ChunkList] | None:
+                try:
+                    answers = zip(batch, _lists_decoder.decode(body), strict=False)
+                except msgspec.DecodeError:
+                    return None
+                return {
+                    number: ChunkList.decode(encoded, manifest.files[number].size_bytes)
+                    for number, encoded in answers
+                    if hash_of_list(encoded) == manifest.files[number].file_hash
+                } or None
+
+            longest = max(list_bytes_max(manifest.files[number].size_bytes) for number in batch)
+            body = msgspec.msgpack.encode(ListsBody(batch))
+            found = await self._from_any_peer("lists", body, LISTS_BYTES + longest + 8 * LISTS_MAX, decode)
+            await asyncio.to_thread(index.put_lists, group, found.values())
+            left = [number for number in left if number not in found]
+
+    async def _from_any_peer(
+        self, resource: str, body: bytes | None, bytes_max: int, decode: Callable[[memoryview], T | None]
+    ) -> T:
+        context, asked, loop = self._context, self._asked, asyncio.get_running_loop()
+        started_at = loop.time()
+        failures: dict[str, str] = {}  # by user
+
+        async def ask(peer: t.SwarmPeer) -> T | None:
+            def buffer(answer: Response) -> memoryview:
+                return memoryview(bytearray(min(answer.length, bytes_max)))
+
+            token = context.agent.credentials.token(asked.group.name)
+            request = Request(swarm_path(asked.manifest_id, resource), token or "", buffer, body)
+            try:
+                answer = await context.peer_client.request(
+                    Endpoint(peer.peer_id, tuple(peer.addresses)), request
+                )
+            except FetchError as error:
+                failures[peer.user] = str(error)
+                return None
+            if answer.status != 200:
+                failures[peer.user] = refusal(answer.status)
+                return None
+            self.answered.peer_ids.add(peer.peer_id)
+            failures[peer.user] = "its answer is of no use"
+            return await asyncio.to_thread(decode, answer.body)
+
+        if (found := await _first_result(self.answered.seeders(), ask)) is not None:
+            return found
+        while True:
+            others = [peer for peer in await self._find_peers() if peer.peer_id != context.peer_id]
+            peers = self.answered.peers = [peer for peer in others if not peer.quarantined]
+            failures.clear()
+            random.shuffle(peers)
+            if (
+                found := await _first_result(sorted(peers, key=lambda peer: not peer.complete), ask)
+            ) is not None:
+                return found
+            if context.authorizer.is_quarantined(asked.group.name, context.peer_id):
+                raise in_quarantine(asked.group.name, context.peer_id)
+            if asked.patience_seconds is not None and loop.time() - started_at >= asked.patience_seconds:
+                raise self._no_peers(_reason(others, failures))
+            asked.on_waiting(_reason(others, failures))
+            await asyncio.sleep(RETRY_SECONDS * random.uniform(0.75, 1.25))  # noqa: S311 - jitter
+
+    async def _find_peers(self) -> list[t.SwarmPeer]:
+        """Raises TrimaranError if the trackers refuse to name them."""
+        group, name, manifest_id, *_ = self._asked
+        try:
+            client = quick_client(self._context)
+            return (await client.show_swarm(group.name, name, manifest_id=manifest_id)).peers
+        except TrackerError as error:
+            if is_refusal(error):
+                raise translate_tracker_error(error) from error
+            return self._context.agent.cache.peers(group.name, manifest_id)
+
+    def _no_peers(self, reason: str) -> UnfinishedError:
+        shown, clock_error = (
+            f"{self._asked.group.name}/{self._asked.name}".lstrip("/"),
+            self._context.agent.clock.error,
+        )
+        return UnfinishedError(
+            f"{shown} cannot be fetched now: {reason}{f'. Also, {clock_error}' if clock_error else ''}.",
+            code="no-peers",
+            hint="Set this computer's clock right, then get it again. Nothing was written."
+            if clock_error
+            else "Get it again when a peer that has it can be reached. Nothing was written.",
+        )
+
+
+async def _first_result(
+    peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]
+) -> T | None:
+    """Ask the peers in order until one has a result. A manifest can be large, so the next peer is asked only when the
+    one before has failed or is slow."""
+    not_asked = list(reversed(peers))
+    requests: set[asyncio.Task[T | None]] = set()
+    try:
+        while not_asked or requests:
+            if not_asked and len(requests) < ASKED_AT_ONCE:
+                requests.add(asyncio.create_task(ask(not_asked.pop())))
+            done, requests = await asyncio.wait(
+                requests, timeout=PATIENCE_SECONDS, return_when=asyncio.FIRST_COMPLETED
+            )
+            for task in done:
+                if (result := task.result()) is not None:
+                    return result
+    finally:
+        await cancel_and_wait(*requests)
+    return None
+
+
+def _reason(peers: list[t.SwarmPeer], failures: dict[str, str]) -> str:
+    """Return why none of the peers that the trackers name has answered."""
+    if not peers:
+        return NOBODY_RUNS
+    if all(peer.quarantined for peer in peers):
+        return "every peer that has this file is in quarantine, because members reported wrong pieces"
+    details = "; ".join(f"{user}: {reason}" for user, reason in list(failures.items())[:FAILURES_SHOWN_MAX])
+    return f"{WaitReason.NO_PEERS.value} ({details})" if details else WaitReason.NO_PEERS.value

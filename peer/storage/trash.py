@@ -1,0 +1,236 @@
+"""The trash: what an update has replaced or dropped, in `.trimaran/trash` beside the copy.
+
+It stays for 30 days, by this machine's clock and by the trackers'. When room runs out, old versions of files that still
+exist go early, after they were hashed. Dropped files and local changes never do. The index has a row for each thing.
+
+A keeper has its history here, too. Only the keeper deletes that (`keep/archive.py`).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import shutil
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import asdict, replace
+
+from cluster.api.durable_files import sync_open_folder
+from peer.chunks import hash_of
+from peer.home.records import Copy, GroupKey
+from peer.paths import MARK, PART_BYTES_MAX, staging_name
+from peer.storage.atomic import PROCESS_UMASK, At, Tree, remove_tree, rename_new, sync_file_system
+from peer.storage.index import Index, Listing, Reason, Signature, TrashRow, disk_bytes, is_file
+from peer.storage.plan import Step
+from peer.storage.staging import Staging
+from peer.storage.store import Store, opened
+from trimaran.ownership import make_own_folder
+
+KEPT_SECONDS: Final = 30 * 86_400.0
+ID_CHARS: Final = 10
+TRASH: Final = f"{MARK}/trash"
+
+
+def make_trash(folder: Path) -> None:
+    """Raises OSError, and TrimaranError if another user has made it."""
+    make_own_folder(folder / MARK)
+    make_own_folder(folder / TRASH)
+
+
+def stored_name(path: str, unique: str = "") -> str:
+    """Return a new name in the trash: an id, and the old name, by which people find it also without Trimaran."""
+    unique = unique or secrets.token_hex(ID_CHARS // 2)
+    name = path.rpartition("/")[2].encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
+    return f"{unique}-{name}"
+
+
+def location(row: TrashRow) -> Path:
+    return Path(row.folder, TRASH, row.stored)
+
+
+def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
+    """Return the row of something that turned out to have been changed on this machine. Its 30 days begin anew."""
+    return replace(
+        row,
+        reason=Reason.CHANGED,
+        content=b"",
+        listing=Listing.OWN,
+        trashed_at=max(row.trashed_at, time.time()),
+        size_bytes=now.size_bytes,
+        mtime_ns=now.mtime_ns,
+        inode=now.inode,
+    )
+
+
+def may_go_early(old_bytes: int, present_bytes: int) -> bool:
+    """Whether a file has kept enough of its size that its old version is only one of many."""
+    return 2 * present_bytes >= old_bytes
+
+
+class Trash:
+    """`on_deleted` is called with rows whose content has left the trash. Methods raise OSError."""
+
+    def __init__(self, store: Store, on_deleted: Callable[[Sequence[TrashRow]], object]) -> None:
+        self._store = store
+        self._index = store.index
+        self._on_deleted = on_deleted
+        self.busy: Counter[str] = (
+            Counter()
+        )  # the folders in which an update has rows for what it has not moved yet
+
+    def rows(self, folder: Path | None = None) -> list[TrashRow]:
+        """Return what is there, the oldest first. Forget what the user has deleted, and note what was written to."""
+        rows, gone, changed = [], [], []
+        for row in self._index.trash(None if folder is None else str(folder)):
+            if self.busy[row.folder]:
+                rows.append(row)
+                continue
+            try:
+                now = Signature.of(location(row).lstat())
+            except OSError:
+                if Path(row.folder, MARK).is_dir():  # else its disk may be away
+                    gone.append(row)
+                continue
+            # Not the inode, which changes on some disks whenever they are connected.
+            if (now.size_bytes, now.mtime_ns) != (
+                row.size_bytes,
+                row.mtime_ns,
+            ) and row.reason is not Reason.DAMAGED:
+                is_kept = row.reason is Reason.KEPT
+                changed.append(
+                    row := replace(row, reason=Reason.DAMAGED) if is_kept else as_local_change(row, now)
+                )
+            rows.append(row)
+        if gone or changed:
+            self._index.delete_trash(gone)
+            self._index.put_trash(changed)
+            self._on_deleted(gone + changed)
+        return rows
+
+    def delete(self, rows: Iterable[TrashRow]) -> None:
+        rows = [row for row in rows if not self.busy[row.folder] or os.path.lexists(location(row))]
+        for row in rows:
+            remove_tree(location(row))
+        deleted = [row for row in rows if not os.path.lexists(location(row))]
+        self._index.delete_trash(deleted)
+        self._on_deleted(deleted)
+
+    def delete_expired(self, trackers_seconds: float) -> None:
+        now = min(time.time(), trackers_seconds)  # either clock may be wrong
+        self.delete(
+            row for row in self.rows() if now - row.trashed_at > KEPT_SECONDS and not row.reason.is_history
+        )
+
+    def restore(self, row: TrashRow, folder: Path, path: str) -> None:
+        """Move something out of the trash, to a path below a folder. No link is followed below that folder.
+
+        Raises FileExistsError if the path is taken, also by a file or link in the place of one of its folders.
+        """
+        folder.mkdir(parents=True, exist_ok=True)
+        with Tree(location(row).parent) as trash, Tree(folder) as tree:
+            try:
+                target = tree.at(path, folder_mode=0o777 & ~PROCESS_UMASK)
+                rename_new(At(trash.root, row.stored), target)
+            except OSError as error:
+                if error.errno in (errno.ENOTDIR, errno.ELOOP):
+                    raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path) from error
+                if error.errno != errno.EXDEV:
+                    raise
+                _copy_to_other_disk(location(row), folder / path, target)
+            sync_open_folder(target.folder)
+        remove_tree(location(row))
+        self._index.delete_trash([row])
+        self._on_deleted([row])
+
+    def expendable(self, rows: Sequence[TrashRow]) -> list[TrashRow]:
+        """Return those of the rows that may go early, in that order: first the versions between the oldest and the newest
+        of each file, then the oldest, then the newest."""
+        by_path: dict[str, list[TrashRow]] = {}
+        for row in rows:
+            with suppress(OSError):
+                is_version = row.reason is Reason.REPLACED and is_file(row.content)
+                if is_version and may_go_early(row.size_bytes, Path(row.folder, row.path).lstat().st_size):
+                    by_path.setdefault(row.path, []).append(row)
+        ranked = [
+            (2 if row is versions[-1] else 1 if row is versions[0] else 0, row.trashed_at, row)
+            for versions in by_path.values()
+            for row in versions
+        ]
+        return [row for *_, row in sorted(ranked, key=lambda each: each[:2])]
+
+    def make_room(self, group: GroupKey, rows: Sequence[TrashRow], needed_bytes: int) -> int:
+        """Delete expendable rows of a group until so many bytes are free. Return how many are."""
+        freed_bytes, chosen = 0, []
+        for row in self.expendable(rows):
+            if freed_bytes >= needed_bytes:
+                break
+            with suppress(OSError), opened(str(location(row)), flags=os.O_NOFOLLOW) as file:
+                if self._store.has_content(group, file, row.content, row.size_bytes):
+                    chosen.append(row)
+                    freed_bytes += disk_bytes(row.size_bytes)
+                else:
+                    self._index.put_trash([as_local_change(row, Signature.of(os.fstat(file)))])
+        self.delete(chosen)
+        return freed_bytes
+
+
+def add_to_history(copy: Copy, staging: Staging, steps: Iterable[Step], index: Index, now: float) -> None:
+    """Move the complete ones of these files from the staging folder into the history of a kept copy. Raises OSError.
+
+    A file gets its row only when it is on the disk. Its name follows from its content, so the next attempt replaces a
+    file that a kill has left without a row.
+    """
+    assert copy.update is not None
+    make_trash(copy.folder)
+    staging.sync()
+    rows = []
+    with Tree(copy.folder) as tree:
+        trash = tree.at(f"{TRASH}/.").folder
+        for step in steps:
+            if step.new is None or not staging.has(content := step.new.content):
+                continue
+            stored = stored_name(
+                step.path, hash_of(copy.history_name.encode() + content).hex()[: 2 * ID_CHARS]
+            )
+            with suppress(PermissionError):  # some disks have no modes
+                os.chmod(content.hex(), 0o444 & ~PROCESS_UMASK, dir_fd=staging.folder)
+            os.rename(content.hex(), stored, src_dir_fd=staging.folder, dst_dir_fd=trash)
+            signature = Signature.of(At(trash, stored).status())
+            rows.append(
+                TrashRow(
+                    stored=stored,
+                    group_key=str(copy.group),
+                    name=copy.history_name,
+                    folder=str(copy.folder),
+                    path=step.path,
+                    reason=Reason.KEPT,
+                    version=copy.update.version.number,
+                    trashed_at=now,
+                    content=content,
+                    listing=Listing.LISTED,
+                    **asdict(signature),
+                )
+            )
+        sync_open_folder(trash)
+    index.put_trash(rows)
+
+
+def _copy_to_other_disk(source: Path, path: Path, target: At) -> None:
+    """Copy a file, link or folder to `path`, which is `target`. It appears whole. Raises OSError."""
+    unfinished = path.with_name(staging_name(secrets.token_hex(12)))
+    try:
+        if source.is_dir() and not source.is_symlink():
+            shutil.copytree(source, unfinished, symlinks=True)
+        else:
+            shutil.copy2(source, unfinished, follow_symlinks=False)
+        if not sync_file_system(target.folder):
+            os.sync()
+        rename_new(At(target.folder, unfinished.name), target)
+    finally:
+        remove_tree(unfinished)

@@ -1,0 +1,469 @@
+"""The update of a copy on the disk: looks at what is there, and carries out a plan (`plan.py`).
+
+The new files are synced first. Then the index gets the journal: a pending row for each new file, and a row for each thing
+that goes to the trash. Then each path changes by one rename, so after a kill it is wholly old or wholly new, and `recover`
+finds out which by the signatures. Folders and unchanged files are not touched. No link is followed below the folder of the
+copy. Nothing is deleted: whatever is at a path in the moment of the rename goes to the trash.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cluster.api.durable_files import sync_open_folder
+from peer.home.records import Copy, Mode
+from peer.paths import fold, with_folders
+from peer.storage.atomic import PROCESS_UMASK, At, Tree, exchange, make_folder, rename_new, sync_file_system
+from peer.storage.index import (
+    FOLDER,
+    Listing,
+    Reason,
+    Row,
+    Signature,
+    Status,
+    TrashRow,
+    is_file,
+    link_content,
+    link_target,
+)
+from peer.storage.plan import OTHER, Found, Plan, Step, Wanted
+from peer.storage.staging import SYNC_EACH_MAX, Staging
+from peer.storage.store import NEW_TREE, Store, opened
+from peer.storage.trash import TRASH, as_local_change, location, make_trash, stored_name
+
+_ABSENT: Final = (
+    errno.ENOENT,
+    errno.ENOTDIR,
+    errno.ELOOP,
+)  # the last two: a file or link in the place of a folder
+_UNSTORABLE: Final = (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG)
+# Errors that concern one path. All others end the update.
+_OF_ONE_PATH: Final = (
+    *_ABSENT,
+    *_UNSTORABLE,
+    errno.EACCES,
+    errno.EPERM,
+    errno.EXDEV,
+    errno.EBUSY,
+    errno.EOPNOTSUPP,
+)
+_NO_SIGNATURE: Final = Signature(0, 0, 0)
+_LEAVING: Final = Row(
+    b"", _NO_SIGNATURE, status=Status.GONE
+)  # in the journal: no new file comes to this path
+
+
+class Looker:
+    """Finds out what is at the paths of a copy. With `reads_all`, a file that looks as before is hashed, too."""
+
+    def __init__(
+        self,
+        tree: Tree,
+        copy: Copy,
+        rows: Mapping[str, Row],
+        store: Store,
+        on_read: Callable[[int], object],
+        *,
+        reads_all: bool,
+    ) -> None:
+        self._tree = tree
+        self._group = copy.group
+        self._rows = rows
+        self._store = store
+        self._on_read = on_read
+        self._reads_all = reads_all
+
+    def __call__(self, path: str, wanted: Wanted | None) -> Found | None:
+        """Raises OSError."""
+        try:
+            at = self._tree.at(path)
+            status = at.status()
+        except OSError as error:
+            if error.errno in _OF_ONE_PATH:
+                return None
+            raise
+        signature = Signature.of(status)
+        if stat.S_ISDIR(status.st_mode):
+            return Found(FOLDER, signature)
+        if stat.S_ISLNK(status.st_mode):
+            return Found(link_content(os.readlink(at.name, dir_fd=at.folder)), signature)
+        row = self._rows.get(path)
+        if row and row.signature == signature and row.status is Status.HELD and not self._reads_all:
+            return Found(row.content, signature)
+        candidates = {row.content: row.signature.size_bytes} if row else {}
+        if wanted is not None:
+            candidates[wanted.content] = wanted.size_bytes
+        with suppress(OSError), opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file:
+            for content, size_bytes in candidates.items():
+                if is_file(content) and self._store.has_content(
+                    self._group, file, content, size_bytes, self._on_read
+                ):
+                    return Found(content, signature)
+        return Found(OTHER, signature)
+
+
+def clashing_paths(paths: Iterable[str], tree: Tree) -> list[str]:
+    """Return the paths that this disk takes for an earlier one, because it ignores case or the form of accents."""
+    first: dict[str, str] = {}
+    clashing = [path for path in sorted(paths) if first.setdefault(fold(path), path) != path]
+    return clashing if clashing and _ignores_case(tree.root) else []
+
+
+def _ignores_case(folder: int) -> bool:
+    name = f".trimaran-{os.urandom(8).hex()}"
+    os.close(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=folder))
+    try:
+        return os.access(name.upper(), os.F_OK, dir_fd=folder)
+    finally:
+        os.unlink(name, dir_fd=folder)
+
+
+class Outcome(Struct):
+    """What an update has done. `is_outdated`: the disk was not as planned, so another plan is needed."""
+
+    rows: dict[str, Row | None] = {}  # to be saved; that also ends the journal
+    conflicts: dict[str, str] = {}
+    trashed: list[TrashRow] = []
+    is_outdated: bool = False
+
+
+class Updater:
+    """Carries out one plan, as far as the staging folder has the files. `now` is the Unix time for the trash."""
+
+    def __init__(
+        self, copy: Copy, rows: Mapping[str, Row], store: Store, staging: Staging | None, now: float
+    ) -> None:
+        assert copy.update is not None
+        self._copy = copy
+        self._rows = rows
+        self._store = store
+        self._staging = staging
+        self._now = now
+        self._mode = copy.update.mode
+        self._umask = PROCESS_UMASK if copy.update.umask is None else copy.update.umask
+        self._outcome = Outcome()
+        self._staged: dict[
+            str, tuple[str, Row]
+        ] = {}  # by path: the name in the staging folder, and the new row
+        self._trashed: dict[str, TrashRow] = {}  # by path
+        self._changed_folders: set[str] = set()
+        self._unstorable_links = 0
+        self._taken: set[str] = set()  # staged files that have a path
+
+    def carry_out(self, plan: Plan, held: Callable[[bytes], bool]) -> Outcome:
+        """`held(file_hash)` says whether content is known to be the group's. Raises OSError; call `recover` then."""
+        outcome = self._outcome
+        outcome.conflicts |= plan.conflicts
+        outcome.rows |= dict.fromkeys(plan.forgotten)
+        outcome.rows |= plan.settled
+        puts = [step for step in plan.puts if self._stage(step)]
+        # While files are missing nothing is dropped: it may be the old name of one of them.
+        drops = plan.drops if len(puts) + self._unstorable_links == len(plan.puts) else []
+        for step in (*drops, *puts):
+            if step.old is not None and step.old.content != FOLDER:
+                self._trashed[step.path] = self._trash_row(step, step.old)
+        if self._trashed:
+            make_trash(self._copy.folder)
+        if self._staging is not None:
+            self._staging.sync()
+        pending = dict.fromkeys((*(step.path for step in drops), *self._trashed), _LEAVING)
+        if pending := pending | {path: row for path, (_, row) in self._staged.items()}:
+            self._copy.is_mixed = self._copy.version is not None
+            self._store.index.intend(self._copy, pending, self._trashed.values())
+        with ExitStack() as stack:
+            tree = stack.enter_context(Tree(self._copy.folder))
+            trash = stack.enter_context(Tree(tree.root)).at(f"{TRASH}/.").folder if self._trashed else -1
+            for step in plan.keeps:
+                self._try(step, self._keep, tree, held)
+            for step in drops:
+                self._try(step, self._drop, tree, trash)
+            if self._is_new_folder(puts) and self._staging is not None:
+                self._put_new_folder(puts, tree, self._staging)
+            else:
+                for step in puts:
+                    self._try(step, self._put, tree, trash)
+            if self._mode is Mode.KEEP:
+                for step in (*plan.keeps, *puts):
+                    self._try(step, _make_read_only, tree)
+            self._sync(tree)
+            if self._trashed:
+                sync_open_folder(trash)
+        if unused := [row for row in self._trashed.values() if not os.path.lexists(location(row))]:
+            self._store.index.delete_trash(unused)
+        return outcome
+
+    def _try(self, step: Step, act: Callable[..., None], *arguments: object) -> None:
+        try:
+            act(step, *arguments)
+        except FileExistsError:
+            self._outcome.is_outdated = True
+            self._outcome.conflicts[step.path] = "something else is in its place"
+        except FileNotFoundError:
+            self._outcome.is_outdated = True
+            self._outcome.conflicts[step.path] = "it was deleted during the update"
+        except OSError as error:
+            if error.errno not in _OF_ONE_PATH:
+                raise
+            is_name = error.errno in _UNSTORABLE
+            why = "this disk cannot store its name" if is_name else f"it cannot be written: {error.strerror}"
+            self._outcome.conflicts[step.path] = why
+
+    # --- before the journal ---------------------------------------------------------------------
+
+    def _stage(self, step: Step) -> bool:
+        """Give a new file or link its mode and time in the staging folder. Return False if it is not complete."""
+        assert step.new is not None
+        new, staging = step.new, self._staging
+        if new.content == FOLDER:
+            return True
+        assert staging is not None
+        name = f"put-{len(self._staged)}"
+        if (target := link_target(new.content)) is not None:
+            try:
+                os.symlink(target, name, dir_fd=staging.folder)
+            except OSError as error:
+                if error.errno not in _OF_ONE_PATH:
+                    raise
+                self._outcome.conflicts[step.path] = "this disk cannot store links"
+                self._unstorable_links += 1
+                return False
+        elif new.entry is not None and staging.has(new.content):
+            name = self._own_file(new.content.hex(), name, staging)
+            with suppress(PermissionError):  # some disks have no modes
+                os.chmod(name, (0o777 if new.executable else 0o666) & ~self._umask, dir_fd=staging.folder)
+            os.utime(name, ns=(new.entry.mtime_ns, new.entry.mtime_ns), dir_fd=staging.folder)
+            staging.mark_unsynced(name)
+        else:
+            return False
+        signature = Signature.of(At(staging.folder, name).status())
+        self._staged[step.path] = name, Row(new.content, signature, new.executable)
+        return True
+
+    def _own_file(self, staged: str, spare: str, staging: Staging) -> str:
+        """Return the name of a staged file for one path. Each further path with the same content gets a copy."""
+        if staged not in self._taken:
+            self._taken.add(staged)
+            return staged
+        opener = partial(os.open, mode=0o600, dir_fd=staging.folder)
+        with open(staged, "rb", opener=opener) as source, open(spare, "xb", opener=opener) as target:
+            shutil.copyfileobj(source, target)
+        return spare
+
+    def _trash_row(self, step: Step, old: Found) -> TrashRow:
+        copy, row = self._copy, self._rows.get(step.path)
+        is_change = step.reason is Reason.CHANGED
+        reason = Reason.SHARED if row and row.ctime_ns and not is_change else step.reason
+        if self._mode is Mode.KEEP and not is_change and is_file(old.content) and old.signature.size_bytes:
+            reason = Reason.KEPT
+        return TrashRow(
+            stored=stored_name(step.path),
+            group_key=str(copy.group),
+            name=copy.history_name if reason is Reason.KEPT else copy.name,
+            folder=str(copy.folder),
+            path=step.path,
+            reason=reason,
+            version=copy.version.number if copy.version else 0,
+            trashed_at=self._now,
+            content=b"" if is_change else old.content,
+            size_bytes=old.signature.size_bytes,
+            mtime_ns=old.signature.mtime_ns,
+            inode=old.signature.inode,
+            listing=Listing.OWN if is_change or row is None else row.listing,
+        )
+
+    # --- the steps ------------------------------------------------------------------------------
+
+    def _keep(self, step: Step, tree: Tree, held: Callable[[bytes], bool]) -> None:
+        assert step.new is not None and step.old is not None
+        new, before = step.new, self._rows.get(step.path)
+        has_other_mode = before is None or before.executable != new.executable
+        if new.entry is not None and (
+            self._mode is Mode.REPLACE or (self._mode is Mode.FOLLOW and has_other_mode)
+        ):
+            _set_executable(tree.at(step.path), executable=new.executable)
+        listing = Listing.LISTED if not new.size_bytes or held(new.content) else Listing.OWN
+        signature = _NO_SIGNATURE if new.content == FOLDER else step.old.signature
+        row = Row(new.content, signature, new.executable, listing=listing)
+        if before is None or replace(before, ctime_ns=0) != row:
+            self._outcome.rows[step.path] = row
+
+    def _drop(self, step: Step, tree: Tree, trash: int) -> None:
+        at = tree.at(step.path)
+        self._changed_folders.add(step.path.rpartition("/")[0])
+        if (row := self._trashed.get(step.path)) is None:
+            with suppress(OSError):  # the user has added something to it
+                os.rmdir(at.name, dir_fd=at.folder)
+        elif _is_as_planned(at, row):
+            _move_to_trash(at, At(trash, row.stored))
+            self._note_trashed(row, trash)
+        self._outcome.rows[step.path] = None
+
+    def _put(self, step: Step, tree: Tree, trash: int) -> None:
+        at = tree.at(step.path, folder_mode=0o777 & ~self._umask)
+        self._changed_folders.add(step.path.rpartition("/")[0])
+        old, staged = self._trashed.get(step.path), self._staged.get(step.path)
+        if old is not None and not _is_as_planned(at, old):
+            raise FileExistsError
+        if staged is None:
+            if old is not None:
+                _move_to_trash(at, At(trash, old.stored))
+                self._note_trashed(old, trash)
+            with suppress(FileExistsError):
+                make_folder(at, 0o777 & ~self._umask)
+            if not stat.S_ISDIR(at.status().st_mode):
+                raise FileExistsError
+            self._outcome.rows[step.path] = Row(FOLDER, _NO_SIGNATURE)
+            return
+        assert self._staging is not None
+        new = At(self._staging.folder, staged[0])
+        if old is None:
+            rename_new(new, at)
+        else:
+            self._swap(new, at, At(trash, old.stored))
+            self._note_trashed(old, trash)
+        # Again, because some disks give a file another inode when it moves. If it was written to already, it must differ.
+        inode = Signature.of(at.status()).inode
+        self._outcome.rows[step.path] = replace(
+            staged[1], signature=replace(staged[1].signature, inode=inode)
+        )
+
+    def _swap(self, new: At, at: At, in_trash: At) -> None:
+        """Put `new` at a path, and what is there into the trash. If the disk can, the path is never empty."""
+        rename_new(new, in_trash)
+        is_swapped = False
+        try:
+            is_swapped = exchange(in_trash, at)
+        finally:
+            if not is_swapped:
+                rename_new(in_trash, new)
+        if not is_swapped:
+            _move_to_trash(at, in_trash)
+            try:
+                rename_new(new, at)
+            except OSError:
+                rename_new(in_trash, at)
+                raise
+
+    def _note_trashed(self, row: TrashRow, trash: int) -> None:
+        """Look once more at what was moved: the user may have saved it in the last moment."""
+        now = Signature.of(At(trash, row.stored).status())
+        if (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns):
+            self._store.index.put_trash([row := as_local_change(row, now)])
+        self._outcome.trashed.append(row)
+
+    def _is_new_folder(self, puts: list[Step]) -> bool:
+        top = self._copy.top
+        return (
+            bool(puts)
+            and puts[0].path == top
+            and top not in self._staged
+            and not os.path.lexists(self._copy.path)
+        )
+
+    def _put_new_folder(self, puts: list[Step], tree: Tree, staging: Staging) -> None:
+        make_folder(At(staging.folder, NEW_TREE), 0o700)
+        with Tree(staging.folder) as outer, Tree(outer.at(f"{NEW_TREE}/.").folder) as inner:
+            for step in puts:
+                self._try(step, self._put, inner, -1)
+            self._sync(inner)
+            rename_new(inner.at(self._copy.top), tree.at(self._copy.top))
+        self._changed_folders = {""}
+
+    def _sync(self, tree: Tree) -> None:
+        if len(self._changed_folders) > SYNC_EACH_MAX and sync_file_system(tree.root):
+            return
+        for folder in self._changed_folders:
+            with suppress(FileNotFoundError, NotADirectoryError), Tree(tree.root) as fresh:
+                sync_open_folder(fresh.at(f"{folder}/.".lstrip("/")).folder)
+
+
+def _move_to_trash(at: At, in_trash: At) -> None:
+    """Not `rename_new`: on some disks that links and then deletes, and would delete what the user saves in between."""
+    os.rename(at.name, in_trash.name, src_dir_fd=at.folder, dst_dir_fd=in_trash.folder)
+
+
+def _is_as_planned(at: At, row: TrashRow) -> bool:
+    """Whether something still looks as when it was planned for the trash. A local change goes there however it looks."""
+    return row.reason is Reason.CHANGED or Signature.of(at.status()) == row.signature
+
+
+def _make_read_only(step: Step, tree: Tree) -> None:
+    """Also gives a file that has stayed the executable bit of the version."""
+    if step.new is not None and step.new.entry is not None:
+        at = tree.at(step.path)
+        with opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
+            mode = (0o555 if step.new.executable else 0o444) & ~PROCESS_UMASK
+            if stat.S_IMODE(os.fstat(file).st_mode) != mode:
+                os.fchmod(file, mode)
+
+
+def _set_executable(at: At, *, executable: bool) -> None:
+    """Set or clear the bit for all users who may read the file."""
+    with opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
+        mode = stat.S_IMODE(os.fstat(file).st_mode)
+        if executable != bool(mode & stat.S_IXUSR):
+            os.fchmod(file, mode | (mode & 0o444) >> 2 if executable else mode & ~0o111)
+
+
+def has_any_file(copy: Copy, store: Store, tree: Tree, top: str) -> bool:
+    """Whether `top` has any file or link of a copy, with the same size, time and inode."""
+    for path, row in store.index.each_row(copy):
+        with suppress(OSError):
+            if Signature.of(tree.at(top + path.removeprefix(copy.top)).status()) == row.signature:
+                return True
+    return False
+
+
+def recover(copy: Copy, store: Store) -> None:
+    """End the journal of an update that was cut off: keep the rows of what has arrived, and end those of what has left.
+
+    Raises OSError."""
+    pending = store.index.rows(copy, pending=True)
+    if not pending:
+        return
+    staging = copy.update.staging if copy.update else ""
+    arrived: dict[str, Row | None] = {}
+    trashed = [old for old in store.index.trash(str(copy.folder)) if old.path in pending]
+    with Tree(copy.folder) as tree:
+        for path, row in pending.items():
+            try:
+                if Signature.of(tree.at(path).status()) == row.signature:
+                    arrived[path] = row
+                    arrived |= {each: Row(FOLDER, _NO_SIGNATURE) for each in _folders_above(path)}
+            except OSError as error:
+                if error.errno in _ABSENT:  # else it would look as if the user had deleted it
+                    arrived[path] = None
+            if staging and arrived.get(path) is None:
+                _take_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)
+        for old in trashed:  # just before the exchange, the new file is in the trash
+            _take_back(tree, f"{TRASH}/{old.stored}", pending[old.path], staging)
+    store.index.delete_trash(old for old in trashed if not os.path.lexists(location(old)))
+    store.index.change(copy, arrived)
+
+
+def _take_back(tree: Tree, path: str, new: Row, staging: str) -> None:
+    """If a new file or link is at a path on its way, remove it there. A file returns to the staging folder."""
+    try:
+        at = tree.at(path)
+        if Signature.of(at.status()) == new.signature:
+            if staging and is_file(new.content):
+                with suppress(FileExistsError, FileNotFoundError), Tree(tree.root) as other:
+                    rename_new(at, other.at(f"{staging}/{new.content.hex()}"))
+            os.unlink(at.name, dir_fd=at.folder)
+    except OSError as error:
+        if error.errno not in _OF_ONE_PATH:
+            raise
+
+
+def _folders_above(path: str) -> list[str]:
+    return with_folders([path.rpartition("/")[0]])

@@ -1,0 +1,89 @@
+"""What verbs answer while no tracker does: the groups and files that this peer knew (`peer/tracker/cache.py`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+
+from cluster.api import types as t
+from peer.home.account import stored_sign_in
+from peer.home.state_db import StateDatabase
+from peer.swarm.authorization import Authorizer
+from peer.tracker.cache import TrackerCache
+from peer.tracker.saved_rights import SavedRights
+from peer.verbs.host import Host
+from state_machine.timestamps import rfc3339
+from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.reports import FileInfo
+
+A = TypeVar("A")
+ANSWER_SECONDS_MAX: Final = 3.0  # longer than an election
+AWAY_ANSWER_SECONDS_MAX: Final = 1.0
+
+
+class Known(NamedTuple):
+    cache: TrackerCache
+    rights: SavedRights
+
+    def groups(self) -> list[t.GroupView]:
+        return [group for group in self.cache.groups if group.name in self.rights.tokens]
+
+    def files(self, group: str) -> list[FileInfo]:
+        files = (self.file(group, name) for name in sorted(file.name for file in self.cache.files(group)))
+        return [file for file in files if file is not None]
+
+    def file(self, group: str, name: str) -> FileInfo | None:
+        file, heard_at_ms = self.cache.file(group, name), self.rights.heard_at_ms(group)
+        if file is None or heard_at_ms is None:
+            return None
+        peers = self.cache.swarm(file.manifest_id)
+        fields = msgspec.to_builtins(file) | {"peers": peers, "as_of": rfc3339(heard_at_ms)}
+        if peers:  # they are newer than the numbers in the file
+            seeders = sum(peer.complete for peer in peers)
+            fields |= {"seeders": seeders, "leechers": len(peers) - seeders}
+        return msgspec.convert(fields, FileInfo, from_attributes=True)
+
+
+async def known(host: Host) -> Known:
+    """Needs no lock on the home."""
+    if engine := host.running_engine:
+        return Known(engine.agent.cache, engine.agent.rights)
+
+    def load() -> Known:
+        user = stored_sign_in(host.options).user
+        with closing(StateDatabase(host.home.state_file)) as database:
+            return Known(TrackerCache(database, user), SavedRights(database, user, Authorizer()))
+
+    return await asyncio.to_thread(load)
+
+
+async def are_trackers_away(host: Host) -> bool:
+    """Whether no tracker with a quorum answers soon. Asks none while the running peer hears them."""
+    agent = host.running_engine.agent if host.running_engine else None
+    if agent and not agent.trackers_unreachable:
+        return False
+    seconds = AWAY_ANSWER_SECONDS_MAX if agent and agent.are_trackers_away else ANSWER_SECONDS_MAX
+    try:
+        async with host.account() as account:
+            await account.trackers.within(seconds).list_keys()
+    except TrimaranError as error:
+        return isinstance(error, UnavailableError)
+    return False
+
+
+async def ask_or_recall(
+    host: Host, ask: Callable[[], Awaitable[A]], recall: Callable[[Known], A | None]
+) -> A:
+    """Return the trackers' answer; while they give none, what this peer knew. Raises TrimaranError if that is nothing."""
+    if await are_trackers_away(host) and (recalled := recall(await known(host))):
+        return recalled
+    try:
+        return await ask()
+    except UnavailableError:
+        if recalled := recall(await known(host)):
+            return recalled
+        raise

@@ -1,0 +1,196 @@
+"""The verbs for the history of a file, and for the trash."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.download.completion_wait import ALONE_SECONDS
+from peer.home.records import Selection
+from peer.manifest import Manifest
+from peer.paths import PathError, check_name
+from peer.storage.index import TrashRow, is_file, link_target
+from peer.storage.plan import Selector, Wanted, wanted_of
+from peer.storage.trash import ID_CHARS, Trash, location
+from peer.verbs import groups
+from peer.verbs.files import announce_all_versions, check_message, resolve
+from peer.verbs.host import Host, performs
+from state_machine.timestamps import rfc3339
+from trimaran import reports as r
+from trimaran.errors import ConflictError, NotFoundError, UsageError, usage_error
+from trimaran.hints import command_line
+from trimaran.values import parse_shared_name
+from trimaran.verbs import files as declared
+from trimaran.verbs.files import Files
+
+
+@performs(Files.revert)
+async def revert(host: Host, shared: str, message: str) -> t.FileView:
+    group, typed = parse_shared_name(shared)
+    name, version = await resolve(host, group, typed)
+    if version is None:
+        raise usage_error(
+            f"Name the version to go back to, as in {shared}@3.",
+            f"To list them: {command_line('versions', shared)}",
+        )
+    check_message(message)
+    await announce_all_versions(host, group, name)
+    answer = await groups.write(
+        host,
+        ("revert", group, f"{name}@{version}"),
+        lambda at, key: at.revert_file(group, name, version, message=message, key=key),
+    )
+    return answer.file
+
+
+@performs(Files.rename)
+async def rename(host: Host, shared: str, new_name: str) -> t.FileView:
+    group, name = parse_shared_name(shared)
+    new_name = new_name.removeprefix(f"{group}/")
+    try:
+        check_name(new_name)
+    except PathError as error:
+        raise usage_error(
+            f"{new_name[:300]!r} cannot be the name of a share: {error.reason}.", "Choose another."
+        ) from error
+    action = ("rename", group, f"{name}/{new_name}")
+    return (
+        await groups.write(host, action, lambda at, key: at.rename_file(group, name, new_name, key=key))
+    ).file
+
+
+@performs(Files.diff)
+async def diff(host: Host, shared: str, other: str | None) -> list[r.Difference]:
+    downloads = (await host.engine()).downloads
+
+    async def manifest_of(text: str, *, is_current: bool = False) -> Manifest:
+        group, typed = parse_shared_name(text)
+        name, version = await resolve(host, group, typed)
+        file = await downloads.find_file(group, name, None if is_current else version)
+        assert file is not None
+        return await downloads.fetch_manifest(file, ALONE_SECONDS / 6)
+
+    if other is None and "@" not in shared:
+        raise usage_error(
+            f"Name the earlier version, as in {shared}@3.",
+            f"To list them: {command_line('versions', shared)}",
+        )
+    old, new = await manifest_of(shared), await manifest_of(other or shared, is_current=other is None)
+    return await asyncio.to_thread(differences, old, new, parse_shared_name(shared)[1].partition("@")[0])
+
+
+def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
+    """Compare files and links. Times do not count. `name` is the path of a single file."""
+
+    def leaves(manifest: Manifest) -> dict[str, Wanted]:
+        wanted = wanted_of(manifest, name, Selector(Selection()))
+        paths = {f"{name}/{path}".rstrip("/") for path in manifest.paths()}
+        return {path.partition("/")[2] or name: wanted[path] for path in paths}
+
+    def size(wanted: Wanted | None) -> int | None:
+        return wanted.size_bytes if wanted is not None and is_file(wanted.content) else None
+
+    before, after = leaves(old), leaves(new)
+    removed = before.keys() - after.keys()
+    moved = {before[path].content: path for path in sorted(removed, reverse=True) if before[path].size_bytes}
+    found = []
+    for path, now in sorted(after.items()):
+        was, old_path = before.get(path), None
+        if was is None and (old_path := moved.pop(now.content, None)) is not None:
+            removed.remove(old_path)
+            found.append(
+                r.Difference(
+                    path=path, change="renamed", old_bytes=size(now), new_bytes=size(now), old_path=old_path
+                )
+            )
+        elif was is None or (was.content, was.executable) != (now.content, now.executable):
+            found.append(
+                r.Difference(
+                    path=path, change="changed" if was else "added", old_bytes=size(was), new_bytes=size(now)
+                )
+            )
+    found += [r.Difference(path=path, change="removed", old_bytes=size(before[path])) for path in removed]
+    return sorted(found, key=lambda each: each.path)
+
+
+# --- the trash ----------------------------------------------------------------------------------
+
+
+async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[TrashRow]]:
+    """Return the trash, and its rows that were at or below these paths; without paths, all."""
+    trash = (await host.engine()).trash
+
+    def find() -> list[TrashRow]:
+        real = [*paths, *(Path(os.path.realpath(path.parent), path.name) for path in paths)]
+        real += [Path(os.path.realpath(path)) for path in paths if path.is_dir()]
+        rows = [row for row in trash.rows() if not row.reason.is_history]
+        return [row for row in rows if not paths or any(map(Path(row.folder, row.path).is_relative_to, real))]
+
+    return trash, await asyncio.to_thread(find)
+
+
+def _report(row: TrashRow, stored_at: Path | None = None) -> r.Trashed:
+    return r.Trashed(
+        id=row.stored[:ID_CHARS],
+        group=row.group_key.rpartition("/")[0],
+        name=row.name,
+        version=row.version,
+        path=str(Path(row.folder, row.path)),
+        stored_at=str(stored_at or location(row)),
+        reason=row.reason.value,  # type: ignore[arg-type]  # never that of a keeper's history
+        size_bytes=row.size_bytes,
+        trashed_at=rfc3339(int(row.trashed_at * 1000)),
+    )
+
+
+@performs(declared.Trash.list)
+async def list_trash(host: Host, below: Path | None) -> list[r.Trashed]:
+    return [_report(row) for row in (await _trash(host, (below,) if below else ()))[1]]
+
+
+@performs(declared.Trash.restore)
+async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
+    trash, rows = await _trash(host, ())
+    rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, (what,)))[1]
+    if not rows:
+        raise NotFoundError(
+            f"The trash has nothing of {what}.",
+            code="not-in-trash",
+            hint=f"See what it has: {command_line('trash')}",
+        )
+    newest = {Path(row.folder, row.path): row for row in rows}
+    # A link must stay as deep in its share as it was, or it could lead out.
+    parents = (Path(row.folder) if link_target(row.content) else path.parent for path, row in newest.items())
+    above = Path(os.path.commonpath(list(parents)))
+    restored, taken = [], []
+    for path, row in reversed(newest.items()):  # where two cannot both exist, the newer one wins
+        folder, inner = (Path(row.folder), row.path) if to is None else (to, str(path.relative_to(above)))
+        try:
+            await asyncio.to_thread(trash.restore, row, folder, inner)
+            restored.append(_report(row, folder / inner))
+        except FileExistsError:
+            taken.append(replace(_report(row), path=str(folder / inner), stays=True))
+        except OSError as error:
+            raise UsageError(
+                f"{folder / inner} cannot be written: {error.strerror}. It stays in the trash; {len(restored)} others were restored.",
+                code="not-all-written",
+                hint="Restore it into another folder, with --output.",
+            ) from error
+    if not restored:
+        raise ConflictError(
+            f"{taken[0].path} exists, or something else is in the place of its folder. Nothing was restored.",
+            code="target-exists",
+            hint=f"Restore it into another folder: {command_line('trash restore', what.name if len(rows) == 1 else what, output='restored')}",
+        )
+    return sorted(restored + taken, key=lambda each: each.path)
+
+
+@performs(declared.Trash.empty)
+async def empty(host: Host, below: Path | None) -> list[r.Trashed]:
+    trash, rows = await _trash(host, (below,) if below else ())
+    await asyncio.to_thread(trash.delete, rows)
+    return [_report(row) for row in rows]

@@ -1,0 +1,159 @@
+"""Counting the copies of a group's files. The rules for keepers and the trackers' answers both use this. It changes nothing.
+
+A *copy* is a complete holding. It stays in the state while its computer is off. Copies on one computer count once.
+
+A *keeper* claims a file from one version on, and then holds that version and all later ones. A version is *short* while
+fewer keepers hold or fetch it than the group wants. A keeper that is silent for a day no longer counts; one that sleeps
+for a night does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import Struct
+
+from .state.rows import Claim, File, Holding, Peer, keeper_key, swarm_key
+from .state.state import State
+
+PATIENCE_MS_MIN: Final = 5_000
+_PATIENCES_PER_SILENCE: Final = 144  # ten minutes in a day
+
+
+class CopyCount(Struct, frozen=True):
+    """The computers that have all of one version."""
+
+    all: int  # also those that are off
+    online: int
+    kept: int  # keepers that count, and hold it in their own folder
+    at_risk: bool  # fewer than two of them have been heard of within a day
+
+
+class Census:
+    """The copies of one group at the time `now_ms`. A computer that is off for `silence_ms` is silent."""
+
+    def __init__(self, state: State, group: str, now_ms: int, silence_ms: int) -> None:
+        row = state.groups.get(group)
+        assert row is not None
+        self._state = state
+        self._group = group
+        self._now_ms = now_ms
+        self._silence_ms = silence_ms
+        # A claim counts for so long without progress.
+        self.patience_ms = max(PATIENCE_MS_MIN, silence_ms // _PATIENCES_PER_SILENCE)
+        self.setting = row.copies
+        self.keepers: dict[str, Peer] = {  # those that count, by peer id
+            peer_id: self.peer(peer_id)
+            for peer_id, keeper in state.keepers.rows(group).items()
+            if keeper.is_accepted and self.counts(peer_id)
+        }
+        self.computers = len({peer.machine for peer in self.keepers.values()})  # that have such keepers
+        self.wanted = min(self.setting, self.computers)
+
+    def peer(self, peer_id: str) -> Peer:
+        peer = self._state.peers.get(peer_id)
+        assert peer is not None, "keepers and holdings end with their peer"
+        return peer
+
+    def off_ms(self, peer_id: str) -> int:
+        """Return for how long a peer has been off; 0 while it runs."""
+        peer = self.peer(peer_id)
+        since_ms = peer.off_since_ms or peer.bound_ms
+        return 0 if peer_id in self._state.leases else max(1, self._now_ms - since_ms)
+
+    def is_silent(self, peer_id: str) -> bool:
+        return self.off_ms(peer_id) >= self._silence_ms
+
+    def counts(self, peer_id: str) -> bool:
+        """Whether members can expect to get bytes from a peer, now or soon."""
+        return not self.is_silent(peer_id) and self._state.quarantines.get(self._group, peer_id) is None
+
+    # --- copies ---------------------------------------------------------------------------------
+
+    def copies(self, name: str, version: File) -> Iterator[tuple[str, Holding]]:
+        """Yield the ids of the peers that have all of a version, with their holdings."""
+        holdings = self._state.holdings.rows(swarm_key(self._group, name, version.manifest_id))
+        return ((peer_id, holding) for peer_id, holding in holdings.items() if holding.complete)
+
+    def count(self, name: str, version: File) -> CopyCount:
+        machines = {peer_id: self.peer(peer_id).machine for peer_id, _ in self.copies(name, version)}
+        online = {machines[peer_id] for peer_id, holding in self.copies(name, version) if not holding.hidden}
+        return CopyCount(
+            len(set(machines.values())), len(online), self.kept(name, version), self.is_at_risk(name, version)
+        )
+
+    def kept(self, name: str, version: File) -> int:
+        return len(
+            {peer.machine for peer_id, peer in self.keepers.items() if self.keeps(peer_id, name, version)}
+        )
+
+    def is_at_risk(self, name: str, version: File) -> bool:
+        """Whether the loss of one computer could be the loss of a version."""
+        machines = set()
+        for peer_id, _ in self.copies(name, version):
+            if self.counts(peer_id):
+                machines.add(self.peer(peer_id).machine)
+                if len(machines) > 1:
+                    return False
+        return True
+
+    def is_only_on(self, peer_ids: set[str], name: str, version: File) -> bool:
+        """Whether these peers have a version, and no other peer that counts has it."""
+        holders = {peer_id for peer_id, _ in self.copies(name, version)}
+        return bool(holders & peer_ids) and not any(map(self.counts, holders - peer_ids))
+
+    # --- keepers --------------------------------------------------------------------------------
+
+    def has(self, peer_id: str, name: str, version: File) -> bool:
+        """Whether a peer has all of a version in its keeper's folder."""
+        holding = self._state.holdings.get(swarm_key(self._group, name, version.manifest_id), peer_id)
+        return holding is not None and holding.kept
+
+    def keeps(self, peer_id: str, name: str, version: File) -> bool:
+        """Whether a keeper has a version, and will not delete it: it has not released the file."""
+        return self._claim(peer_id, name) is not None and self.has(peer_id, name, version)
+
+    def _claim(self, peer_id: str, name: str) -> Claim | None:
+        return self._state.claims.get(keeper_key(self._group, peer_id), name)
+
+    def claim(self, peer_id: str, name: str) -> Claim | None:
+        """Return a keeper's claim to a file. One that has brought no version ends without progress."""
+        claim = self._claim(peer_id, name)
+        if claim is None or self._now_ms - claim.renewed_ms < self.patience_ms:
+            return claim
+        history = self._state.history(self._group, name)
+        return claim if any(self.has(peer_id, name, version) for version in history) else None
+
+    def _is_coming(self, peer_id: str, name: str, version: File) -> bool:
+        claim = self._claim(peer_id, name)
+        if claim is None or version.revision < claim.first_revision:
+            return False
+        idle_ms = self._now_ms - max(claim.renewed_ms, version.shared_ms)
+        return max(idle_ms, self.off_ms(peer_id)) < self.patience_ms
+
+    def needs(self, peer_id: str, name: str, version: File) -> bool:
+        """Whether a version would be short without this keeper, and a running peer has it."""
+        others = {
+            peer.machine
+            for other, peer in self.keepers.items()
+            if other != peer_id
+            and (self.keeps(other, name, version) or self._is_coming(other, name, version))
+        }
+        seeders = self._state.swarm_count(swarm_key(self._group, name, version.manifest_id)).seeders
+        return len(others) < self.setting and self.peer(peer_id).machine not in others and seeders > 0
+
+    def is_covered(self, peer_id: str, name: str, version: File) -> bool:
+        """Whether enough other keepers hold a version, and run now, and have said so since they began to run."""
+        others = {
+            peer.machine
+            for other, peer in self.keepers.items()
+            if other != peer_id and peer.whole and not self.off_ms(other) and self.keeps(other, name, version)
+        }
+        return len(others) >= self.setting
+
+    def is_surplus(self, peer_id: str, name: str) -> bool:
+        """Whether the current version is covered, and each one that this keeper has."""
+        *earlier, current = self._state.history(self._group, name)
+        own = (version for version in earlier if self.has(peer_id, name, version))
+        return all(self.is_covered(peer_id, name, version) for version in (current, *own))

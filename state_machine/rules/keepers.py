@@ -1,0 +1,134 @@
+"""Rules for keepers, and for their claims to files. `machine.py` calls one for each command. They need level 5 of the log.
+
+Nobody schedules copies. Each keeper claims what is short (`copies.py`), and these rules refuse the claims that are too
+many. They also decide on each release, one after the other, so two keepers never both count on the other's copy.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from state_machine import limits
+from state_machine.commands import AcceptKeeper, ChangeClaims, PutKeeper, RemoveKeeper, SetCopies
+from state_machine.copies import Census
+from state_machine.draft import Draft
+from state_machine.names import quoted
+from state_machine.outcomes import Code
+from state_machine.state.rows import Claim, Keeper, keeper_key
+from state_machine.state.state import State
+from trimaran.hints import command_line
+
+from .groups.members import log_action
+from .history import group_row
+from .permissions import require_admin, require_member
+from .swarms import drop_keeper, emit_keepers_changed
+
+
+def set_copies(state: State, command: SetCopies, draft: Draft) -> None:
+    group = command.group
+    require_admin(state, draft, group, command.actor, "set the number of copies")
+    if not 1 <= command.copies <= limits.KEEPERS_PER_GROUP_MAX:
+        message = f"a group can want 1 to {limits.KEEPERS_PER_GROUP_MAX} copies"
+        raise draft.refusal(Code.INVALID, message, "copies")
+    if (row := group_row(state, group)).copies != command.copies:
+        state.put_group(group, replace(row, copies=command.copies))
+        emit_keepers_changed(draft, group)
+        log_action(state, draft, group, command.at_ms, command.actor, "copies", str(command.copies))
+
+
+def put_keeper(state: State, command: PutKeeper, draft: Draft) -> None:
+    group, peer_id, user = command.group, command.peer_id, command.actor
+    is_admin = require_member(state, draft, group, user).role != "member"
+    _require_own_peer(state, draft, peer_id, user)
+    before = state.keepers.get(group, peer_id)
+    if is_admin:
+        _accept(state, draft, command, before or Keeper(user, command.at_ms))
+    elif before is None:
+        waiting = [each.user for each in state.keepers.rows(group).values() if not each.is_accepted]
+        if (
+            len(waiting) >= limits.KEEPERS_PER_GROUP_MAX
+            or waiting.count(user) >= limits.WAITING_KEEPERS_PER_USER_MAX
+        ):
+            message = f"too many keepers wait for an admin of {quoted(group)}"
+            raise draft.refusal(Code.OVER_LIMIT, message, hint="Ask an admin to accept or remove some.")
+        state.keepers.put(group, peer_id, Keeper(user, command.at_ms))
+        emit_keepers_changed(draft, group)
+
+
+def accept_keeper(state: State, command: AcceptKeeper, draft: Draft) -> None:
+    require_admin(state, draft, command.group, command.actor, "accept a keeper")
+    _accept(state, draft, command, _find_keeper(state, draft, command.group, command.peer_id))
+
+
+def _accept(state: State, draft: Draft, command: PutKeeper | AcceptKeeper, keeper: Keeper) -> None:
+    group = command.group
+    if keeper.is_accepted:
+        return
+    if sum(each.is_accepted for each in state.keepers.rows(group).values()) >= limits.KEEPERS_PER_GROUP_MAX:
+        message = f"{quoted(group)} has {limits.KEEPERS_PER_GROUP_MAX} keepers already"
+        raise draft.refusal(Code.OVER_LIMIT, message, hint="Remove one first.")
+    state.keepers.put(group, command.peer_id, replace(keeper, is_accepted=True))
+    emit_keepers_changed(draft, group)
+    log_action(state, draft, group, command.at_ms, command.actor, "accept keeper", command.peer_id)
+
+
+def remove_keeper(state: State, command: RemoveKeeper, draft: Draft) -> None:
+    group, peer_id = command.group, command.peer_id
+    require_member(state, draft, group, command.actor)
+    keeper = _find_keeper(state, draft, group, peer_id)
+    if keeper.user != command.actor:
+        require_admin(state, draft, group, command.actor, "remove the keeper of another member")
+    drop_keeper(state, draft, group, peer_id)
+    if keeper.is_accepted:
+        log_action(state, draft, group, command.at_ms, command.actor, "remove keeper", peer_id)
+
+
+def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
+    """Return the names of the files whose claim, and whose release, was granted."""
+    group, peer_id = command.group, command.peer_id
+    require_member(state, draft, group, command.actor)
+    _require_own_peer(state, draft, peer_id, command.actor)
+    keeper = _find_keeper(state, draft, group, peer_id)
+    census = Census(state, group, command.at_ms, command.silence_ms)
+    if peer_id not in census.keepers:
+        message = "this keeper does not count: it is not accepted, is silent, or is in quarantine"
+        raise draft.refusal(Code.DENIED, message, "peer_id", _see_keepers(group))
+    if keeper.is_full != command.is_full:
+        state.keepers.put(group, peer_id, replace(keeper, is_full=command.is_full))
+        draft.touch()
+    key, claimed, released = keeper_key(group, peer_id), [], []
+    for name, number in command.claims:
+        if (version := state.version(group, name, number)) is None:
+            continue
+        before = census.claim(peer_id, name)
+        first = min(version.revision, before.first_revision) if before else version.revision
+        is_renewal = before is not None and first == before.first_revision
+        if is_renewal or census.has(peer_id, name, version) or census.needs(peer_id, name, version):
+            state.claims.put(key, name, Claim(first, command.at_ms))
+            claimed.append(name)
+    for name in command.releases:
+        if state.claims.get(key, name) is not None and census.is_surplus(peer_id, name):
+            state.claims.drop(key, name)
+            released.append(name)
+    if claimed or released:
+        draft.touch()
+    return {"claimed": claimed, "released": released}
+
+
+def _require_own_peer(state: State, draft: Draft, peer_id: str, user: str) -> None:
+    if (peer := state.peers.get(peer_id)) is None or peer.user != user:
+        raise draft.refusal(Code.DENIED, f"{quoted(user)} has no peer {quoted(peer_id)}", "peer_id")
+
+
+def _find_keeper(state: State, draft: Draft, group: str, peer_id: str) -> Keeper:
+    if (keeper := state.keepers.get(group, peer_id)) is None:
+        raise draft.refusal(
+            Code.NOT_FOUND, f"{quoted(group)} has no such keeper", "peer_id", _see_keepers(group)
+        )
+    return keeper
+
+
+def _see_keepers(group: str) -> str:
+    return f"See its keepers: {command_line('group keepers', group)}"

@@ -1,0 +1,90 @@
+"""Rules for removed files that keepers still hold: an admin brings one back, or purges it. They need level 5 of the log.
+
+`files.py` lists a file here when it is removed, and `upkeep.py` forgets it after 30 days.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from state_machine.commands import PurgeFile, RestoreFile
+from state_machine.draft import Draft
+from state_machine.names import quoted
+from state_machine.outcomes import Code
+from state_machine.state.rows import RemovedFile
+from state_machine.state.state import State
+from trimaran.hints import command_line
+
+from . import files, history
+from .groups.members import log_action
+from .permissions import require_admin
+from .swarms import emit_keepers_changed
+
+
+def _find(
+    state: State, draft: Draft, group: str, name: str, file_id: int | None
+) -> list[tuple[str, RemovedFile]]:
+    """Return the keys and rows of the removed files with a name, the latest last."""
+    rows = state.removed_files.rows(group).items()
+    found = [(key, row) for key, row in rows if row.name == name and not row.is_purged]
+    found = [(key, row) for key, row in found if file_id in (None, row.file_id)]
+    if not found:
+        raise draft.refusal(
+            Code.NOT_FOUND,
+            f"the keepers of {quoted(group)} hold no removed file {quoted(name)}",
+            "name",
+            f"See what they hold: {command_line('removed', group)}",
+        )
+    return sorted(found, key=lambda each: int(each[0]))
+
+
+def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
+    """Return the file. It has its old id and history; its versions get new numbers if the name was used meanwhile."""
+    group, name = command.group, command.name
+    require_admin(state, draft, group, command.actor, "restore a removed file")
+    removed = _find(state, draft, group, name, command.file_id)
+    if state.files.get(group, name) is not None:
+        raise draft.refusal(
+            Code.CONFLICT,
+            f"another file has the name {quoted(name)} in {quoted(group)} now",
+            "name",
+            f"Give that one another name first: {command_line('rename', f'{group}/{name}', 'NEW-NAME')}",
+        )
+    files.check_file_count(state, draft, group)
+
+    key, row = removed[-1]
+    last = history.last_number(state, group, name)
+    step = 0 if last == row.versions[-1].number else max(0, last + 1 - row.versions[0].number)
+    *earlier, current = (
+        replace(version, number=version.number + step, renamed_revision=draft.revision)
+        for version in row.versions
+    )
+    state.drop_removed_file(group, key)
+    history.take_name(state, group, name)
+    for version in earlier:
+        state.put_version(group, name, version)
+        files.allow_again(state, group, version.manifest_id)
+    value = files.put_current(state, group, name, current)
+    value["restored_manifest_ids"] = sorted({version.manifest_id for version in earlier})
+    draft.emit("file.published", files.path_of(group, name), value)
+    log_action(state, draft, group, command.at_ms, command.actor, "restore file", name)
+    return asdict(files.file_info(state, group, name, current))
+
+
+def purge_file(state: State, command: PurgeFile, draft: Draft) -> None:
+    """The rows stay until their 30 days are over, so that a keeper which is off hears of it."""
+    group = command.group
+    require_admin(state, draft, group, command.actor, "purge a removed file")
+    (key, row), *others = _find(state, draft, group, command.name, command.file_id)
+    if others and command.file_id is None:  # any member can give junk the name of a removed file
+        raise draft.refusal(
+            Code.CONFLICT,
+            f"several removed files have had the name {quoted(command.name)}",
+            "file_id",
+            f"Name one with --file-id. See their ids: {command_line('removed', group)}",
+        )
+    state.removed_files.put(group, key, replace(row, is_purged=True))
+    emit_keepers_changed(draft, group)
+    log_action(state, draft, group, command.at_ms, command.actor, "purge file", command.name)

@@ -1,0 +1,167 @@
+"""The storage of a peer without its network, and a way to step in between its system calls."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Final
+from unittest import mock
+
+from peer.bitfield import indices_of
+from peer.chunks import SMALL_BYTES_MAX
+from peer.home.home import Home
+from peer.home.records import Copy, GroupKey, Mode, Selection, Update, Version
+from peer.home.state_db import StateDatabase
+from peer.paths import staging_name
+from peer.storage import atomic
+from peer.storage.atomic import Tree, remove_tree
+from peer.storage.index import Index, TrashRow
+from peer.storage.plan import Plan, Selector, make_plan, wanted_of
+from peer.storage.staging import Staging
+from peer.storage.store import Store
+from peer.storage.trash import Trash, location
+from peer.storage.update import Looker, Outcome, Updater, recover
+from testkit.peers.manifests import Content, Shared, read_content
+
+CREW: Final = GroupKey("crew", 1)
+_CHANGING_CALLS: Final = "mkdir rmdir rename link unlink symlink chmod fchmod utime pwrite ftruncate fsync"
+
+
+class Receiver:
+    """Brings the copy `folder`/disk/boat to versions, by the steps of `peer/download/runner.py`."""
+
+    def __init__(self, folder: Path) -> None:
+        self.target = folder / "disk/boat"
+        self.target.parent.mkdir(parents=True)
+        self.staging_path = self.target.with_name(staging_name("0" * 24))
+        self.copy = Copy(id=1, user="ben", group=CREW, name="boat", path=str(self.target))
+        self.database = StateDatabase(Path(":memory:"))
+        self.database.put_copy(self.copy)
+        self.store = Store(Home(folder), Index(self.database), {1: self.copy}, lambda *_: None)
+        self.deleted: list[TrashRow] = []
+        self.trash = Trash(self.store, self.deleted.extend)
+        self.staging: Staging | None = None
+        self.fetched_bytes = 0
+        self.now = 1e9
+
+    def close(self) -> None:
+        self.kill()
+        self.database.close()
+
+    def kill(self) -> None:
+        """Forget what is only in memory. Nothing is synced."""
+        if self.staging is not None:
+            self.staging.close()
+            self.staging = None
+
+    def plan(self, shared: Shared, mode: Mode) -> Plan:
+        copy, manifest, selector = self.copy, shared.manifest, Selector(Selection())
+        version = Version(
+            manifest_id=manifest.id,
+            number=1,
+            kind=manifest.kind,
+            size_bytes=manifest.size_bytes,
+            shared_by="ana",
+        )
+        copy.update = Update(version=version, mode=mode, umask=0o022, staging=self.staging_path.name)
+        recover(copy, self.store)
+        rows = self.store.index.rows(copy)
+        with Tree(copy.folder) as tree:
+            look = Looker(tree, copy, rows, self.store, _ignore, reads_all=mode is not Mode.FOLLOW)
+            return make_plan(wanted_of(manifest, copy.top, selector), rows, look, mode, selector)
+
+    def prepare(self, shared: Shared, plan: Plan) -> Staging:
+        """Open the staging folder, and copy into it what this peer has."""
+        staging = self.staging = self.staging or Staging(self.staging_path, self.copy.group, self.store)
+        self.store.stagings[str(self.staging_path)] = self.copy.group
+        large = (each for each in shared.lists if each.size_bytes > SMALL_BYTES_MAX)
+        self.store.index.put_lists(self.copy.group, large)
+        needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
+        staging.want(shared.manifest, needed, _ignore)
+        staging.reserve()
+        staging.reuse(_ignore)
+        return staging
+
+    def fetch(self, shared: Shared, pieces: list[int] | None = None) -> None:
+        """Receive these pieces, or all that are missing."""
+        assert self.staging is not None
+        for index in indices_of(self.staging.missing_pieces()[0]) if pieces is None else pieces:
+            self.fetched_bytes += self.staging.receive(index, [(0, shared.joined)])[0]
+
+    def apply(self, plan: Plan) -> Outcome:
+        updater = Updater(self.copy, self.store.index.rows(self.copy), self.store, self.staging, self.now)
+        outcome = updater.carry_out(plan, lambda _: True)
+        self.store.index.change(self.copy, outcome.rows)
+        return outcome
+
+    def get(self, content: Content, mode: Mode = Mode.FOLLOW) -> Outcome:
+        shared = Shared(content)
+        for _ in range(3):
+            plan = self.plan(shared, mode)
+            self.prepare(shared, plan)
+            self.fetch(shared)
+            if not (outcome := self.apply(plan)).is_outdated:
+                self.kill()
+                remove_tree(self.staging_path)
+                return outcome
+        raise AssertionError(f"the update does not end: {outcome.conflicts}")
+
+    def content(self) -> dict[str, bytes | str | None]:
+        return read_content(self.target)
+
+    def trashed(self) -> list[bytes | str | None]:
+        """Return all files and links that the trash lists, also those in folders."""
+        return [data for row in self.trash.rows() for data in read_content(location(row)).values()]
+
+
+def _ignore(size_bytes: int) -> None:
+    pass
+
+
+class Killed(BaseException):
+    """The process has ended here."""
+
+
+@contextmanager
+def before_each_call(hook: Callable[[int], object]) -> Iterator[None]:
+    """Call `hook` before each call that changes a file or the database, with the number of such calls before it.
+
+    If it raises `Killed`, all later calls do, too: a killed process cleans nothing up.
+    """
+    count, is_inside, is_killed = 0, False, False
+
+    def hooked(call: Callable[..., Any]) -> Callable[..., Any]:
+        def run(*arguments: Any, **options: Any) -> Any:
+            nonlocal count, is_inside, is_killed
+            if is_killed:
+                raise Killed
+            if not is_inside:
+                count, is_inside = count + 1, True
+                try:
+                    hook(count - 1)
+                except Killed:
+                    is_killed = True
+                    raise
+                finally:
+                    is_inside = False
+            return call(*arguments, **options)
+
+        return run
+
+    calls: list[tuple[object, str]] = [(os, name) for name in _CHANGING_CALLS.split()]
+    with ExitStack() as patches:
+        for owner, name in (*calls, (atomic, "_rename"), (StateDatabase, "transaction")):
+            patches.enter_context(mock.patch.object(owner, name, hooked(getattr(owner, name))))
+        yield
+
+
+def kill_at(number: int) -> Callable[[int], None]:
+    """Return a hook for `before_each_call`."""
+
+    def hook(count: int) -> None:
+        if count == number:
+            raise Killed
+
+    return hook

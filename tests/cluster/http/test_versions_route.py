@@ -1,0 +1,93 @@
+"""The history of a file through the API and the trackers' client."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from cluster.client.errors import ApiProblem
+from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
+
+FILE = "/v1/groups/boats/files/hull"
+
+
+def body(content: str, **more: Any) -> t.FileBody:
+    return t.FileBody(**file_body() | {"manifest_id": manifest_id(content)} | more)
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    async with running(tmp_path) as started:
+        started.anna = await started.user("anna")
+        await started.group("boats", started.anna)
+        yield started
+
+
+@pytest.fixture
+async def anna(trackers: Trackers) -> AsyncIterator[TrackerClient]:
+    async with TrackerClient([trackers[0].url], insecure=True, session=trackers.anna) as client:
+        yield client
+
+
+async def test_the_life_of_a_history(trackers: Trackers, anna: TrackerClient) -> None:
+    await anna.publish_file("boats", "hull", body("a"))
+    second = (await anna.publish_file("boats", "hull", body("b", replaces=1, message="oak", format=2))).file
+    assert (second.version, second.message, second.format) == (2, "oak", 2)
+    with pytest.raises(ApiProblem, match="Upgrade Trimaran"):
+        await anna.show_swarm("boats", "hull", format=1)
+    await anna.show_swarm("boats", "hull")
+    assert not (await anna.show_swarm("boats", "hull", manifest_id=manifest_id("a"))).peers
+
+    with pytest.raises(ApiProblem, match="running peer"):
+        await anna.revert_file("boats", "hull", 1)
+    peer = await trackers.peer("anna's", trackers.anna)
+    seeder = t.SeederBody(manifest_id=manifest_id("a"), pieces=0, complete=True, addresses=["http://h:1"])
+    await anna.put_seeder("boats", "hull", peer, seeder)
+    third = (await anna.revert_file("boats", "hull", 1, message="back")).file
+    assert (third.version, third.manifest_id, third.format, third.seeders) == (3, manifest_id("a"), 1, 1)
+    assert (await anna.show_file("boats", "hull", version=2)).file == second
+
+    await anna.remove_version("boats", "hull", 2)
+    assert [each.manifest_id for each in (await anna.list_revocations("boats")).revocations] == [
+        manifest_id("b")
+    ]
+    assert (await anna.rename_file("boats", "hull", "keel")).file.name == "keel"
+    assert [each.version for each in (await anna.list_versions("boats", "keel")).versions] == [1, 3]
+    actions = [entry.action for entry in (await anna.group_log("boats")).entries]
+    assert actions[-3:] == ["revert", "remove version", "rename"]
+
+
+async def test_bad_input_is_refused(trackers: Trackers, anna: TrackerClient) -> None:
+    await anna.publish_file("boats", "hull", body("a"))
+    for method, path, sent, field in [
+        ("GET", f"{FILE}?version=x", None, "version"),
+        ("GET", f"{FILE}?version=2", None, "version"),
+        ("GET", f"{FILE}/swarm?format=-1", None, "format"),
+        ("GET", f"{FILE}s/versions", None, "name"),
+        ("DELETE", f"{FILE}/versions/{'9' * 30}", None, "version"),
+        ("DELETE", f"{FILE}/versions/1", None, "version"),
+        ("POST", f"{FILE}/versions", {"version": 1, "message": "a\nb"}, "message"),
+        ("POST", f"{FILE}/rename", {"new_name": "a/b"}, "new_name"),
+        ("POST", f"{FILE}/rename", {"new_name": "hull"}, "new_name"),
+        ("PUT", "/v1/groups/boats/editors", {"editors": "some"}, "editors"),
+    ]:
+        reply = await trackers.call(method, path, body=sent, session=trackers.anna)
+        assert (reply.status // 100, reply.json["field"]) == (4, field), (method, path)
+
+
+async def test_a_cluster_that_is_being_upgraded_takes_plain_files(
+    trackers: Trackers, anna: TrackerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cluster.service.service.common_level", lambda _: 3)
+    trackers[0].machine.state.level = 3
+    await anna.publish_file("boats", "hull", body("a"))
+    assert (
+        await anna.publish_file("boats", "hull", body("b", replace=True, is_watch=True))
+    ).file.version == 0
+    assert msgspec.to_builtins(body("a")).keys() <= file_body().keys(), "earlier trackers refuse other fields"

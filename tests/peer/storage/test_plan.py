@@ -1,0 +1,122 @@
+"""The plan of an update, for any two versions and anything that the user has done in between."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from peer.chunks import hash_of
+from peer.home.records import Mode, Selection
+from peer.paths import PART_BYTES_MAX
+from peer.storage.index import FOLDER, Reason, Row, Signature
+from peer.storage.plan import OTHER, Found, Plan, Selector, Wanted, beside, make_plan, wanted_of
+from testkit.peers.manifests import Content, Shared
+
+ALL = Selector(Selection())
+SIGNATURE = Signature(1, 1, 1)
+PATHS = ("a", "a.conflict", "a/x", "b", "b/x", "b/x/y", "c")
+
+
+def possible(content: Content) -> Content:
+    return {
+        path: data
+        for path, data in content.items()
+        if not any(each.startswith(f"{path}/") for each in content)
+    }
+
+
+contents = st.dictionaries(st.sampled_from(PATHS), st.sampled_from([b"1", b"2", b"3", "c", None])).map(
+    possible
+)
+
+
+def wanted(content: Content, selector: Selector = ALL) -> dict[str, Wanted]:
+    return wanted_of(Shared(content).manifest, "top", selector)
+
+
+def flat(content: Content) -> dict[str, bytes]:
+    return {path: each.content for path, each in wanted(content).items()}
+
+
+def plan_of(old: Content, disk: Content, new: Content, mode: Mode, selector: Selector = ALL) -> Plan:
+    rows, there = {path: Row(content, SIGNATURE) for path, content in flat(old).items()}, flat(disk)
+
+    def look(path: str, want: Wanted | None) -> Found | None:
+        known = (FOLDER, want and want.content, path in rows and rows[path].content)
+        return Found(there[path] if there[path] in known else OTHER, SIGNATURE) if path in there else None
+
+    return make_plan(wanted(new, selector), rows, look, mode, selector)
+
+
+@given(old=contents, new=contents, mode=st.sampled_from(Mode))
+def test_an_untouched_copy_becomes_the_version_and_only_differences_are_touched(
+    old: Content, new: Content, mode: Mode
+) -> None:
+    plan, disk, after = plan_of(old, old, new, mode), flat(old), flat(new)
+    assert not plan.conflicts
+    assert all(disk.get(step.path) != after.get(step.path) for step in (*plan.drops, *plan.puts))
+    for step in plan.drops:
+        assert not any(path.startswith(f"{step.path}/") for path in disk)
+        del disk[step.path]
+    for step in plan.puts:
+        assert step.new and disk[step.path.rpartition("/")[0]] == FOLDER
+        assert (step.old.content if step.old else None) == disk.get(step.path)
+        disk[step.path] = step.new.content
+    assert disk == after
+
+
+@given(old=contents, disk=contents, new=contents, mode=st.sampled_from(Mode))
+def test_something_of_the_user_is_moved_only_by_replace_and_then_as_a_local_change(
+    old: Content, disk: Content, new: Content, mode: Mode
+) -> None:
+    plan, before, there, after = plan_of(old, disk, new, mode), flat(old), flat(disk), flat(new)
+    assert len({step.path for step in plan.puts}) == len(plan.puts)
+    for step in (*plan.drops, *plan.puts):
+        if step.old and there[step.path] != before.get(step.path):
+            assert mode is not Mode.FOLLOW and step.reason is Reason.CHANGED and step.path in after
+        if there.get(step.path, FOLDER) != FOLDER:
+            assert step.path in plan.obstacles  # for which a plain `get` refuses
+
+
+@given(old=contents, disk=contents, new=contents)
+def test_with_replace_the_version_wins(old: Content, disk: Content, new: Content) -> None:
+    plan = plan_of(old, disk, new, Mode.REPLACE)
+    assert {step.path: step.new.content for step in (*plan.keeps, *plan.puts) if step.new} == flat(new)
+    assert not plan.conflicts
+
+
+@given(old=contents, disk=contents, new=contents)
+def test_a_follower_gets_each_change_of_the_group_or_is_told_why_not(
+    old: Content, disk: Content, new: Content
+) -> None:
+    plan, before = plan_of(old, disk, new, Mode.FOLLOW), flat(old)
+    placed = {step.path for step in (*plan.keeps, *plan.puts)}
+    for path, content in flat(new).items():
+        if content == before.get(path):
+            assert path not in placed  # so a local change or deletion stays
+        else:
+            assert path in placed or any(f"{path}/".startswith(f"{each}/") for each in plan.conflicts)
+
+
+def test_the_groups_file_is_put_beside_a_local_change() -> None:
+    plan = plan_of({"a.txt": b"old"}, {"a.txt": b"mine"}, {"a.txt": b"new"}, Mode.FOLLOW)
+    assert [(step.path, step.new and step.new.content, step.old) for step in plan.puts] == [
+        ("top/a.conflict.txt", hash_of(b"new"), None)
+    ]
+    assert list(plan.conflicts) == ["top/a.txt"]
+
+
+def test_a_selection_leaves_all_other_paths_alone() -> None:
+    old, new = {"a/x": b"1", "a/y": b"1", "b": b"1", "c": b"1"}, {"a/x": b"2", "b": b"2"}
+    plan = plan_of(old, old, new, Mode.REPLACE, Selector(Selection(only=("a/",))))
+    assert ([step.path for step in plan.puts], [step.path for step in plan.drops]) == (
+        ["top/a/x"],
+        ["top/a/y"],
+    )
+
+
+@given(st.text("aü.🐙", min_size=1, max_size=255).filter(lambda name: len(name.encode()) <= PART_BYTES_MAX))
+def test_the_name_beside_a_file_fits_on_a_disk(name: str) -> None:
+    for each in (name, (name * 255).encode()[:PART_BYTES_MAX].decode(errors="ignore")):
+        folder, _, other = beside(f"top/{each}").rpartition("/")
+        assert folder == "top" and other != each and len(other.encode()) <= PART_BYTES_MAX

@@ -1,0 +1,115 @@
+"""The trash: everything stays for 30 days, and only old versions of files that still exist may go earlier."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from peer.home.records import Mode
+from peer.storage.index import BLOCK_BYTES, Reason
+from peer.storage.trash import KEPT_SECONDS, location
+from testkit.peers.manifests import read_content, write_content
+from testkit.peers.receiver import CREW, Receiver
+
+ALL_BYTES = 1 << 40
+
+
+def get_versions(ben: Receiver, *versions: bytes) -> None:
+    for data in versions:
+        ben.now += 1
+        ben.get({"file": data})
+
+
+@pytest.mark.parametrize(
+    ("here", "trackers", "stays"), [(-9, -9, True), (9, -9, True), (-9, 9, True), (9, 9, False)]
+)
+def test_something_expires_only_when_both_clocks_say_so(
+    ben: Receiver, monkeypatch: pytest.MonkeyPatch, here: int, trackers: int, stays: bool
+) -> None:
+    get_versions(ben, b"old", b"new")
+    (row,) = ben.trash.rows()
+    monkeypatch.setattr(time, "time", lambda: ben.now + KEPT_SECONDS + here)
+    ben.trash.delete_expired(ben.now + KEPT_SECONDS + trackers)
+    assert (location(row).exists(), ben.deleted) == (stays, [] if stays else [row])
+    assert ben.content() == {"file": b"new"}
+
+
+def test_a_write_through_a_file_that_was_still_open_begins_the_30_days_anew(ben: Receiver) -> None:
+    get_versions(ben, b"old")
+    with (ben.target / "file").open("ab") as file:
+        get_versions(ben, b"new")
+        file.write(b" and mine")
+    ben.trash.delete_expired(time.time())
+    assert ben.trash.make_room(CREW, ben.trash.rows(), ALL_BYTES) == 0
+    assert ben.trashed() == [b"old and mine"]
+
+
+def test_versions_in_between_go_first_then_the_oldest_then_the_newest(ben: Receiver) -> None:
+    get_versions(ben, b"1", b"2", b"3", b"4", b"5")
+    for left in ([b"1", b"3", b"4"], [b"1", b"4"], [b"4"], []):
+        assert ben.trash.make_room(CREW, ben.trash.rows(), 1) == BLOCK_BYTES
+        assert ben.trashed() == left
+
+
+def test_what_may_be_the_last_of_its_kind_never_goes_early(ben: Receiver) -> None:
+    before = {name: name.encode() for name in ("dropped", "edited", "emptied", "shared", "deleted", "plain")}
+    ben.get(before)
+    shared_here = replace(ben.store.index.rows(ben.copy)["boat/shared"], ctime_ns=1)
+    ben.store.index.change(ben.copy, {"boat/shared": shared_here})
+    write_content(ben.target, {"edited": b"my edit"})
+    ben.get(
+        {name: b"new " + data for name, data in before.items() if name != "dropped"} | {"emptied": b""},
+        Mode.REPLACE,
+    )
+    (ben.target / "deleted").unlink()
+    ben.trash.make_room(CREW, ben.trash.rows(), ALL_BYTES)
+    assert set(ben.trashed()) == {b"dropped", b"my edit", b"emptied", b"shared", b"deleted"}
+
+
+def test_an_edit_that_kept_size_and_time_is_found_before_it_would_go_early(ben: Receiver) -> None:
+    get_versions(ben, b"old")
+    (ben.target / "file").write_bytes(b"own")
+    os.utime(ben.target / "file", ns=(10**18, 10**18))
+    get_versions(ben, b"new")
+    assert ben.trash.make_room(CREW, ben.trash.rows(), ALL_BYTES) == 0
+    assert (ben.trashed(), ben.trash.rows()[0].reason) == ([b"own"], Reason.CHANGED)
+
+
+def test_restoring_replaces_nothing(ben: Receiver) -> None:
+    get_versions(ben, b"old", b"new")
+    (row,) = ben.trash.rows()
+    with pytest.raises(FileExistsError):
+        ben.trash.restore(row, ben.target, "file")
+    ben.trash.restore(row, ben.target, "back/file")
+    assert (ben.content(), ben.trash.rows()) == ({"file": b"new", "back/file": b"old"}, [])
+
+
+def test_what_the_user_deleted_is_forgotten_but_not_what_is_on_a_disk_that_is_away(
+    ben: Receiver, tmp_path: Path
+) -> None:
+    get_versions(ben, b"1", b"2", b"3")
+    location(ben.trash.rows()[0]).unlink()
+    assert ben.trashed() == [b"2"]
+    ben.copy.folder.rename(tmp_path / "away")
+    ben.trash.delete_expired(time.time())
+    (tmp_path / "away").rename(ben.copy.folder)
+    assert ben.trashed() == [b"2"]
+
+
+def test_deleting_a_link_leaves_what_it_points_to(ben: Receiver, tmp_path: Path) -> None:
+    outside = write_content(tmp_path / "outside", {"file": b"mine"})
+    write_content(ben.target, {"file": str(outside)})
+    ben.get({"file": b"theirs"}, Mode.REPLACE)
+    ben.trash.delete(ben.trash.rows())
+    assert (ben.trash.rows(), read_content(outside)) == ([], {"file": b"mine"})
+
+
+def test_a_file_with_the_longest_name_fits_into_the_trash(ben: Receiver) -> None:
+    for data in (b"old", b"new"):
+        ben.get({"ü" * 125 + ".jpeg": data})
+    assert ben.trashed() == [b"old"]
+    assert ben.trash.rows()[0].stored.endswith("ü.jpeg")

@@ -1,0 +1,299 @@
+"""The update of a copy: wherever it is cut off or disturbed, each file is wholly old or new, and the user loses nothing."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from peer.home.records import Mode
+from peer.storage import atomic
+from peer.storage.atomic import At, Tree, rename_new
+from peer.storage.index import Reason
+from peer.storage.trash import TRASH, location
+from testkit.peers.manifests import Content, Shared, read_content, write_content
+from testkit.peers.receiver import Killed, Receiver, before_each_call, kill_at
+
+OLD: Content = {
+    "same": b"same", "changed": b"old", "edited": b"old edited", "dropped": b"dropped", "link": "same",
+    "to-folder": b"was a file", "to-file/inner": b"was inside",
+}  # fmt: skip
+NEW: Content = {
+    "same": b"same", "changed": b"new", "edited": b"new edited", "link": "changed", "to-folder/inner": b"is inside",
+    "to-file": b"is a file", "added/one": b"twice", "added/two": b"twice", "hollow": None,
+}  # fmt: skip
+MINE: Content = {"edited": b"my edit", "mine": b"my file"}
+
+
+@pytest.fixture(params=["exchange", "no flags"])
+def renames(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Network disks know no flags for a rename. Real syncs would only take time here."""
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    if request.param == "no flags":
+        monkeypatch.setattr(atomic, "_rename", lambda *_: False)
+    return str(request.param)
+
+
+def receivers(folder: Path, before: Content, mine: Content) -> Iterator[tuple[int, Receiver]]:
+    for number in count():
+        with closing(Receiver(folder / str(number))) as ben:
+            if before:
+                ben.get(before)
+            write_content(ben.target, mine)
+            ben.fetched_bytes = 0
+            yield number, ben
+
+
+def expected(mode: Mode) -> Content:
+    if mode is Mode.FOLLOW:
+        return {**NEW, **MINE, "edited.conflict": NEW["edited"]}
+    return {**MINE, **NEW}
+
+
+def is_killed_in_update(ben: Receiver, content: Content, mode: Mode, number: int) -> bool:
+    shared = Shared(content)
+    plan = ben.plan(shared, mode)
+    ben.prepare(shared, plan)
+    ben.fetch(shared)
+    ben.fetched_bytes = 0
+    with suppress(Killed), before_each_call(kill_at(number)):
+        ben.apply(plan)
+        return False
+    ben.kill()
+    return True
+
+
+@pytest.mark.parametrize(
+    ("mode", "renames"),
+    [(Mode.FOLLOW, "exchange"), (Mode.REPLACE, "exchange"), (Mode.FOLLOW, "no flags")],
+    indirect=["renames"],
+)
+def test_a_kill_at_any_call_leaves_whole_files_and_loses_nothing(
+    tmp_path: Path, mode: Mode, renames: str
+) -> None:
+    before, after = {**OLD, **MINE}, expected(mode)
+    for number, ben in receivers(tmp_path, OLD, MINE):
+        is_killed = is_killed_in_update(ben, NEW, mode, number)
+        found = ben.content()
+        assert all(data in (None, before.get(path), after.get(path)) for path, data in found.items()), number
+        assert renames != "exchange" or before.keys() & after.keys() <= found.keys(), number
+        ben.get(NEW, mode)
+        assert ben.content() == after, number
+        assert ben.fetched_bytes == 0, number
+        assert set(before.values()) - set(after.values()) <= set(ben.trashed()), number
+        assert renames != "exchange" or len(ben.trashed()) == 5 + (mode is Mode.REPLACE), number
+        assert not (ben.target / "added/one").samefile(ben.target / "added/two"), number
+        assert not ben.store.index.rows(ben.copy, pending=True)
+        if not is_killed:
+            assert number > 30
+            break
+
+
+def test_files_that_were_dropped_before_a_kill_return_with_the_next_version(
+    tmp_path: Path, renames: str
+) -> None:
+    before: Content = {"stays": b"0", "one": b"1", "inner/two": b"2", "changed": b"old"}
+    for number, ben in receivers(tmp_path, before, {}):
+        is_killed = is_killed_in_update(ben, {"stays": b"0", "changed": b"new"}, Mode.FOLLOW, number)
+        ben.get(before, Mode.FOLLOW)
+        assert ben.content() == before, number
+        if not is_killed:
+            break
+
+
+def test_a_new_folder_appears_complete_or_not_at_all(tmp_path: Path, renames: str) -> None:
+    for number, ben in receivers(tmp_path, {}, {}):
+        is_killed = is_killed_in_update(ben, NEW, Mode.ADD, number)
+        assert ben.content() in ({}, NEW), number
+        ben.plan(Shared(NEW), Mode.ADD)
+        assert ben.content() == NEW or not ben.target.exists(), number
+        ben.get(NEW, Mode.ADD)
+        assert (ben.content(), ben.fetched_bytes, ben.trashed()) == (NEW, 0, []), number
+        if not is_killed:
+            break
+
+
+def test_a_kill_during_the_recovery_loses_nothing(tmp_path: Path) -> None:
+    for number, ben in receivers(tmp_path, {"": b"old"}, {}):
+
+        def kill_before_the_exchange(_: int, ben: Receiver = ben) -> None:
+            if read_content(ben.copy.folder / TRASH):
+                raise Killed
+
+        with pytest.raises(Killed), before_each_call(kill_before_the_exchange):
+            ben.get({"": b"new"})
+        ben.kill()
+        assert ben.content() == {"": b"old"}
+        with suppress(Killed), before_each_call(kill_at(number)):
+            ben.plan(Shared({"": b"new"}), Mode.FOLLOW)
+            break
+        ben.get({"": b"new"})
+        assert (ben.content(), ben.trashed(), ben.fetched_bytes) == ({"": b"new"}, [b"old"], 3), number
+
+
+def test_a_full_disk_at_any_call_loses_nothing(tmp_path: Path, renames: str) -> None:
+    before, after = {**OLD, **MINE}, expected(Mode.REPLACE)
+    for number, ben in receivers(tmp_path, OLD, MINE):
+        failed: list[int] = []
+
+        def fail(call: int, number: int = number, failed: list[int] = failed) -> None:
+            if call == number:
+                failed.append(call)
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+        with suppress(OSError), before_each_call(fail):
+            ben.get(NEW, Mode.REPLACE)
+        ben.kill()
+        ben.get(NEW, Mode.REPLACE)
+        assert ben.content() == after, number
+        assert set(before.values()) - set(after.values()) <= set(ben.trashed()), number
+        if not failed:
+            break
+
+
+def save_in_place(path: Path) -> None:
+    path.write_bytes(b"saved just now")
+
+
+def save_by_rename(path: Path) -> None:
+    path.with_name("temporary").write_bytes(b"saved just now")
+    path.with_name("temporary").replace(path)
+
+
+@pytest.mark.parametrize("save", [save_in_place, save_by_rename])
+@pytest.mark.parametrize("name", ["changed", "dropped", "added"])
+def test_what_the_user_saves_at_any_moment_is_kept(
+    tmp_path: Path, renames: str, name: str, save: Callable[[Path], None]
+) -> None:
+    for number, ben in receivers(tmp_path, {"changed": b"old", "dropped": b"dropped"}, {}):
+        saved: list[int] = []
+
+        def hook(call: int, number: int = number, ben: Receiver = ben, saved: list[int] = saved) -> None:
+            if call == number:
+                saved.append(call)
+                save(ben.target / name)
+
+        with before_each_call(hook):
+            ben.get({"changed": b"new", "added": b"added"})
+        if not saved:
+            break
+        changes = [location(row).read_bytes() for row in ben.trash.rows() if row.reason is Reason.CHANGED]
+        assert b"saved just now" in [*ben.content().values(), *changes], number
+
+
+@pytest.mark.parametrize("mode", [Mode.FOLLOW, Mode.REPLACE])
+def test_files_that_the_user_deletes_during_the_download_are_no_conflict(ben: Receiver, mode: Mode) -> None:
+    ben.get({"changed": b"old", "dropped": b"dropped", "sub/dropped": b"inner"})
+    shared = Shared({"changed": b"new"})
+    plan = ben.plan(shared, mode)
+    ben.prepare(shared, plan)
+    ben.fetch(shared)
+    (ben.target / "changed").unlink()
+    (ben.target / "dropped").unlink()
+    shutil.rmtree(ben.target / "sub")
+    assert ben.apply(plan).is_outdated
+    assert ben.get(shared.content, mode).conflicts == {}
+    assert ben.content() == shared.content
+
+
+def test_unchanged_files_and_folders_are_not_touched(ben: Receiver) -> None:
+    ben.get(OLD)
+    inodes = [path.stat().st_ino for path in (ben.target, ben.target / "same")]
+    ben.get(NEW)
+    assert [path.stat().st_ino for path in (ben.target, ben.target / "same")] == inodes
+
+
+def test_new_files_get_the_time_of_the_version_and_the_mode_of_the_umask(ben: Receiver) -> None:
+    ben.get({"bin/run.sh": b"same", "text": b"same"})
+    found = [(ben.target / name).stat() for name in ("bin", "bin/run.sh", "text")]
+    assert [stat.S_IMODE(each.st_mode) for each in found] == [0o755, 0o755, 0o644]
+    assert [each.st_mtime_ns for each in found[1:]] == [10**18, 10**18]
+
+
+def test_nothing_is_dropped_while_files_are_missing(ben: Receiver) -> None:
+    ben.get({"old name": b"text"})
+    shared = Shared({"new name": b"more text", "copy": b"text"})
+    plan = ben.plan(shared, Mode.FOLLOW)
+    ben.prepare(shared, plan)
+    ben.apply(plan)
+    assert ben.content() == {"old name": b"text", "copy": b"text"}
+
+
+@pytest.mark.parametrize("mode", [Mode.FOLLOW, Mode.REPLACE])
+def test_a_folder_with_a_file_of_the_user_is_not_lost_to_a_file(ben: Receiver, mode: Mode) -> None:
+    ben.get({"sub/theirs": b"theirs"})
+    write_content(ben.target, {"sub/mine": b"mine"})
+    ben.get({"sub": b"file"}, mode)
+    if mode is Mode.FOLLOW:
+        assert ben.content() == {"sub/mine": b"mine", "sub.conflict": b"file"}
+    else:
+        assert (ben.content(), set(ben.trashed())) == ({"sub": b"file"}, {b"theirs", b"mine"})
+
+
+@pytest.mark.parametrize("mode", [Mode.FOLLOW, Mode.REPLACE])
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_nothing_is_changed_through_a_link(
+    ben: Receiver, tmp_path: Path, mode: Mode, is_planned: bool
+) -> None:
+    ben.get({"sub/changed": b"old", "sub/dropped": b"dropped"})
+    shared = Shared({"sub/changed": b"new", "sub/added": b"added"})
+    plan = ben.plan(shared, mode)
+    outside = (ben.target / "sub").rename(tmp_path / "outside")
+    (ben.target / "sub").symlink_to(outside)
+    if is_planned:
+        ben.prepare(shared, plan)
+        ben.fetch(shared)
+        ben.apply(plan)
+    ben.get(shared.content, mode)
+    assert read_content(outside) == {"changed": b"old", "dropped": b"dropped"}
+
+
+def test_a_link_of_one_version_is_no_way_for_the_files_of_the_next(ben: Receiver) -> None:
+    ben.get({"real/file": b"real", "way": "real"})
+    ben.get(after := {"real/file": b"real", "way/file": b"other"})
+    assert ben.content() == after
+
+
+def test_a_folder_put_in_the_place_of_the_staging_folder_gets_no_bytes(ben: Receiver, tmp_path: Path) -> None:
+    """In a folder of a team, another user can rename the staging folder, and put links to private files in its place."""
+    shared = Shared({"one": b"twice", "two": b"twice"})
+    plan = ben.plan(shared, Mode.ADD)
+    ben.prepare(shared, plan)
+    ben.fetch(shared)
+    private = write_content(tmp_path / "private", {"read": b"secret", "written": b"precious"})
+    ben.staging_path.rename(tmp_path / "moved")
+    links = {shared.manifest.files[0].file_hash.hex(): f"{private}/read", "put-1": f"{private}/written"}
+    write_content(ben.staging_path, links)
+    with suppress(OSError):
+        ben.apply(plan)
+    assert read_content(private) == {"read": b"secret", "written": b"precious"}
+    assert ben.content() == shared.content
+
+
+def test_new_files_are_synced_before_they_get_their_names_and_their_folders_after(
+    ben: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben.get({"sub/changed": b"old"})
+    synced: list[tuple[int, Content]] = []
+    monkeypatch.setattr(os, "fsync", lambda file: synced.append((os.fstat(file).st_ino, ben.content())))
+    ben.get(after := {"sub/changed": b"new", "new/added": b"new"})
+    for name in after:
+        assert ((ben.target / name).stat().st_ino, {"sub/changed": b"old"}) in synced
+    for name in ("sub", "new", ".", "../.trimaran/trash"):
+        assert ((ben.target / name).stat().st_ino, after) in synced
+
+
+def test_rename_new_refuses_an_existing_name(tmp_path: Path, renames: str) -> None:
+    content: Content = {"file": b"new", "other file": b"old", "folder": None, "other folder": None}
+    with Tree(write_content(tmp_path, content)) as tree:
+        for name in ("file", "folder"):
+            with pytest.raises(FileExistsError):
+                rename_new(At(tree.root, name), At(tree.root, f"other {name}"))
+    assert read_content(tmp_path) == content

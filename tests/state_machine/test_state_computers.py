@@ -1,0 +1,144 @@
+"""The rules for a person's several computers: names, device links, removal, and runs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+from state_worlds import run
+
+from state_machine import commands as c
+from state_machine import limits, queries
+from state_machine.levels import COMPUTERS_LEVEL
+from state_machine.machine import StateMachine
+from state_machine.outcomes import Applied, Code, Refused
+from state_machine.state.rows import computer_session_id
+
+A, B, C, D = (letter * 52 for letter in "abcd")
+SECRET, PASSWORD = "1" * 64, "2" * 64
+LATER_MS = 10**9
+
+
+def ok(machine: StateMachine, *commands: c.AnyCommand) -> Any:
+    for command in commands:
+        outcome = run(machine, command)
+        assert isinstance(outcome, Applied), outcome
+    return outcome.value
+
+
+def refusal(machine: StateMachine, command: c.AnyCommand) -> Code:
+    outcome = run(machine, command)
+    assert isinstance(outcome, Refused), outcome
+    return outcome.code
+
+
+def started(level: int) -> StateMachine:
+    machine = StateMachine()
+    ok(machine, c.RaiseLevel(level), c.RegisterUser("ben", "h", 1), c.PutPeer(A, "ben", 1, "first", "pc"))
+    return machine
+
+
+@pytest.fixture
+def machine() -> StateMachine:
+    return started(COMPUTERS_LEVEL)
+
+
+def link(maker: str = A, *, is_for_copy: bool = False, keeps: bool = False) -> c.CreateDeviceLink:
+    return c.CreateDeviceLink(maker, SECRET, 100, is_for_copy, keeps, "ben", 1)
+
+
+def use(peer_id: str, at_ms: int = 2) -> c.UseDeviceLink:
+    return c.UseDeviceLink("ben", SECRET, peer_id, "pc", PASSWORD, at_ms, LATER_MS)
+
+
+def session_of(peer_id: str) -> str:
+    return computer_session_id(peer_id, PASSWORD, "random")
+
+
+def is_valid(machine: StateMachine, session_id: str) -> bool:
+    epoch = queries.session_epoch(machine.state, "ben")
+    assert epoch is not None
+    return queries.is_session_valid(machine.state, "ben", session_id, epoch, LATER_MS)
+
+
+def names(machine: StateMachine) -> dict[str, str]:
+    return {peer.peer_id: peer.name for peer in queries.peers_of(machine.state, "ben")}
+
+
+def test_names_are_unique_and_stay(machine: StateMachine) -> None:
+    ok(machine, link(), use(B), c.PutPeer(C, "ben", 1, "s", "pc"), c.PutPeer(A, "ben", 1, "first", "other"))
+    assert names(machine) == {A: "pc", B: "pc-2", C: "pc-3"}
+    assert refusal(machine, c.PutPeer(D, "ben", 1, "s", "\x1b[2J")) == Code.INVALID
+    too_long = "x" * (limits.COMPUTER_NAME_CHARS_MAX + 1)
+    assert refusal(machine, c.PutPeer(D, "ben", 1, "s", too_long)) == Code.OVER_LIMIT
+
+
+def test_below_level_5_a_peer_has_no_name_and_its_row_has_the_digest_of_earlier_builds() -> None:
+    machine = started(COMPUTERS_LEVEL - 1)
+    assert names(machine) == {A: ""}
+    earlier = msgspec.msgpack.encode(("peers", A, ("ben", (), False, 1, machine.revision, "first")))
+    assert earlier in map(msgspec.msgpack.encode, machine.freeze().rows())
+
+
+def test_a_link_works_once_and_until_it_expires(machine: StateMachine) -> None:
+    ok(machine, link())
+    assert refusal(machine, use(B, at_ms=100)) == Code.DENIED
+    ok(machine, use(B))
+    assert refusal(machine, use(C)) == Code.DENIED
+
+
+def test_a_user_has_few_unused_links(machine: StateMachine) -> None:
+    for number in range(2 * limits.DEVICE_LINKS_PER_USER_MAX):
+        ok(machine, c.CreateDeviceLink(A, f"{number:064x}", number, False, False, "ben", 1))
+    assert len(machine.state.device_links) == limits.DEVICE_LINKS_PER_USER_MAX
+
+
+@pytest.mark.parametrize("keeps", [True, False])
+def test_the_password_of_the_account_ends_with_the_computer_that_keeps_it(
+    machine: StateMachine, keeps: bool
+) -> None:
+    ok(machine, link(keeps=keeps), use(B), link(keeps=False), c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS))
+    assert is_valid(machine, "one that the thief began with that password") is not keeps
+    assert is_valid(machine, session_of(B))
+    assert refusal(machine, use(C)) == Code.DENIED
+
+
+def test_a_chosen_password_does_not_end_with_the_computer_that_kept_the_former_one(
+    machine: StateMachine,
+) -> None:
+    ok(machine, link(keeps=True), c.ChangePassword("ben", "chosen", 2), c.RemovePeer(A, "ben", 3, 9, 9))
+    assert queries.password_hash(machine.state, "ben") == "chosen"
+
+
+def test_copies_of_copies_are_removed_too_but_not_the_callers(machine: StateMachine) -> None:
+    ok(machine, link(is_for_copy=True), use(B), link(B, is_for_copy=True), use(C))
+    ok(machine, link(is_for_copy=True), use(D), c.PutPeer(D, "ben", 2, session_of(D)))
+    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS, session_of(D)))
+    assert [peer for peer in (B, C, D) if is_valid(machine, session_of(peer))] == [D] == list(names(machine))
+
+
+def test_sessions_of_a_removed_computer_do_not_return_with_its_key_in_another_account(
+    machine: StateMachine,
+) -> None:
+    ok(machine, link(), use(B), c.RemovePeer(B, "ben", 3, LATER_MS, LATER_MS))
+    ok(machine, c.RegisterUser("eve", "h", 1), c.RecoverUser("eve", SECRET, 100, 1, 1))
+    ok(machine, c.UseDeviceLink("eve", SECRET, B, "pc", PASSWORD, 2, LATER_MS))
+    assert not is_valid(machine, session_of(B))
+
+
+def test_a_link_cannot_hide_a_session_from_removal(machine: StateMachine) -> None:
+    ok(machine, link(), use(A))
+    assert not is_valid(machine, "first")
+
+
+def test_only_a_run_that_has_heard_of_the_latest_one_takes_the_key_back(machine: StateMachine) -> None:
+    def claim(own: int = 0, later: int = 0) -> int:
+        return int(ok(machine, c.ClaimRun(A, own, later, "ben", 1)))
+
+    first, second, third = claim(), claim(), claim()
+    assert claim(first, second) == third, "a late claim, whose process may have been restarted since"
+    assert claim(first, third) == first
+    assert claim(second, third) == first
+    peer = machine.state.peers.get(A)
+    assert peer is not None and peer.copy_run == third

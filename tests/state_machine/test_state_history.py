@@ -1,0 +1,190 @@
+"""Numbered versions: what the naive model leaves out. Long times, large bounds, events, hints, and recovery."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+import msgspec
+import pytest
+from state_worlds import copy_of, derived
+from test_state_rights import M0, World, fact
+
+from state_machine import commands as c
+from state_machine import limits, queries
+from state_machine.levels import LEVEL
+from state_machine.new_cluster import begin_new_cluster
+from state_machine.outcomes import Code
+from state_machine.state.rows import File, Group
+
+HOUR, DAY = 3_600_000, 86_400_000
+_contents = count(1)
+
+
+def version(user: str = "mem", at_ms: int = 9, name: str = "f", **more: Any) -> c.PublishVersion:
+    manifest = more.pop("manifest", f"{next(_contents):064x}")
+    replace = more.pop("replace", True)
+    return c.PublishVersion(
+        "g", name, "file", 9, 2, 16384, "sha256", manifest, replace, user, at_ms, 99, **more
+    )
+
+
+def numbers(world: World, name: str = "f") -> list[int]:
+    return [each.version for each in queries.list_versions(world.state, "g", name)]
+
+
+@pytest.fixture
+def world() -> World:
+    """`mem` has shared `f` before the cluster kept a history."""
+    world = World()
+    assert numbers(world) == [0]
+    world.ok(c.RaiseLevel(LEVEL))
+    return world
+
+
+def test_rows_of_earlier_builds_load() -> None:
+    file = msgspec.convert(["file", 1, 1, 16384, "sha256", M0, "ann", 5, 7, 7], File)
+    assert (file.number, file.format, file.owner) == (1, 1, "ann")
+    assert not msgspec.convert(["ann", 1, 2, False, b"", None], Group).all_edit
+
+
+def test_of_two_who_replace_the_same_version_one_gets_a_conflict(world: World) -> None:
+    first = version(replaces=1)
+    assert world.ok(first)["version"] == 2
+    assert world.no(version("adm", replaces=1)).code == Code.CONFLICT
+    assert not world.ok(first)["changed"]
+    world.ok(c.RemoveFile("g", "f", "mem", 9, 99))
+    assert world.changes[-1].events[0].value["revoked_manifest_ids"] == [M0, first.manifest_id]
+    assert world.no(version(replaces=2)).code == Code.CONFLICT
+    assert world.ok(version())["version"] == 3
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"message": "a\nb"},
+        {"message": "\x1b[2J"},
+        {"message": "m" * (limits.MESSAGE_CHARS_MAX + 1)},
+        {"format": limits.MANIFEST_FORMAT_MAX + 1},
+    ],
+)
+def test_bad_messages_and_formats_are_refused(world: World, more: dict[str, Any]) -> None:
+    assert world.no(version(**more)).code == Code.INVALID
+
+
+def test_a_busy_watch_keeps_every_day_and_what_was_made_by_hand(world: World) -> None:
+    times = {}
+    for at_ms in range(HOUR, 20 * DAY, HOUR // 3):
+        times[world.ok(version(at_ms=at_ms, is_watch=True))["version"]] = at_ms
+    first, *kept = numbers(world)
+    assert first == 1
+    assert len(kept) <= 20 + 24 + 12
+    assert kept[-11:] == list(times)[-11:]
+    assert {times[number] // DAY for number in kept} == set(range(20))
+    assert {times[number] // HOUR for number in kept} >= set(range(19 * 24, 20 * 24))
+    world.ok(version(at_ms=9_000 * DAY, is_watch=True))  # a wrong clock
+    assert len(numbers(world)) >= len(kept)
+
+
+def test_a_thinned_version_loses_its_swarm_and_the_event_names_it(world: World) -> None:
+    world.ok(first := version(is_watch=True))
+    for _ in range(limits.WATCH_VERSIONS_KEPT):
+        world.ok(version(is_watch=True))
+    assert not world.announce("two", fact(first.manifest_id)).dropped
+    world.ok(version(is_watch=True))
+    left, replaced = world.changes[-1].events
+    assert (left.type, replaced.value["unlisted_manifest_ids"]) == ("swarm.left", [first.manifest_id])
+    assert world.announce("two", fact(first.manifest_id)).dropped
+
+
+@pytest.mark.parametrize(
+    "limit",
+    [
+        "HISTORY_PER_FILE_MAX",
+        "HISTORY_PER_FILE_AND_MEMBER_MAX",
+        "HISTORY_PER_GROUP_MAX",
+        "HISTORY_PER_GROUP_AND_MEMBER_MAX",
+    ],
+)
+def test_a_full_history_refuses_until_a_version_is_removed_or_has_expired(
+    world: World, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(limits, limit, 3)
+    world.ok(version(at_ms=100 * DAY))
+    world.ok(version(at_ms=101 * DAY))
+    refused = world.no(version(at_ms=129 * DAY))  # version 1 is old, but was replaced lately
+    assert refused.code == Code.OVER_LIMIT
+    assert refused.hint.endswith("trimaran remove g/f@@1")
+    world.ok(c.RemoveVersion("g", "f", 1, "mem", 9, 99))
+    world.ok(version(at_ms=129 * DAY))
+    world.ok(version(at_ms=101 * DAY + limits.HISTORY_KEPT_MS + 1))
+    assert numbers(world) == [3, 4, 5]
+
+
+def test_an_editor_pushes_out_nothing_of_others_and_gains_no_rights(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "HISTORY_PER_FILE_AND_MEMBER_MAX", 2)
+    for refused in (world.no(version("two")), world.no(version("two", replace=False))):
+        assert "--replace" not in refused.hint
+        assert refused.hint.endswith("trimaran group editors g all")
+    world.ok(c.SetEditors("g", True, "own", 9))
+    for month in range(2, 12, 2):
+        world.ok(version("two", month * 31 * DAY))
+        world.no(c.RemoveVersion("g", "f", numbers(world)[-1], "two", 9, 99))
+        if month > 2:
+            world.no(version("two", month * 31 * DAY))
+    assert numbers(world) == [1, 5, 6]
+    assert world.no(c.RemoveFile("g", "f", "two", 9, 99)).code == Code.DENIED
+    assert world.no(c.RenameFile("g", "f", "n", "two", 9)).code == Code.DENIED
+    assert world.no(c.RemoveVersion("g", "f", 1, "two", 9, 99)).code == Code.DENIED
+    world.ok(version("mem"))
+
+
+def test_numbers_do_not_return_when_free_names_are_forgotten(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "FREE_NAMES_PER_GROUP_MAX", 2)
+    last: dict[str, int] = {}
+    for name in "abcadebfacdeb":
+        number = world.ok(version(name=name + "x"))["version"]
+        assert number > last.get(name, 0)
+        last[name] = number
+        world.ok(c.RemoveFile("g", name + "x", "mem", 9, 99))
+        assert len(world.state.last_numbers) <= 2
+    assert world.ok(version())["version"] == 2
+
+
+def test_a_rename_moves_all_and_brings_back_no_number_and_no_grant(world: World) -> None:
+    world.ok(c.AllowGuestLinks("g", True, "own", 9))
+    world.ok(version())
+    world.announce("two", fact())
+    grant = queries.guest_grant(world.state, "g", "f", "mem", "s")
+    file_id = queries.show_file(world.state, "g", "f").file_id
+    assert world.ok(c.RenameFile("g", "f", "n", "mem", 9))["file_id"] == file_id
+    assert world.events() == [("file.renamed", "/groups/g/files/n")]
+    assert [(each.version, each.seeders) for each in queries.list_versions(world.state, "g", "n")] == [
+        (1, 1),
+        (2, 0),
+    ]
+    world.ok(c.RenameFile("g", "n", "f", "mem", 9))
+    assert numbers(world) == [3, 4]
+    assert queries.guest_grant(world.state, "g", "f", "mem", "s") != grant
+    assert derived(copy_of(world.machine).state) == derived(world.state)
+
+
+def test_clusters_that_are_recovered_from_one_snapshot_give_other_numbers(world: World) -> None:
+    saved, given = copy_of(world.machine), []
+    for at_ms in (None, 1_800_000_000_000, 1_800_000_000_000 + HOUR):
+        world.machine = copy_of(saved)
+        if at_ms is not None:
+            begin_new_cluster(world.state, "n1", at_ms)
+        assert numbers(world) == [1]
+        given += [(name, world.ok(version(name=name))["version"]) for name in ("f", "f", "new")]
+    assert len(set(given)) == len(given)
+
+
+def test_a_rejected_user_is_told_how_long_to_wait(world: World) -> None:
+    world.ok(c.RequestJoin("g", "out", 0))
+    world.ok(c.RejectRequest("g", "out", "own", 0))
+    assert world.no(c.RequestJoin("g", "out", HOUR + 1)).message.endswith("again in 23 hours")

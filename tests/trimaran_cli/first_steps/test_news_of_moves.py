@@ -1,0 +1,121 @@
+"""Who can tell a peer that a tracker has moved, and what a person sees of a link."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import aiohttp
+import msgspec
+import pytest
+from aiohttp import web
+
+from cluster.api import certificates
+from cluster.api.group_links import parse_link
+from cluster.client.client import TrackerClient
+from cluster.client.moves import TrackerUrls, call_peer
+from cluster.node.certificates.authority import load_cluster_authority
+from cluster.node.data_folder import DataFolder
+from peer.home.home import load_cluster
+from testkit.people import Person
+from testkit.waiting import until
+
+Credential = tuple[Path, Path]  # a certificate and its key
+ELSEWHERE = "https://127.0.0.66:9"
+
+
+@pytest.fixture(scope="module")
+def ben(ana: Person, person: Callable[[str], Person]) -> Person:
+    ana.answer("group", "create", "crew")
+    assert "No other member has reached" in ana.run("status").stdout
+    ben = person("ben")
+    ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+    return ben
+
+
+@pytest.fixture
+def credentials(ana: Person, tmp_path: Path) -> dict[str, Credential]:
+    node, key = DataFolder(ana.home / "tracker"), certificates.new_key()
+    removed = tmp_path / "removed.pem", tmp_path / "removed.key"  # it has the CA's key, and takes any name
+    request = certificates.make_request(key, "n1")
+    removed[0].write_text(load_cluster_authority(node).issue_node(request, "n1", ["127.0.0.1"]))
+    removed[1].write_bytes(certificates.key_pem(key))
+    return {
+        "node": (node.certificate, node.key),
+        "removed node": removed,
+        "operator": (node.operator, node.operator_key),
+        "peer": (ana.home / "peer.pem", ana.home / "peer.key"),
+    }
+
+
+@asynccontextmanager
+async def answering(ana: Person, credential: Credential) -> AsyncIterator[str]:
+    """Yield the URL of a server that says, with this certificate, that the tracker is `ELSEWHERE`."""
+    cluster = load_cluster(ana.home)
+    assert cluster is not None
+    async with TrackerClient(cluster.trackers, ca=ana.home / "ca.pem") as client:
+        status = msgspec.structs.replace(await client.status(), addresses=[ELSEWHERE])
+
+    async def answer(_: web.BaseRequest) -> web.Response:
+        return web.Response(body=msgspec.json.encode(status), content_type="application/json")
+
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*credential)
+    runner = web.ServerRunner(web.Server(answer))
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, "127.0.0.9", 0, ssl_context=tls).start()
+        yield f"https://127.0.0.9:{runner.addresses[0][1]}"
+    finally:
+        await runner.cleanup()
+
+
+async def tell(ben: Person, credential: Credential, url: str) -> list[str] | None:
+    status = ben.answer("status")
+    tls = certificates.peer_client_context(ben.home / "ca.pem", *credential)
+    address = f"https://127.0.0.1:{status['listen'].rpartition(':')[2]}"
+    return await call_peer(tls, status["peer_id"], [address], TrackerUrls([url]))
+
+
+async def test_only_a_present_node_announces_a_move(
+    ana: Person, ben: Person, credentials: dict[str, Credential]
+) -> None:
+    node = credentials.pop("node")
+    async with answering(ana, node) as real:
+        for who, credential in credentials.items():
+            assert await tell(ben, credential, real) is None, f"a {who} brings the news"
+            async with answering(ana, credential) as posing:
+                assert await tell(ben, node, posing) is None, f"a {who} answers at the new address"
+        known = await tell(ben, node, real)
+    assert known is not None
+    assert ELSEWHERE in known and real not in known, "only what the node itself names is kept"
+    assert await tell(ben, node, real) is None, "old news leads nowhere"
+
+
+async def test_a_clicked_link_says_what_to_do(ana: Person, ben: Person) -> None:
+    link = ana.answer("invite", "crew")["link"]
+    browser = ssl.create_default_context(cafile=ana.home / "ca.pem")
+    async with aiohttp.ClientSession() as http, http.get(link, ssl=browser) as page:
+        assert page.status == 200
+        assert "trimaran join" in await page.text()
+
+
+@pytest.mark.parametrize(("rows", "has_code"), [(24, False), (50, True)])
+def test_the_link_stays_on_the_screen(ana: Person, ben: Person, rows: int, has_code: bool) -> None:
+    at_terminal = Person(ana.home, variables={"COLUMNS": "80", "LINES": str(rows)})
+    shown = at_terminal.on_terminal("invite", "crew")
+    assert ("█" in shown) is has_code
+    assert sum(len(line) // 80 + 1 for line in shown.splitlines()) < rows
+    assert parse_link(next(word for word in shown.split() if "/join#" in word))
+
+
+async def test_on_another_computer_the_tracker_waits_for_a_member(ana: Person, ben: Person) -> None:
+    ben.answer("stop")
+    ana.answer("stop")
+    copy = Person(ana.home, variables={"TRIMARAN_MACHINE": "another"})
+    assert "calls no members" in copy.answer("start")["own_tracker"]
+    ben.answer("start")
+    await until(lambda: not DataFolder(ana.home / "tracker").new_computer_marker.exists())
+    assert copy.answer("status")["own_tracker"].startswith("Members last reached")

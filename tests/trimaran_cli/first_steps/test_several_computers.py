@@ -1,0 +1,199 @@
+"""A person has several computers: the next one, a stolen one, a lost one, and a copied home."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shutil
+import tomllib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from cluster.client.errors import ApiProblem
+from testkit.people import Person
+from testkit.ports import free_base_port, free_ports
+from testkit.processes import wait_until
+
+Computer = Callable[[str], Person]
+DENIED = 4
+
+
+@pytest.fixture(scope="module")
+def computer(person: Callable[[str], Person]) -> Computer:
+    def make(name: str) -> Person:
+        made = person(name)
+        made.variables["TRIMARAN_MACHINE"] = name
+        return made
+
+    return make
+
+
+@pytest.fixture(scope="module")
+def ana(computer: Computer) -> Person:
+    """Her tracker asks for announcements often, because a copy is found by their answers."""
+    ana = computer("anas")
+    ana.answer("start", "--name", "ana", "--listen", any_port(), "--base-port", str(free_base_port(1)))
+    ana.answer("stop")
+    with (ana.home / "tracker/node.toml").open("a") as settings:
+        settings.write("\n[service]\nannounce_seconds = 0.5\n")
+    ana.answer("start")
+    ana.answer("group", "create", "crew")
+    return ana
+
+
+def any_port() -> str:
+    return f"0.0.0.0:{free_ports(1)[0]}"
+
+
+def member(ana: Person, home: Person, name: str) -> Person:
+    home.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
+    return home
+
+
+def copy_home(original: Person, copy: Person) -> Person:
+    shutil.copytree(original.home, copy.home, ignore=shutil.ignore_patterns("control.sock", "keep-running"))
+    return copy
+
+
+def computers(person: Person) -> set[str]:
+    return {peer["name"] for peer in person.answer("peer", "list")}
+
+
+def ask(ana: Person, call: Callable[[TrackerClient], Any]) -> Any:
+    """Call the tracker as a thief would, without the commands."""
+
+    async def called() -> Any:
+        urls = tomllib.loads((ana.home / "config.toml").read_text())["trackers"]
+        async with TrackerClient(urls, ca=ana.home / "ca.pem") as client:
+            return await call(client)
+
+    return asyncio.run(called())
+
+
+def kept(person: Person, file: str, field: str) -> Any:
+    return json.loads((person.home / file).read_bytes())[field]
+
+
+def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
+    ana: Person, computer: Computer
+) -> None:
+    laptop, desktop, third = member(ana, computer("laptop"), "ben"), computer("desktop"), computer("third")
+    for words in (("join", ana.answer("invite", "crew")["link"], "--name", "ben"), ("login", "ben")):
+        assert "trimaran invite --device" in desktop.run(*words).stderr
+
+    link = laptop.answer("invite", "--device")["link"]
+    assert desktop.answer("join", link) == {"user": "ben", "computer": "desktop", "groups": ["crew"]}
+    assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
+    assert third.refusal("join", link) == (DENIED, "That link does not count any more.")
+    assert {file.name for file in third.home.iterdir()} <= {"peer.log"}
+    assert re.search(r"desktop .* running .*\nlaptop .* this computer", laptop.run("peer", "list").stdout)
+
+    desktop.answer("stop")
+    after_months = {"user": "ben", "session": "expired", "expires_at": "2020-01-01T00:00:00Z"}
+    (desktop.home / "session.json").write_text(json.dumps(after_months))
+    started = desktop.answer("start")
+    assert (started["signed_in"], started["computer"], started["groups"]) == (True, "desktop", ["crew"])
+
+
+def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
+    ana: Person, computer: Computer
+) -> None:
+    laptop, desktop = member(ana, computer("laptop"), "cho"), computer("desktop")
+    desktop.answer("join", laptop.answer("invite", "--device")["link"])
+    password = kept(laptop, "account.json", "password")
+    session = ask(ana, lambda at: at.login("cho", password)).session
+    unused = laptop.answer("invite", "--device")["link"]
+
+    assert desktop.refusal("peer", "remove", "lptop")[1] == "You have no computer lptop."
+    desktop.answer("peer", "remove", "laptop")
+
+    for call in (lambda at: at.login("cho", password), lambda at: at.as_session(session).whoami()):
+        with pytest.raises(ApiProblem) as refusal:
+            ask(ana, call)
+        assert refusal.value.status == 401
+    assert computer("thiefs").refusal("join", unused)[0] == DENIED
+    assert "trimaran invite --device" in laptop.run("login", "cho").stderr
+    desktop.answer("logout")
+    desktop.answer("login", "cho")
+    assert computers(desktop) == {"desktop"}
+
+    # The laptop is found again.
+    assert laptop.answer("join", desktop.answer("invite", "--device")["link"])["computer"] == "laptop"
+
+
+def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, computer: Computer) -> None:
+    laptop, desktop = member(ana, computer("laptop"), "dan"), computer("desktop")
+    assert laptop.run("passwd", "--password-stdin", stdin="chosen by dan\n").returncode == 0
+    desktop.answer("join", laptop.answer("invite", "--device")["link"])
+    own, session = kept(desktop, "account.json", "password"), kept(desktop, "session.json", "session")
+    peer_id = desktop.answer("whoami")["peer_id"]
+
+    async def take_over(at: TrackerClient) -> None:
+        lie = t.DeviceLinkBody(secret_hash="0" * 64, valid_seconds=60, kept_password="not the password")
+        await at.as_session(session).create_device_link(peer_id, lie)
+        await at.as_session(session).change_password(own, "chosen by a thief")
+
+    with pytest.raises(ApiProblem, match="present password is wrong"):
+        ask(ana, take_over)
+    done = desktop.run("passwd", "--password-stdin", stdin="chosen by dan\nanother of dan\n")
+    assert done.returncode == 0, done.stderr
+    ask(ana, lambda at: at.login("dan", "another of dan"))
+
+
+def test_who_lost_the_only_computer_gets_a_link_from_the_operator(ana: Person, computer: Computer) -> None:
+    lost, new = member(ana, computer("lost"), "eli"), computer("new")
+    link = ana.answer("cluster", "users", "link", "eli")["link"]
+    assert lost.refusal("whoami")[0] == DENIED
+    assert "no longer works" in lost.run("login", "eli").stderr
+    assert new.answer("join", link) == {"user": "eli", "computer": "new", "groups": ["crew"]}
+
+
+@pytest.mark.slow
+def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
+    ana: Person, computer: Computer, tmp_path: Path
+) -> None:
+    old, desktop = member(ana, computer("first"), "fay"), computer("desktop")
+    desktop.answer("join", old.answer("invite", "--device")["link"])
+    peer_id = old.answer("whoami")["peer_id"]
+    old.answer("stop")
+    moved, twin = (
+        copy_home(old, computer("first")),
+        copy_home(old, computer("first")),
+    )  # as clones of one disk
+    for name, each in (("a", moved), ("b", twin)):
+        each.answer("start", "--listen", any_port())
+        (tmp_path / name).write_text(name)
+        each.answer("share", str(tmp_path / name), "--group", "crew")
+
+    wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
+    assert moved.answer("whoami")["peer_id"] == peer_id
+    assert "is a copy of that on first." in twin.run("status").stdout
+    assert "was copied to first-2" in moved.run("status").stdout
+    assert kept(twin, "account.json", "password") != kept(moved, "account.json", "password")
+    for name in "ab":
+        ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
+
+    desktop.answer("peer", "remove", "first")
+    assert computers(desktop) == {"desktop"}
+    assert twin.refusal("whoami")[0] == DENIED
+    assert "no longer works" in twin.run("login", "fay").stderr
+
+
+@pytest.mark.slow
+def test_the_tracker_of_a_copied_home_never_starts(ana: Person, computer: Computer) -> None:
+    ana.answer("stop")
+    twin = copy_home(ana, computer("twin"))
+    ana.answer("start")
+    logged = (twin.home / "tracker/tracker.log").read_bytes()
+
+    assert not twin.answer("start", "--listen", any_port())["has_tracker"]
+    assert (twin.home / "tracker-copy/tracker.log").read_bytes() == logged
+    wait_until(lambda: twin.answer("status")["computer"] == "twin", 60, "the copy has its own key")
+    assert "its copy here stays off" in twin.run("status").stdout
+    assert ana.answer("status")["trackers"] == {"answering": 1, "all": 1}

@@ -1,0 +1,78 @@
+"""The only tracker is on Ana's laptop, and that is off. Real processes, whose wall clocks are moved on together."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from chaos_tests.trackers import wall_clock
+from testkit.people import Person
+from testkit.ports import free_base_port
+from testkit.processes import wait_until
+
+pytestmark = pytest.mark.slow
+HOUR = 3600
+
+
+def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path: Path) -> None:
+    try:
+        shim = wall_clock.build(tmp_path)
+    except wall_clock.Unavailable as error:
+        pytest.skip(f"optional: {error}")
+    ana, ben, cho = people = [person(name) for name in ("ana", "ben", "cho")]
+    for name in ("poster", "film", "song", "notes"):
+        (tmp_path / name).write_bytes(os.urandom(200_000))
+
+    def ben_gets(name: str) -> None:
+        report = ben.answer("get", f"crew/{name}", "-o", str(tmp_path / "bens"))
+        assert [source["user"] for source in report["sources"]] == ["cho"]
+        assert (tmp_path / "bens" / name).read_bytes() == (tmp_path / name).read_bytes()
+
+    def names(who: Person) -> list[str]:
+        return [file["name"] for file in who.answer("files")]
+
+    with closing(wall_clock.WallClock(shim, tmp_path / "clock")) as clock:
+        for each in people:
+            each.variables |= clock.environment
+        ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
+        ana.answer("group", "create", "crew")
+        assert ana.answer("group", "offline", "crew") == {"offline_seconds": 72 * HOUR}
+        for each, name in ((cho, "cho"), (ben, "ben")):
+            each.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
+        assert (
+            cho.run("share", *(str(tmp_path / name) for name in ("poster", "film", "song"))).returncode == 0
+        )
+        assert ben.refusal("group", "offline", "crew", "1h")[0] == 4
+        assert ben.answer("files")[0]["as_of"] is None  # Ben has downloaded nothing
+        cho.answer("stop")  # so the last news of Cho's peer is that it has left
+        ana.answer("stop")
+
+        clock.step(0.75 * HOUR)
+        cho.answer("start")
+        ben_gets("poster")
+
+        clock.step(14 * HOUR)
+        shared = ben.run("share", str(tmp_path / "notes"), "-g", "crew")
+        assert shared.returncode == 0 and "crew/notes (1 file, 195.3 KiB) waits" in shared.stdout, shared
+        ben.answer("stop")
+        listed = ben.run("files", "crew")  # no peer runs
+        assert "film" in listed.stdout and "this is old" in listed.stderr, listed
+        assert "crew/notes: not shared yet" in ben.run("start").stdout + ben.run("status").stdout
+        heard_at = datetime.fromisoformat(ben.answer("info", "crew/film")["as_of"])
+        assert heard_at < datetime.now(UTC) + timedelta(minutes=1)
+        ben_gets("film")
+
+        clock.step(72 * HOUR + 600)
+        code, message = ben.refusal("get", "crew/song", "-o", str(tmp_path / "bens"))
+        assert (code, "the offline time of crew is over" in message) == (6, True), message
+
+        cho.answer("stop")
+        ana.answer("start")
+        wait_until(lambda: "notes" in names(ana), 60, "the share that waited", [])
+        kicked = ana.run("group", "kick", "crew", "ben")
+        assert "have not heard of it: cho (" in kicked.stderr and "ana (" not in kicked.stderr, kicked

@@ -1,0 +1,33 @@
+"""The verbs for the keepers of a group, and for the copies of its files. Brackets name who may call a verb."""
+
+from __future__ import annotations
+
+from trimaran import reports as r
+from trimaran.verbs.verb import Subject, verb
+
+
+class Copies(Subject):
+    """A keeper is named as COMPUTER, as USER/COMPUTER, or by its peer's id."""
+
+    @verb(repeatable=True)
+    def keepers(self, group: str) -> r.Keepers:
+        """List the keepers of a group, and how many of them should hold each version (members)."""
+
+    @verb(repeatable=True)
+    def accept_keeper(self, group: str, keeper: str) -> r.Done:
+        """Let the keeper of a member count (admins). Other keepers may then delete what it says that it has."""
+
+    @verb(repeatable=True)
+    def remove_keeper(self, group: str, keeper: str) -> r.Done:
+        """End a keeper (its user, and admins). Others take its place at once. Its files stay on its disk."""
+
+    @verb(repeatable=True)
+    def last(self, group: str, *, name: str | None = None, computer: str = "this") -> r.LastCopies:
+        """Count the files that only one `computer` has: "this", a peer's id, or "all" of yours together.
+
+        With `name`, tell whether `files.unshare` would end the last copy of that file.
+        """
+
+    @verb(repeatable=True)
+    def set(self, group: str, copies: int) -> r.Done:
+        """Set how many keepers should hold each version (admins)."""
