@@ -124,6 +124,11 @@ def is_unanswered(error: TrackerError) -> bool:
     )
 
 
+def is_session_unknown(error: BaseException | None) -> bool:
+    """Whether the trackers do not know the key that signed a session, as after a restore. Nobody has ended it then."""
+    return isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("unauthenticated", "kid")
+
+
 def not_signed_in(hint: str | None = None) -> TrimaranError:
     return DeniedError(
         "Nobody is signed in on this peer.",

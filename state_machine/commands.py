@@ -327,6 +327,7 @@ class PublishVersion(Command, frozen=True, tag="version.publish"):
     replaces: int | None = None
     message: str = ""
     is_watch: bool = False  # a watch made it, so it may be thinned
+    machine: str = ""  # the id of the sharer's computer
 
 
 class RevertFile(Command, frozen=True, tag="file.revert"):
@@ -431,7 +432,8 @@ class RemoveKeeper(Command, frozen=True, tag="keeper.remove"):
 class ChangeClaims(Command, frozen=True, tag="keeper.claims"):
     """Let a keeper claim files, each from a version on: (name, number). The same claim again reports progress.
 
-    It may delete the files whose release is granted. A keeper that is off for `silence_ms` does not count.
+    It may delete the files whose release is granted. A keeper that is off for `silence_ms` does not count. `removed` says
+    which removed files it holds, and which not: (revision of the removal, whether it does).
     """
 
     group: str
@@ -442,6 +444,7 @@ class ChangeClaims(Command, frozen=True, tag="keeper.claims"):
     silence_ms: int
     actor: str
     at_ms: int
+    removed: tuple[tuple[int, bool], ...] = ()
 
 
 # --- peers and swarms ---------------------------------------------------------------------------
@@ -455,6 +458,8 @@ class PutPeer(Command, frozen=True, tag="peer.put"):
     at_ms: int
     session_id: str = ""  # of the session with which the peer is signed in
     name: str = ""  # of its computer; from level 5 on, a peer without a name gets it
+    session_expiry_ms: int = 0  # both as in `RemovePeer`, for a peer that this one pushes out from level 5 on
+    token_expiry_ms: int = 0
 
 
 class RemovePeer(Command, frozen=True, tag="peer.remove"):
@@ -507,7 +512,8 @@ class UseDeviceLink(Command, frozen=True, tag="device.add"):
     name: str
     password_hash: str  # hex SHA-256, because the password is random
     at_ms: int
-    session_expiry_ms: int  # as in `RemovePeer`
+    session_expiry_ms: int  # both as in `RemovePeer`
+    token_expiry_ms: int = 0
 
 
 class ClaimRun(Command, frozen=True, tag="peer.run"):

@@ -3,8 +3,8 @@
 A *copy* is a complete holding. It stays in the state while its computer is off. Copies on one computer count once.
 
 A *keeper* claims a file from one version on, and then holds that version and all later ones. A version is *short* while
-fewer keepers hold or fetch it than the group wants. A keeper that is silent for a day no longer counts; one that sleeps
-for a night does.
+fewer keepers hold or fetch it than the group wants, or only one on the computer of its sharer does. A keeper that is
+silent for a day, or locked out, no longer counts. One that sleeps for a night does, but only for the versions that it has.
 """
 
 from __future__ import annotations
@@ -30,6 +30,10 @@ class CopyCount(Struct, frozen=True):
     at_risk: bool  # fewer than two of them have been heard of within a day
 
 
+def _is_only_at_sharer(machines: set[str], version: File) -> bool:
+    return bool(version.shared_on) and machines == {version.shared_on}
+
+
 class Census:
     """The copies of one group at the time `now_ms`. A computer that is off for `silence_ms` is silent."""
 
@@ -43,6 +47,8 @@ class Census:
         # A claim counts for so long without progress.
         self.patience_ms = max(PATIENCE_MS_MIN, silence_ms // _PATIENCES_PER_SILENCE)
         self.setting = row.copies
+        # Of keepers and holdings, so that a caller can be charged.
+        self.rows_read = len(state.keepers.rows(group))
         self.keepers: dict[str, Peer] = {  # those that count, by peer id
             peer_id: self.peer(peer_id)
             for peer_id, keeper in state.keepers.rows(group).items()
@@ -63,7 +69,7 @@ class Census:
         return 0 if peer_id in self._state.leases else max(1, self._now_ms - since_ms)
 
     def is_silent(self, peer_id: str) -> bool:
-        return self.off_ms(peer_id) >= self._silence_ms
+        return self.off_ms(peer_id) >= self._silence_ms or self.peer(peer_id).is_locked_out
 
     def counts(self, peer_id: str) -> bool:
         """Whether members can expect to get bytes from a peer, now or soon."""
@@ -74,7 +80,19 @@ class Census:
     def copies(self, name: str, version: File) -> Iterator[tuple[str, Holding]]:
         """Yield the ids of the peers that have all of a version, with their holdings."""
         holdings = self._state.holdings.rows(swarm_key(self._group, name, version.manifest_id))
-        return ((peer_id, holding) for peer_id, holding in holdings.items() if holding.complete)
+        for peer_id, holding in holdings.items():
+            self.rows_read += 1
+            if holding.complete:
+                yield peer_id, holding
+
+    def _each_keeper(self) -> Iterator[tuple[str, Peer]]:
+        self.rows_read += len(self.keepers)
+        return iter(self.keepers.items())
+
+    def _counting(self, name: str, version: File) -> Iterator[str]:
+        """Yield the peers that have a version and count, some twice. Keepers are first, so most callers stop early."""
+        yield from (peer_id for peer_id, _ in self._each_keeper() if self.has(peer_id, name, version))
+        yield from (peer_id for peer_id, _ in self.copies(name, version) if self.counts(peer_id))
 
     def count(self, name: str, version: File) -> CopyCount:
         machines = {peer_id: self.peer(peer_id).machine for peer_id, _ in self.copies(name, version)}
@@ -84,23 +102,42 @@ class Census:
         )
 
     def kept(self, name: str, version: File) -> int:
-        return len(
-            {peer.machine for peer_id, peer in self.keepers.items() if self.keeps(peer_id, name, version)}
-        )
+        return len(self._kept_on(name, version))
+
+    def _kept_on(self, name: str, version: File) -> set[str]:
+        return {peer.machine for peer_id, peer in self._each_keeper() if self.keeps(peer_id, name, version)}
+
+    def wanted_for(self, name: str, version: File) -> int:
+        """Return how many keepers should hold a version, of those that there are."""
+        if self.wanted == 1 and _is_only_at_sharer(self._kept_on(name, version), version):
+            return min(2, self.computers)
+        return self.wanted
+
+    def _are_enough(self, machines: set[str], version: File) -> bool:
+        return len(machines) >= self.setting and not _is_only_at_sharer(machines, version)
+
+    def holders(self, name: str, version: File) -> Iterator[str]:
+        """Yield the ids of the peers from which a version can be had, now or when they are on again."""
+        found = (peer_id for peer_id, _ in self.copies(name, version))
+        return (peer_id for peer_id in found if self._state.quarantines.get(self._group, peer_id) is None)
+
+    def is_online(self, name: str, version: File) -> bool:
+        """Whether one of the holders offers a version now."""
+        return self._state.swarm_count(swarm_key(self._group, name, version.manifest_id)).seeders > 0
 
     def is_at_risk(self, name: str, version: File) -> bool:
         """Whether the loss of one computer could be the loss of a version."""
-        machines = set()
-        for peer_id, _ in self.copies(name, version):
-            if self.counts(peer_id):
-                machines.add(self.peer(peer_id).machine)
-                if len(machines) > 1:
-                    return False
-        return True
+        machines = (self.peer(peer_id).machine for peer_id in self._counting(name, version))
+        first = next(machines, None)
+        return all(each == first for each in machines)
 
     def is_only_on(self, peer_ids: set[str], name: str, version: File) -> bool:
         """Whether these peers have a version, and no other peer that counts has it."""
-        holders = {peer_id for peer_id, _ in self.copies(name, version)}
+        return all(each in peer_ids for each in self._counting(name, version)) and any(
+            each in peer_ids for each, _ in self.copies(name, version)
+        )
+
+    def are_last(self, peer_ids: set[str], holders: set[str]) -> bool:
         return bool(holders & peer_ids) and not any(map(self.counts, holders - peer_ids))
 
     # --- keepers --------------------------------------------------------------------------------
@@ -127,30 +164,32 @@ class Census:
 
     def _is_coming(self, peer_id: str, name: str, version: File) -> bool:
         claim = self._claim(peer_id, name)
-        if claim is None or version.revision < claim.first_revision:
+        if claim is None or version.revision < claim.first_revision or self.off_ms(peer_id):
             return False
-        idle_ms = self._now_ms - max(claim.renewed_ms, version.shared_ms)
-        return max(idle_ms, self.off_ms(peer_id)) < self.patience_ms
+        return self._now_ms - max(claim.renewed_ms, version.shared_ms) < self.patience_ms
 
     def needs(self, peer_id: str, name: str, version: File) -> bool:
         """Whether a version would be short without this keeper, and a running peer has it."""
         others = {
             peer.machine
-            for other, peer in self.keepers.items()
+            for other, peer in self._each_keeper()
             if other != peer_id
             and (self.keeps(other, name, version) or self._is_coming(other, name, version))
         }
-        seeders = self._state.swarm_count(swarm_key(self._group, name, version.manifest_id)).seeders
-        return len(others) < self.setting and self.peer(peer_id).machine not in others and seeders > 0
+        is_short = not self._are_enough(others, version)
+        return is_short and self.peer(peer_id).machine not in others and self.is_online(name, version)
+
+    def kept_now_on(self, name: str, version: File, without: str = "") -> set[str]:
+        """Return the computers whose keepers hold a version, and run now, and have said so since they began to run."""
+        return {
+            peer.machine
+            for other, peer in self._each_keeper()
+            if other != without and peer.whole and not self.off_ms(other) and self.keeps(other, name, version)
+        }
 
     def is_covered(self, peer_id: str, name: str, version: File) -> bool:
-        """Whether enough other keepers hold a version, and run now, and have said so since they began to run."""
-        others = {
-            peer.machine
-            for other, peer in self.keepers.items()
-            if other != peer_id and peer.whole and not self.off_ms(other) and self.keeps(other, name, version)
-        }
-        return len(others) >= self.setting
+        """Whether enough other keepers hold a version now."""
+        return self._are_enough(self.kept_now_on(name, version, without=peer_id), version)
 
     def is_surplus(self, peer_id: str, name: str) -> bool:
         """Whether the current version is covered, and each one that this keeper has."""

@@ -45,6 +45,12 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     for group, _ in list(state.groups.items()):
         for user, member in list(state.members.rows(group).items()):
             state.members.put(group, user, replace(member, epoch=member.epoch + REVISIONS_AHEAD))
+        # Their keys are revisions, which are compared with the members' epochs.
+        removed = list(state.removed_files.rows(group).items())
+        for revision, _ in removed:
+            state.drop_removed_file(group, revision)
+        for revision, file in removed:
+            state.put_removed_file(group, str(int(revision) + REVISIONS_AHEAD), file)
         state.revocations.put(group, revocation_key("", ""), Revocation("", "", first_epoch, tokens_end_ms))
     _skip_version_numbers(state, tokens_end_ms)
     for peer_id, peer in list(state.peers.items()):  # each must say again which copies it has

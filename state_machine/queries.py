@@ -19,6 +19,7 @@ from .levels import OFFLINE_LEVEL
 from .outcomes import AnnounceValue
 from .rules.announcements import plan_announcement
 from .rules.files import FileInfo, file_info
+from .rules.history import passing
 from .state.rows import (
     NO_PASSWORD,
     GroupLink,
@@ -68,6 +69,8 @@ class PeerInfo(msgspec.Struct, frozen=True):
     session_id: str  # "" if it is not known
     name: str
     copy_of: str
+    added_by: str
+    added_through: str
 
 
 # --- users --------------------------------------------------------------------------------------
@@ -276,6 +279,7 @@ class DutyInfo(msgspec.Struct, frozen=True):
     short: int | None
     surplus: bool
     covered: list[int]
+    passing: list[int]
 
 
 def duty(state: State, census: Census, group: str, peer_id: str, name: str) -> DutyInfo | None:
@@ -291,6 +295,7 @@ def duty(state: State, census: Census, group: str, peer_id: str, name: str) -> D
         next((each.number for each in history if census.needs(peer_id, name, each)), None),
         census.is_surplus(peer_id, name),
         [each.number for each in history if census.is_covered(peer_id, name, each)],
+        passing(history),
     )
 
 
@@ -343,6 +348,8 @@ def peer(state: State, peer_id: str) -> PeerInfo | None:
         row.session_id,
         row.name,
         row.copy_of,
+        row.added_by,
+        row.added_through,
     )
 
 

@@ -57,7 +57,7 @@ class Client(Subject):
         self.close()
 
     def close(self) -> None:
-        """Cancel the calls that other threads wait for. The peer stays while it shares or follows."""
+        """Cancel the calls of other threads, and all later ones. The peer stays while it shares or follows."""
         self._clusters.close()
 
     def clusters(self) -> list[Client]:
@@ -104,7 +104,8 @@ class Client(Subject):
         With `wait`, return when as many keepers hold the version as the group wants. Without a keeper on another computer
         nothing is shared (`no-keeper`). After `timeout_seconds` of waiting it raises `UnfinishedError`, and stays shared.
 
-        While no tracker answers, the report says `is_waiting`, and the peer shares the path when one is back.
+        While no tracker answers, the report says `is_waiting`, and the peer shares the path when one is back. With `wait`,
+        the call waits for that, too, and only then learns whether there is a keeper.
         """
 
     def get(
@@ -298,7 +299,7 @@ class Client(Subject):
         """Use a link: enter a group, sign in on this computer, or get a tracker. Then the peer runs until `stop`.
 
         A cluster in which the home has no account needs your `name` (`name-needed`). A link takes its name from a group of
-        another cluster only with `takes_group_name` (`group-name-taken`).
+        another cluster only with `takes_group_name` (`group-name-taken`). Without `name`, a tracker link signs in as its maker.
         """
 
     @verb(repeatable=True, runs=Runs.ANYWHERE)

@@ -31,7 +31,10 @@ class Clusters:
             if self._has_others and self.first.follows_home
             else []
         )
-        return [self._others.setdefault(home, self.first.to(options_of_home(home))) for home in homes]
+        others = [self._others.setdefault(home, self.first.to(options_of_home(home))) for home in homes]
+        if self.first.is_closed:
+            self.close()
+        return others
 
     def of_group(self, group: str | None) -> Connection:
         if group is None:

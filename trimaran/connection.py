@@ -53,7 +53,7 @@ class Connection:
         # Then the home's settings count as they are at each call: `join` and `start` change them.
         self.follows_home = uses_cluster_of_home(options)
         self._calls: dict[socket.socket, int] = {}  # the open ones, with the id of their process
-        self._closings = 0
+        self.is_closed = False
 
     @property
     def options(self) -> HomeOptions:
@@ -64,8 +64,8 @@ class Connection:
         return type(self)(options)
 
     def close(self) -> None:
-        """Cancel the calls of this process that have begun. They raise `interrupted`."""
-        self._closings += 1
+        """Cancel the calls of this process, also those that other threads begin later. They raise `interrupted`."""
+        self.is_closed = True
         for opened, pid in self._calls.copy().items():
             if pid == os.getpid():
                 with suppress(OSError):
@@ -73,27 +73,33 @@ class Connection:
 
     def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
         """Return the report of a verb. Raises TrimaranError, and what a callback raises."""
+        if self.is_closed:
+            raise TrimaranError(
+                "This client is closed. Nothing was done.",
+                exit_code=Exit.INTERRUPTED,
+                code="interrupted",
+                hint="Make a new one with `trimaran.connect`.",
+            )
         message = encode_message(Call(verb.name, verb.encode(arguments), build()))
-        closings, waited_seconds, is_first_attempt = self._closings, 0.0, True
-        while True:
+        waited_seconds, is_first_attempt = 0.0, True
+        while not self.is_closed:
             begun = time.monotonic()
             try:
                 with self._open(verb, is_first_attempt=is_first_attempt) as opened:
                     self._calls[opened] = os.getpid()
                     try:
-                        if self._closings == closings:
+                        if not self.is_closed:
                             return _exchange(opened, verb, message, arguments)
                     finally:
                         del self._calls[opened]
             except TrimaranError as error:
                 waited_seconds += min(time.monotonic() - begun, 1.0) + RETRY_SECONDS  # more was spent on work
                 may_repeat = error.code in _REPEATED_CODES and waited_seconds < REPEAT_SECONDS_MAX
-                if not may_repeat and self._closings == closings:
+                if not may_repeat and not self.is_closed:
                     raise
-            if self._closings != closings:
-                raise interrupted()
             is_first_attempt = False
             time.sleep(RETRY_SECONDS)
+        raise interrupted()
 
     def _open(self, verb: Verb, *, is_first_attempt: bool) -> AbstractContextManager[socket.socket]:
         """Return a socket whose other end performs the verb."""

@@ -418,7 +418,7 @@ class Holder(Computer, frozen=True, kw_only=True):
 
 class Keeper(Computer, frozen=True, kw_only=True):
     accepted: bool
-    counts: bool  # False while it waits for an admin, after a day of silence, and in quarantine
+    counts: bool  # False while it waits for an admin, is silent for a day, locked out, or in quarantine
     full: bool
     files: int  # that it has claimed
 
@@ -430,11 +430,13 @@ class Keepers(Struct, frozen=True, kw_only=True):
 
 
 class LastCopies(Struct, frozen=True, kw_only=True):
-    """Files that no other computer has. `names` are the first of them."""
+    """Files that no other computer has. `names` are the first of them. The other two numbers count such versions and files."""
 
     group: str
     files: int
     names: list[str]
+    earlier_versions: int
+    removed_files: int
 
 
 class Safety(Struct, frozen=True, kw_only=True):
@@ -445,10 +447,11 @@ class Safety(Struct, frozen=True, kw_only=True):
     files: int
     at_risk: int
     sentence: str  # the same for people, with the cure
+    waiting_keepers: list[str] = []  # USER/COMPUTER of those that no admin has accepted yet
 
 
 class RemovedFile(Struct, frozen=True, kw_only=True):
-    """A removed file that keepers still hold."""
+    """A file that was removed within the last 30 days."""
 
     name: str
     file_id: int
@@ -457,6 +460,7 @@ class RemovedFile(Struct, frozen=True, kw_only=True):
     removed_by: str
     removed_at: str
     kept_until: str
+    keepers: list[Computer]  # that hold it; without any, it cannot be restored
 
 
 class SharedFile(Struct, frozen=True, kw_only=True):
@@ -515,6 +519,15 @@ class OwnPeer(Struct, frozen=True, kw_only=True):
     addresses: list[str]
     name: str | None = None  # of its computer; None if it has not run since the trackers were upgraded
     copy_of: str | None = None  # the id of the peer from whose home this one's was copied
+    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
+    added_through: str | None = None  # the name of a removed computer from which it came
+
+
+class AfterRemoval(Struct, frozen=True, kw_only=True):
+    unaware: UnawarePeers  # of all your groups
+    trackers: dict[
+        str, str
+    ]  # the URLs of the trackers in your other homes, by id; it may have had one of them
 
 
 class DeviceLink(Struct, frozen=True, kw_only=True):
@@ -600,9 +613,9 @@ class NewTracker(Struct, frozen=True, kw_only=True):
 
 
 class JoinReport(Struct, frozen=True, kw_only=True):
-    """After a link to a group: what it has. After a tracker link: only `user` and `tracker`.
+    """After a link to a group: what it has.
 
-    After a device link: only `user`, `computer` and `groups`.
+    After a device link: only `user`, `computer` and `groups`. After a tracker link: those, and `tracker`.
     """
 
     user: str

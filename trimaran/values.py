@@ -46,8 +46,8 @@ def parse_size(text: str) -> int:
     return int(float(match[1]) * _SIZE_UNITS[match[2].lower()])
 
 
-def parse_time(text: str, what: str = "--for") -> int:
-    """`12h` in seconds."""
+def parse_time(text: str, what: str) -> int:
+    """`12h` in seconds. `what` is the option that was typed, for the error."""
     match = _TIME.fullmatch(text.strip().lower())
     seconds = int(match[1]) * _TIME_UNITS[match[2]] if match else 0
     if not 0 < seconds <= 365 * 86_400:
@@ -142,7 +142,7 @@ class Source(Enum):
 
 def source_of(text: str) -> Source:
     """The kind of an argument of `get`. `DIR/x.torrent` is a file in a group, `./DIR/x.torrent` is not."""
-    if "/join#" in text:
+    if "/join#" in text or text.lstrip(" <\"'").startswith("trimaran-join:"):
         raise usage_error(
             "That is a link to a group, not to a file.",
             f"To get its files, first enter the group: {command_line('join')}",

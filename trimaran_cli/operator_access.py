@@ -27,12 +27,13 @@ from peer.home.account import tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
+from trimaran.home import has_tracker, tracker_folder
 
-from .common_options import CommonOptions
+from .common_options import CommonOptions, login_name
 from .output import Output
 
 _NEW_OPERATOR = (
-    f"Make a new one on the computer of any member: {command_line('tracker operator new', data_dir='DIR')}"
+    f"Make a new one on a computer with a tracker: {command_line('tracker operator new', data_dir='DIR')}"
 )
 RENEWAL = timedelta(days=365)  # before its end, a certificate is renewed when it is used
 WARNING = timedelta(days=90)
@@ -40,8 +41,14 @@ WARNING = timedelta(days=90)
 
 @asynccontextmanager
 async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[TrackerClient]:
-    """A client of the trackers with the operator's certificate from `folder`, or from the noted folder."""
+    """A client of the trackers with the operator's certificate from `folder`, or from the noted folder.
+
+    A home's tracker that came by a link has no operator at first. Its owner becomes one here, as any member node's may.
+    """
     data_dir = operator_folder(common, folder)
+    is_of_home = not folder and data_dir == tracker_folder(common.home_folder).absolute()
+    if is_of_home and has_tracker(common.home_folder) and not DataFolder(data_dir).operator.exists():
+        await make_operator(common, data_dir, login_name(), None)
     common = with_cluster_of(common, data_dir)
     certificate = _certificate(common, data_dir)
     async with tracker_client(common, certificate=certificate) as client:
@@ -121,14 +128,21 @@ def given_flags(**options: Any) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value}
 
 
+def given_or_own_node_folder(common: CommonOptions, data_dir: str) -> Path:
+    """The data folder of a node: `data_dir`, or that of the home's tracker."""
+    if not data_dir and not has_tracker(common.home_folder):
+        raise usage_error("This home has no tracker.", "Name the node's data folder with --data-dir.")
+    return Path(data_dir or tracker_folder(common.home_folder)).expanduser().absolute()
+
+
 def operator_folder(common: CommonOptions, folder: str) -> Path:
     """The folder with the operator's certificate: `folder`, or the noted one."""
     data_dir = Path(folder).expanduser() if folder else noted_folder(common)
     if data_dir is None:
         raise usage_error(
             "No operator's certificate is known.",
-            "Name its folder with --operator DIR (or TRIMARAN_OPERATOR). To make one on the computer of any member: "
-            f"{command_line('tracker operator new', data_dir='DIR')}",
+            "Type this on a computer with a tracker. "
+            "If you have an operator's folder here, name it with --operator DIR (or TRIMARAN_OPERATOR).",
         )
     return data_dir
 

@@ -13,6 +13,7 @@ from peer.process.control_server import ControlServer
 from peer.process.serving import ServingHost
 from peer.process.serving import run_peer as run_peer
 from peer.settings import PeerOptions
+from trimaran.connection import CANCEL_SECONDS_MAX
 from trimaran.settings import HomeOptions
 
 from .log import log_to_home
@@ -26,12 +27,20 @@ class HostThread:
         log_to_home(options.home_folder)
         self._host = ServingHost(options, peer_options)
         self._server = ControlServer(self._host)
+        self._serving: set[asyncio.Task[None]] = (
+            set()
+        )  # the loop alone would not keep them from being collected
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, name="host", daemon=True).start()
 
     def serve(self, opened: socket.socket) -> None:
         """Perform the one call that comes on a socket."""
-        asyncio.run_coroutine_threadsafe(self._server.serve_socket(opened), self._loop)
+        self._loop.call_soon_threadsafe(self._serve, opened)
+
+    def _serve(self, opened: socket.socket) -> None:
+        task = self._loop.create_task(self._server.serve_socket(opened))
+        self._serving.add(task)
+        task.add_done_callback(self._serving.discard)
 
     def close(self) -> None:
         """End the calls, stop the engine, and unlock the home."""
@@ -41,6 +50,8 @@ class HostThread:
     async def _close(self) -> None:
         await self._server.stop()
         await self._host.close()
+        if self._serving:  # a call that has not been read yet would wait for its answer for ever
+            await asyncio.wait(self._serving, timeout=CANCEL_SECONDS_MAX)
 
 
 async def answer_one_call(options: HomeOptions) -> None:

@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Final
 
 import trimaran
+from cluster.api.computer import VARIABLE
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, parse_config
 from cluster.node.init import create_cluster, init_join
 from cluster.node.recovery.new_cluster import restore
 from cluster.node.recovery.saved_snapshots import save_snapshot
-from peer.home.machine import VARIABLE
 from testkit.peers.processes import PASSWORD, PROGRAM, Peer
 from testkit.ports import free_ports
 from testkit.trackers.processes import Tracker
@@ -70,6 +70,7 @@ class Computer:
     def kill(self) -> None:
         self.client.close()
         self.peer.kill()
+        self.client = trimaran.connect(self.peer.home)
 
     def destroy(self) -> None:
         self.kill()

@@ -189,7 +189,7 @@ class Run:
                 each.name: _digest(each.read_bytes()) for each in Path(report.path).iterdir()
             } != version.digests:
                 raise Violation(f"{version} has arrived with wrong bytes")
-            await asyncio.to_thread(reader.client.files.unshare, shared)
+            await asyncio.to_thread(reader.client.files.unshare, shared, force=True)
             shutil.rmtree(folder)
 
     # --- what people do -------------------------------------------------------------------------
@@ -218,7 +218,7 @@ class Run:
 
     async def share(self, name: str = "") -> None:
         await self._share_and_wait(name := name or self._chance.choice(NAMES))
-        await asyncio.to_thread(self._site.sharer.client.files.unshare, f"{GROUP}/{name}")
+        await asyncio.to_thread(self._site.sharer.client.files.unshare, f"{GROUP}/{name}", force=True)
 
     async def share_two_versions(self) -> None:
         for _ in range(2):

@@ -251,7 +251,7 @@ class Year:
         assert counter is not None
         self._apply(c.ExpirePeers(((computer.peer_id, counter),), self._ms))
         if computer.kept:
-            self._tell_after(self._census().patience_ms // TICK_MS, self._unsettled(computer.kept))
+            self._tell(self._unsettled(computer.kept))
             self._plans[self._now + self._silence].append(partial(self._tell_if_silent, computer))
 
     def _tell_if_silent(self, computer: Computer) -> None:

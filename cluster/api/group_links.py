@@ -1,14 +1,19 @@
 """The text of a link, which one person sends to another:
 
-    https://HOST:PORT/join#1.GROUP.SECRET.PIN           lets a person enter a group
-    https://HOST:PORT/tracker#1.SECRET.PIN              lets a machine join the cluster as a node
-    https://HOST:PORT/tracker#1.NODE@RAFT.SECRET.PIN    the same, but only with this id and Raft address
-    https://HOST:PORT/device#1.USER.SECRET.PIN          lets one more computer sign in as that user
+    trimaran-join:GROUP/WHERE/SECRET/PIN      lets a person enter a group
+    trimaran-tracker:WHERE/SECRET/PIN         lets a computer join the cluster as a node
+    trimaran-tracker:NODE/WHERE/SECRET/PIN    the same, but only with this id and Raft address
+    trimaran-tracker:AS/WHERE/SECRET/PIN      the same for any id; a computer without an account also signs in as a user
+    trimaran-device:USER/WHERE/SECRET/PIN     lets one more computer sign in as that user
 
-A link with further addresses has the version 2, and ends with `+HOST:PORT` for each of them.
+`WHERE` is the base64 of `HOST:PORT+HOST:PORT…`, `NODE` that of `ID@HOST:PORT`, and `AS` that of `user:USER`. So a chat
+finds nothing in a link that could be clicked (decision 408).
+Earlier builds made web addresses, which are still read:
 
-Commands and the page make links and read them. All that matters stands behind the `#`, which no browser and no preview
-in a chat sends to a server. `SECRET` has 128 random bits, and the trackers know only its hash. `PIN` is the beginning of
+    https://HOST:PORT/join#1.GROUP.SECRET.PIN, and likewise /tracker and /device; with `#2.`, `+HOST:PORT` follow
+
+Commands and the page make links and read them.
+`SECRET` has 128 random bits, and the trackers know only its hash. `PIN` is the beginning of
 the SHA-256 of the public key of the cluster's CA. With it, a machine that trusts nothing yet recognizes the cluster,
 before it sends the secret.
 """
@@ -19,7 +24,6 @@ import base64
 import hashlib
 import re
 import secrets
-from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
@@ -27,13 +31,14 @@ from cluster.api import certificates
 from cluster.api.network.addresses import host_and_port
 from trimaran.hints import command_line
 
-VERSION = "1"
-VERSION_WITH_OTHERS = "2"
 ADDRESSES_MAX = 8
 _BITS_128 = re.compile(r"[A-Za-z0-9_-]{22}")
 _NODE = re.compile(r"(?P<id>[a-z0-9-]+)@(?P<raft>.+:[0-9]+)")
+_AS_USER = "user:"  # no id of a node has a colon
 AROUND = "<>\"'“”‘’„«»()[]*`.,;:!"  # what chats and people put around a link
-_EXAMPLE = "It looks like this: https://HOST:7000/join#1.GROUP.…"
+_OWN_FORM = re.compile(r"trimaran-(?P<kind>[a-z0-9]+):(?P<fields>.*)", re.IGNORECASE)
+_KINDS = ("join", "tracker", "device")
+_EXAMPLE = "It looks like this: trimaran-join:GROUP/…"
 
 
 class LinkError(ValueError):
@@ -52,10 +57,13 @@ class TrackerLink(NamedTuple):
     node_id: str | None = None  # with `raft`, if the trackers admit no other node by this link
     raft: str | None = None
     others: tuple[str, ...] = ()  # further URLs of the cluster
+    user: str | None = None  # if the secret is also that of a device link of this user
 
     def __str__(self) -> str:
-        node = "" if self.node_id is None else f"{self.node_id}@{self.raft}."
-        return _text(self, "/tracker", f"{node}{self.secret}.{self.pin}")
+        if self.user is not None:
+            return _text(self, "tracker", _coded(f"{_AS_USER}{self.user}"))
+        node = [] if self.node_id is None else [_coded(f"{self.node_id}@{self.raft}")]
+        return _text(self, "tracker", *node)
 
 
 class GroupLink(NamedTuple):
@@ -66,7 +74,7 @@ class GroupLink(NamedTuple):
     others: tuple[str, ...] = ()  # further URLs of the cluster
 
     def __str__(self) -> str:
-        return _text(self, "/join", f"{_quoted(self.group)}.{self.secret}.{self.pin}")
+        return _text(self, "join", _quoted(self.group))
 
 
 class DeviceLink(NamedTuple):
@@ -77,20 +85,29 @@ class DeviceLink(NamedTuple):
     others: tuple[str, ...] = ()  # further URLs of the cluster
 
     def __str__(self) -> str:
-        return _text(self, "/device", f"{_quoted(self.user)}.{self.secret}.{self.pin}")
+        return _text(self, "device", _quoted(self.user))
 
 
 Link: TypeAlias = GroupLink | TrackerLink | DeviceLink
 
 
 def _quoted(name: str) -> str:
-    """Percent-encode a name, with its dots: they separate the parts of a link."""
+    """Percent-encode a name, with its dots: a chat would take `example.org` for a web address."""
     return quote(name, safe="").replace(".", "%2E")
 
 
-def _text(link: Link, path: str, fields: str) -> str:
-    others = "".join(f"+{url.removeprefix('https://')}" for url in link.others)
-    return f"{link.tracker}{path}#{VERSION_WITH_OTHERS if others else VERSION}.{fields}{others}"
+def _coded(text: str) -> str:
+    return base64.urlsafe_b64encode(text.encode()).decode().rstrip("=")
+
+
+def _decoded(code: str) -> str:
+    """Raises `ValueError`."""
+    return base64.b64decode(code + "=" * (-len(code) % 4), altchars=b"-_", validate=True).decode()
+
+
+def _text(link: Link, kind: str, *name: str) -> str:
+    where = _coded("+".join(url.removeprefix("https://") for url in (link.tracker, *link.others)))
+    return f"trimaran-{kind}:{'/'.join([*name, where, link.secret, link.pin])}"
 
 
 def new_secret() -> str:
@@ -114,20 +131,51 @@ def pin_of(ca_pem: bytes | str) -> str:
 
 def parse_link(text: str) -> Link:
     """Read a link, with or without what a chat has put around and into it. Raises `LinkError`."""
-    text = "".join(text.split()).strip(AROUND).replace("%23", "#")
-    address, has_others, rest = text.partition(f"#{VERSION_WITH_OTHERS}.")
-    if not has_others:
-        return _parse_version_1(text)
-    fields, *hosts = rest.split("+")
-    link = _parse_version_1(f"{address}#{VERSION}.{fields}")
-    others = tuple(f"https://{host}" for host in hosts)
-    with suppress(ValueError):
-        if 0 < len(others) < ADDRESSES_MAX and all(map(host_and_port, others)):
-            return link._replace(others=others)
-    raise LinkError("That is not a whole link.", "Copy all of it, up to its end.")
+    text = "".join(text.split()).strip(AROUND)
+    own = _OWN_FORM.fullmatch(text)
+    try:
+        return _read(own["kind"].lower(), own["fields"]) if own else _read_earlier(text.replace("%23", "#"))
+    except LinkError:
+        raise
+    except ValueError:
+        raise LinkError("That is not a whole link.", "Copy all of it, up to its end.") from None
 
 
-def _parse_version_1(text: str) -> Link:
+def _read(kind: str, fields: str) -> Link:
+    if kind not in _KINDS:
+        raise _newer()
+    *names, where, secret, pin = fields.split("/")
+    names = list(map(_decoded, names)) if kind == "tracker" else names
+    return _link(kind, names, _decoded(where).split("+"), secret, pin)
+
+
+def _link(kind: str, names: list[str], hosts: list[str], secret: str, pin: str) -> Link:
+    """Raises `ValueError` unless these are the parts of a link."""
+    urls = [f"https://{host}" for host in hosts]
+    has_keys = _BITS_128.fullmatch(secret) and _BITS_128.fullmatch(pin)
+    if has_keys and len(urls) <= ADDRESSES_MAX and all(map(host_and_port, urls)):
+        tracker, others = urls[0], tuple(urls[1:])
+        match kind, names:
+            case "join", [group] if group:
+                return GroupLink(tracker, unquote(group), secret, pin, others)
+            case "device", [user] if user:
+                return DeviceLink(tracker, unquote(user), secret, pin, others)
+            case "tracker", []:
+                return TrackerLink(tracker, secret, pin, others=others)
+            case "tracker", [name] if name.startswith(_AS_USER) and name != _AS_USER:
+                return TrackerLink(tracker, secret, pin, others=others, user=name.removeprefix(_AS_USER))
+            case "tracker", _ if named := _NODE.fullmatch(".".join(names)):
+                return TrackerLink(tracker, secret, pin, named["id"], named["raft"], others)
+    raise ValueError(kind)
+
+
+def _newer() -> LinkError:
+    return LinkError(
+        "That link was made by a newer version of Trimaran.", "Install the newest version, then try again."
+    )
+
+
+def _read_earlier(text: str) -> Link:
     if not text:
         raise LinkError("There is no link.", f"Paste the whole link that you were sent. {_EXAMPLE}")
     if text.startswith(("trimaran:", "magnet:")):
@@ -143,29 +191,16 @@ def _parse_version_1(text: str) -> Link:
     if not is_address:
         raise LinkError("That is not a link to a group.", _EXAMPLE)
     if parts.scheme != "https":
-        raise LinkError(
-            "That link is not encrypted, so others could read its secret.",
-            "Ask for a new link: it begins with https.",
-        )
-    if parts.path not in ("/join", "/tracker", "/device"):
+        raise LinkError("That link is not encrypted, so others could read its secret.", "Ask for a new link.")
+    if (kind := parts.path[1:]) not in _KINDS:
         raise LinkError("That is a link to something else.", _EXAMPLE)
     if not rest:
         raise LinkError("The part of the link after “#” is missing.", "Copy the whole link, up to its end.")
     version, _, fields = rest.partition(".")
-    if version != VERSION and version.isdecimal():
-        raise LinkError(
-            "That link was made by a newer version of Trimaran.",
-            "Install the newest version, then try again.",
-        )
-    tracker, words = f"https://{parts.netloc}", fields.split(".")
-    if version == VERSION and all(_BITS_128.fullmatch(word) for word in words[-2:]):
-        match parts.path, words:
-            case "/join", [group, secret, pin] if group:
-                return GroupLink(tracker, unquote(group), secret, pin)
-            case "/device", [user, secret, pin] if user:
-                return DeviceLink(tracker, unquote(user), secret, pin)
-            case "/tracker", [secret, pin]:
-                return TrackerLink(tracker, secret, pin)
-            case "/tracker", [*node, secret, pin] if named := _NODE.fullmatch(".".join(node)):
-                return TrackerLink(tracker, secret, pin, named["id"], named["raft"])
-    raise LinkError("That is not a whole link.", "Copy all of it, up to its end.")
+    if version.isdecimal() and version not in ("1", "2"):
+        raise _newer()
+    fields, *others = fields.split("+")
+    if version != ("2" if others else "1"):
+        raise ValueError(version)
+    *names, secret, pin = fields.split(".")
+    return _link(kind, names, [parts.netloc, *others], secret, pin)

@@ -189,6 +189,8 @@ ROUTES: tuple[Route, ...] = (
           "List the computers that have a file, or the `version` in the query", answer=t.CopiesAnswer, in_group=True),
     Route("show_risk", "GET", "/v1/groups/{g}/copies", SESSION,
           "Count the files that one lost computer could cost", answer=t.RiskAnswer, in_group=True),
+    Route("count_last_copies", "GET", "/v1/groups/{g}/last-copies", SESSION,
+          "Count what would be lost with some computers", answer=t.LastCopiesAnswer, in_group=True),
     Route("set_copies", "PUT", "/v1/groups/{g}/copies", SESSION,
           "Set how many keepers should hold each version",
           body=t.CopiesBody, answer=t.Done, writes=True, in_group=True),

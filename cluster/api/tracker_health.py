@@ -28,7 +28,8 @@ def health_in_words(answers: Mapping[str, bool], *, may_invite: bool = True) -> 
     if may_fail < 0:
         return (
             f"{state}Sharing and joining wait until {-may_fail} more of the {count} trackers can be reached. "
-            f"If they are lost for good, type on a computer that still has a tracker: {command_line('tracker recover')}"
+            "Their computers may only be off or asleep, and all goes on by itself when they are back. "
+            f"If they can never come back, see: {command_line('cluster status')}"
         )
     if count == 2:
         return (

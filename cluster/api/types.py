@@ -88,6 +88,7 @@ class StatusAnswer(Answer, frozen=True, kw_only=True):
     ca_pem: str = ""  # the cluster's CA; after a rotation, clients replace their copy with it
     names: list[str] = []  # further hosts at which this node is dialled, such as a load balancer's
     addresses: list[str] = []  # the present URLs of this node, if it follows its computer's addresses
+    machine: str = ""  # the same for all nodes of this cluster on one computer
 
 
 class CaKeyAnswer(Answer, frozen=True, kw_only=True):
@@ -447,7 +448,8 @@ class LogAnswer(Answer, frozen=True, kw_only=True):
 
 class FileBody(Body, frozen=True, kw_only=True, omit_defaults=True):
     """`format` is that of the manifest. With `replaces`, the request is refused unless that is the current version.
-    The versions of a watch (`is_watch`) are thinned by age. Format 2, `replaces` and `message` need level 4 of the log."""
+    The versions of a watch (`is_watch`) are thinned by age. Format 2, `replaces` and `message` need level 4 of the log.
+    `machine` is the id of the sharer's computer: a keeper there is never the only one that should hold the version."""
 
     kind: KIND
     size_bytes: Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
@@ -460,6 +462,7 @@ class FileBody(Body, frozen=True, kw_only=True, omit_defaults=True):
     replaces: Annotated[int, Meta(ge=0, le=VERSION_MAX)] | None = None  # 0 is like None
     message: Message = ""
     is_watch: bool = False
+    machine: Annotated[str, Meta(pattern=r"^([0-9a-f]{32})?$")] = ""
 
 
 class RevertBody(Body, frozen=True, kw_only=True):
@@ -523,14 +526,20 @@ class FileAnswer(Answer, frozen=True, kw_only=True):
     guest_grant: str | None = None
 
 
-class HolderView(Struct, frozen=True, kw_only=True):
-    """A peer that has all of a version. `machine` is the same for all peers on one computer."""
+class ComputerView(Struct, frozen=True, kw_only=True):
+    """`machine` is the same for all peers on one computer."""
 
     peer_id: str
     user: str
     computer: str  # its name
     machine: str
     off_since: str | None
+
+
+class HolderView(ComputerView, frozen=True, kw_only=True):
+    """A peer that has all of a version."""
+
+    counts: bool  # false after a day of silence, while it is locked out, and in quarantine
     kept: bool  # by a keeper that counts
 
 
@@ -540,7 +549,7 @@ class CopiesAnswer(Answer, frozen=True, kw_only=True):
 
 
 class KeeperView(Struct, frozen=True, kw_only=True):
-    """`counts` is false while it waits for an admin, after a day of silence, and in quarantine."""
+    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in quarantine."""
 
     peer_id: str
     user: str
@@ -561,15 +570,40 @@ class KeepersAnswer(Answer, frozen=True, kw_only=True):
     keepers: list[KeeperView]
 
 
+class WeakVersion(Struct, frozen=True, kw_only=True):
+    """A version that running keepers on fewer than two computers hold. `holder` is a peer that has it, and runs if any does."""
+
+    name: str
+    version: int
+    is_current: bool
+    holder: HolderView | None
+    last_held: int = 0  # the newest version of the file that a running peer has, or 0
+    off: list[HolderView] = []  # some peers that have it and are off, the keepers first
+
+
 class RiskAnswer(KeepersAnswer, frozen=True, kw_only=True):
-    """Of a group's `files`, so many have a current version that is `at_risk`, and of those so many have no copy online.
-    `names` are the first of them. With a peer's id in the query `only_on`, it counts the files that only that peer has
-    instead; with `all`, those that only the caller's peers have."""
+    """Of a group's `files`, so many have a current version that is `at_risk`. `names` are the first of them.
+
+    `weak` counts the files with a version that running keepers on fewer than two computers hold, and `weakest`
+    is the worst such version. An earlier version that no peer has is not weak. It is `lost`, if it was shared after the
+    group got its first keeper."""
 
     files: int
     at_risk: int
-    offline: int
     names: list[str]
+    weak: int = 0
+    weakest: WeakVersion | None = None
+    lost: int = 0
+
+
+class LastCopiesAnswer(Answer, frozen=True, kw_only=True):
+    """What only the peer in the query `on` has; without it, what only the caller's peers have. `files` counts current
+    versions, and `names` are the first of them."""
+
+    files: int
+    names: list[str]
+    earlier_versions: int
+    removed_files: int
 
 
 class CopiesBody(Body, frozen=True, kw_only=True):
@@ -586,7 +620,8 @@ class DutiesBody(Body, frozen=True, kw_only=True):
 class Duty(Struct, frozen=True, kw_only=True):
     """What a keeper must know of one file. `versions` are the listed ones, the oldest first. Its claim begins with the
     version `first`. `short` is the oldest version that needs this keeper. Enough others hold the
-    versions that are `covered`; with `surplus`, these include all that this keeper has announced."""
+    versions that are `covered`; with `surplus`, these include all that this keeper has announced. A watch made
+    those that are `passing`, between two other versions of the same hour."""
 
     name: str
     versions: list[FileView]
@@ -594,6 +629,7 @@ class Duty(Struct, frozen=True, kw_only=True):
     short: int | None
     surplus: bool
     covered: list[int]
+    passing: list[int] = []
 
 
 class DutiesAnswer(Answer, frozen=True, kw_only=True):
@@ -613,11 +649,20 @@ class ClaimBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     version: Version
 
 
+class RemovalBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """`removal` is as in `RemovedView`."""
+
+    removal: Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+    held: bool
+
+
 class ClaimsBody(Body, frozen=True, kw_only=True):
-    """A keeper claims files, each from a version on, and releases others. The same claim again reports progress."""
+    """A keeper claims files, each from a version on, and releases others. The same claim again reports progress. With
+    `removed`, it corrects which removed files it holds."""
 
     claims: Annotated[list[ClaimBody], _AT_ONCE] = []
     releases: Annotated[list[FileName], _AT_ONCE] = []
+    removed: Annotated[list[RemovalBody], _AT_ONCE] = []
     full: bool = False
 
 
@@ -629,7 +674,8 @@ class ClaimsAnswer(Answer, frozen=True, kw_only=True):
 
 
 class RemovedView(Struct, frozen=True, kw_only=True):
-    """A removed file that keepers hold until `kept_until`, unless it is `purged`."""
+    """A removed file that its `keepers` hold until `kept_until`, unless it is `purged`. Without any, it cannot be restored.
+    `removal` is the revision at which it was removed."""
 
     name: str
     file_id: int
@@ -641,10 +687,12 @@ class RemovedView(Struct, frozen=True, kw_only=True):
     kept_until: str
     expired: bool
     purged: bool
+    removal: int
+    keepers: list[ComputerView]
 
 
 class RemovedAnswer(Answer, frozen=True, kw_only=True):
-    """`era` is as in `DutiesAnswer`."""
+    """Admins get all files; members those that were removed since they joined. `era` is as in `DutiesAnswer`."""
 
     files: list[RemovedView]
     era: int
@@ -687,6 +735,8 @@ class OwnPeerView(Struct, frozen=True, kw_only=True):
     addresses: list[str]
     name: str | None = None  # of its computer; null until the peer signs in or starts at log level 5
     copy_of: str | None = None  # the peer from whose home this one's was copied
+    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
+    added_through: str | None = None  # the name of a removed computer from which it came
 
 
 Sha256 = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
@@ -739,6 +789,7 @@ class RunAnswer(Answer, frozen=True, kw_only=True):
 
 class OwnPeersAnswer(Answer, frozen=True, kw_only=True):
     peers: list[OwnPeerView]
+    trackers: dict[str, str] = {}  # the URL of each node that runs in a home of the user, by its id
 
 
 class UserExportAnswer(Answer, frozen=True, kw_only=True):

@@ -380,10 +380,13 @@ class TrackerClient:
         query = [] if version is None else [("version", str(version))]
         return await self._ask("list_copies", t.CopiesAnswer, {"g": group, "name": name}, query=query)
 
-    async def show_risk(self, group: str, *, only_on: str = "") -> t.RiskAnswer:
-        """`only_on` is as in `RiskAnswer`."""
-        query = [("only_on", only_on)] if only_on else []
-        return await self._ask("show_risk", t.RiskAnswer, {"g": group}, query=query)
+    async def show_risk(self, group: str) -> t.RiskAnswer:
+        return await self._ask("show_risk", t.RiskAnswer, {"g": group})
+
+    async def count_last_copies(self, group: str, peer_id: str | None) -> t.LastCopiesAnswer:
+        """Count what only this peer has; with None, what only the user's peers have."""
+        query = [("on", peer_id)] if peer_id else []
+        return await self._ask("count_last_copies", t.LastCopiesAnswer, {"g": group}, query=query)
 
     async def set_copies(self, group: str, copies: int, *, key: str | None = None) -> t.Done:
         return await self._ask("set_copies", t.Done, {"g": group}, body=t.CopiesBody(copies=copies), key=key)

@@ -200,6 +200,7 @@ def _error(call: _Call) -> TrackerError:
 
 
 def _unknown_outcome(call: _Call, reason: str) -> UnknownOutcome:
+    reason = reason.replace("; nothing was done", "")  # a node says that only of the attempt that it refused
     if call.request.idempotency_key:
         hint = "repeating it with the same idempotency key cannot do it twice"
     else:

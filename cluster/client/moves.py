@@ -79,7 +79,7 @@ async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> li
 async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[str]) -> StatusAnswer | None:
     """Return the status from a node that answers at one of the URLs, and has one of these keys; None if none does."""
     route = BY_NAME["status"]
-    connector = aiohttp.TCPConnector(ssl=TrustedCa(ca, None, node_keys))
+    connector = aiohttp.TCPConnector(ssl=await asyncio.to_thread(TrustedCa, ca, None, node_keys))
     async with aiohttp.ClientSession(connector=connector) as http:
         attempts = [
             Exchange(http).perform(

@@ -20,8 +20,8 @@ from .users import check_password, last_session_expiry_ms, registration_caller
 
 async def create_device_link(service: Service, request: Request) -> t.DeviceLinkAnswer:
     body: t.DeviceLinkBody = request.body
-    user, peer_id = request.user, own_peer_id_of(request)
     await service.barrier()
+    user, peer_id = request.user, await own_peer_id_of(service, request)
     state = service.machine.state
     # Not on the caller's word: a thief with a session could then replace a password that the user has chosen.
     keeps_account_password = (
@@ -65,9 +65,9 @@ async def use_device_link(service: Service, request: Request) -> t.Done:
             await service.authority.certify_peer(body.peer_id, body.csr_pem)
         except AuthorityError as error:
             raise problem_of_authority(error) from None
-    expiry_ms = last_session_expiry_ms(service, body.user)
+    expiries_ms = last_session_expiry_ms(service, body.user), service.token_expiry_ms()
     command = UseDeviceLink(
-        body.user, hashed, body.peer_id, body.name, body.password_hash, service.wall_ms(), expiry_ms
+        body.user, hashed, body.peer_id, body.name, body.password_hash, service.wall_ms(), *expiries_ms
     )
     request_hash = request.request_hash({"secret": hashed})
     outcome = await service.write(
@@ -78,6 +78,7 @@ async def use_device_link(service: Service, request: Request) -> t.Done:
 
 async def claim_run(service: Service, request: Request) -> t.RunAnswer:
     body: t.RunBody = request.body
-    command = ClaimRun(own_peer_id_of(request), body.run, body.later_run, request.user, service.wall_ms())
+    peer_id = await own_peer_id_of(service, request)
+    command = ClaimRun(peer_id, body.run, body.later_run, request.user, service.wall_ms())
     outcome = await service.write(request, command)
     return t.RunAnswer(run=outcome.value, revision=outcome.revision)

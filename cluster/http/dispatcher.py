@@ -39,7 +39,6 @@ from cluster.http import (
     users,
     watch,
 )
-from cluster.http.link_page import LINK_PATHS, link_page
 from cluster.http.operating import ca_rotation, invites, operators, people
 from cluster.service.budget import SLICE_BYTES, Budget, RateLimit
 from cluster.service.problems import ProblemError
@@ -146,8 +145,6 @@ class Dispatcher:
         self._answer_bytes = Budget(settings.answers_bytes_max, settings.answers_bytes_max // 4)
 
     async def handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
-        if http_request.method == "GET" and http_request.rel_url.raw_path in LINK_PATHS:
-            return link_page()
         service = self._service
         started = service.monotonic()
         route_name = "none"

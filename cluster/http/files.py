@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from typing import TypeVar
+
 from msgspec.structs import asdict, replace
 
 from cluster.api import problems as kinds
@@ -27,6 +31,9 @@ from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
 COPIES_PER_ROW = 4  # that are counted in the time in which one file is listed
+SLICE_ROWS = 500  # that are counted before other tasks may run
+
+T = TypeVar("T")
 
 
 def file_not_found(request: Request) -> ProblemError:
@@ -42,26 +49,55 @@ async def list_files(service: Service, request: Request) -> t.FilesAnswer:
     await require_member(service, request)
     service.row_rate.take(request.user, len(service.machine.state.files.rows(request.group)))
     return t.FilesAnswer(
-        files=_views(service, request, queries.list_files(service.machine.state, request.group))
+        files=await _views(service, request, queries.list_files(service.machine.state, request.group))
     )
 
 
-def _views(service: Service, request: Request, infos: list[FileInfo]) -> list[t.FileView]:
+async def in_slices(
+    service: Service, group: str, items: Iterable[T], payer: str | None
+) -> AsyncIterator[tuple[Census, T]]:
+    """Yield each item with a census, because the state may change between two of them.
+
+    The user `payer`, whom the caller has admitted, is charged for what the census has read. A count that has begun slows
+    down, but is not refused: that of a large group would never end.
+    """
+
+    def pay(rows: int) -> float:
+        return service.row_rate.owe(payer, rows) if payer else 0
+
+    if group not in service.machine.state.groups:
+        return
+    census, counted = service.census(group), 0
+    for item in items:
+        yield census, item
+        counted += 1
+        if (rows := counted + census.rows_read // COPIES_PER_ROW) >= SLICE_ROWS:
+            await asyncio.sleep(pay(rows))
+            if group not in service.machine.state.groups:
+                return
+            census, counted = service.census(group), 0
+    pay(counted + census.rows_read // COPIES_PER_ROW)
+
+
+async def _views(service: Service, request: Request, infos: list[FileInfo]) -> list[t.FileView]:
     """Count the copies only if the caller asks for them: that reads a row for each copy."""
     views, state = as_view(infos, list[t.FileView]), service.machine.state
     if request.query("copies", "") != "true" or state.level < COPIES_LEVEL:
         return views
     swarms = (swarm_key(each.group, each.name, each.manifest_id) for each in infos)
+    keepers = len(state.keepers.rows(request.group))
     service.row_rate.take(
-        request.user, sum(len(state.holdings.rows(key)) for key in swarms) // COPIES_PER_ROW
+        request.user, sum(keepers + len(state.holdings.rows(key)) for key in swarms) // COPIES_PER_ROW
     )
-    census = service.census(request.group)
-    rows = ((view, state.version(view.group, view.name, view.version)) for view in views)
-    return [replace(view, copies=count_view(census, view.name, row)) for view, row in rows if row is not None]
+    return [
+        replace(view, copies=count_view(census, view.name, row))
+        async for census, view in in_slices(service, request.group, views, payer=None)
+        if (row := state.version(view.group, view.name, view.version)) is not None
+    ]
 
 
 def count_view(census: Census, name: str, version: File) -> t.CopyCount:
-    return t.CopyCount(**asdict(census.count(name, version)), wanted=census.wanted)
+    return t.CopyCount(**asdict(census.count(name, version)), wanted=census.wanted_for(name, version))
 
 
 async def show_file(service: Service, request: Request) -> t.FileAnswer:
@@ -108,6 +144,7 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
         replaces=body.replaces or None,
         message=body.message,
         is_watch=body.is_watch,
+        machine=body.machine,
     )
     # While the cluster is being upgraded, it takes what loses nothing as the earlier command.
     is_plain = body.format == 1 and not body.replaces and not body.message
@@ -159,7 +196,7 @@ async def list_versions(service: Service, request: Request) -> t.VersionsAnswer:
     if not versions:
         raise file_not_found(request)
     service.row_rate.take(request.user, len(versions))
-    return t.VersionsAnswer(versions=_views(service, request, versions))
+    return t.VersionsAnswer(versions=await _views(service, request, versions))
 
 
 async def revert_file(service: Service, request: Request) -> t.FileAnswer:

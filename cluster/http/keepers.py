@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
+import math
 from collections import Counter
-from collections.abc import AsyncIterator
-from typing import Final
+from collections.abc import AsyncIterator, Iterator
+from operator import itemgetter
+from typing import Final, NamedTuple
 
 from msgspec.structs import asdict
 from prometheus_client.core import Metric
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.files import count_view, file_not_found
+from cluster.http.files import COPIES_PER_ROW, count_view, file_not_found, in_slices
 from cluster.http.groups import as_view, carry_out, require_member
+from cluster.http.swarms import own_peer_id_of
 from cluster.service.log_level import require_level
 from cluster.service.metrics import gauge, gauge_by
 from cluster.service.problems import ProblemError
@@ -24,13 +26,13 @@ from state_machine import limits, queries
 from state_machine.copies import Census
 from state_machine.levels import COPIES_LEVEL
 from state_machine.rules.history import group_row
-from state_machine.state.rows import File, keeper_key, swarm_key
+from state_machine.rules.removed_files import may_see
+from state_machine.state.rows import File, RemovedFile, keeper_key, swarm_key
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
 NAMES_SHOWN_MAX: Final = 5
-SLICE_FILES: Final = 500  # that are counted before other tasks may run
-DUTY_VERSIONS_MAX: Final = 2_000  # in one answer; the file that passes this number is the last
+DUTY_ROWS_MAX: Final = 2_000  # for one answer; the file that passes this number is the last
 
 
 async def _census(service: Service, request: Request) -> Census:
@@ -55,6 +57,15 @@ def _computer(census: Census, peer_id: str) -> dict[str, str]:
     }
 
 
+def _holder(service: Service, census: Census, peer_id: str, name: str, version: File) -> t.HolderView:
+    return t.HolderView(
+        **_computer(census, peer_id),
+        off_since=_off_since(service, census, peer_id),
+        counts=census.counts(peer_id),
+        kept=peer_id in census.keepers and census.keeps(peer_id, name, version),
+    )
+
+
 # --- copies -------------------------------------------------------------------------------------
 
 
@@ -66,43 +77,106 @@ async def list_copies(service: Service, request: Request) -> t.CopiesAnswer:
     )
     if version is None:
         raise file_not_found(request)
-    holders = [
-        t.HolderView(
-            **_computer(census, peer_id),
-            off_since=_off_since(service, census, peer_id),
-            kept=peer_id in census.keepers and census.keeps(peer_id, name, version),
-        )
-        for peer_id, _ in census.copies(name, version)
-    ]
-    service.row_rate.take(request.user, len(holders))
+    swarm = state.holdings.rows(swarm_key(request.group, name, version.manifest_id))
+    service.row_rate.take(request.user, len(swarm))
+    holders = [_holder(service, census, each, name, version) for each, _ in census.copies(name, version)]
     return t.CopiesAnswer(copies=count_view(census, name, version), holders=holders)
 
 
-async def _current_versions(service: Service, group: str) -> AsyncIterator[tuple[Census, str, File]]:
-    """Yield the files of a group. The state may change between two of them, so each comes with its census."""
-    names = sorted(service.machine.state.files.rows(group))
-    for start in range(0, len(names), SLICE_FILES):
-        await asyncio.sleep(0)
-        if group not in service.machine.state.groups:
-            return
-        census = service.census(group)
-        for name in names[start : start + SLICE_FILES]:
-            if (file := service.machine.state.files.get(group, name)) is not None:
-                yield census, name, file
+async def _histories(
+    service: Service, group: str, payer: str | None
+) -> AsyncIterator[tuple[Census, str, list[File]]]:
+    """Yield the files of a group, as `in_slices` does. Raises `ProblemError`."""
+    state = service.machine.state
+    if payer:
+        service.row_rate.admit(payer)  # before the names are sorted
+    async for census, name in in_slices(service, group, sorted(state.files.rows(group)), payer):
+        if history := state.history(group, name):
+            # An earlier version takes as long as a file.
+            census.rows_read += (len(history) - 1) * COPIES_PER_ROW
+            yield census, name, history
 
 
 async def show_risk(service: Service, request: Request) -> t.RiskAnswer:
     keepers, state, group = await list_keepers(service, request), service.machine.state, request.group
-    service.row_rate.take(request.user, files := len(state.files.rows(group)))
-    peer = request.query("only_on")
-    only_on = set(state.peers_by_user.get(request.user, ())) if peer == "all" else {peer}
-    names, offline = [], 0
-    async for census, name, file in _current_versions(service, group):
-        if census.is_only_on(only_on, name, file) if peer else census.is_at_risk(name, file):
+    kept_since_ms = group_row(state, group).kept_since_ms or math.inf
+    files, names, lost, weak = 0, [], 0, 0
+    weakest, worst = None, _Badness()
+    async for census, name, history in _histories(service, group, request.user):
+        files += 1
+        if census.is_at_risk(name, history[-1]):
             names.append(name)
-            offline += not state.swarm_count(swarm_key(group, name, file.manifest_id)).seeders
+        held = [each for each in history if any(census.holders(name, each))]
+        gone = set(history[:-1]).difference(held)
+        lost += sum(each.shared_ms >= kept_since_ms for each in gone)
+        if found := max(_weak(census, name, history[-1], held), key=itemgetter(0), default=None):
+            weak += 1
+            badness, version = found
+            if weakest is None or badness > worst:  # seldom, because the view reads all copies
+                weakest, worst = _weak_view(service, census, name, version, badness, held), badness
     return t.RiskAnswer(
-        **asdict(keepers), files=files, at_risk=len(names), offline=offline, names=names[:NAMES_SHOWN_MAX]
+        **asdict(keepers),
+        files=files,
+        at_risk=len(names),
+        names=names[:NAMES_SHOWN_MAX],
+        weak=weak,
+        weakest=weakest,
+        lost=lost,
+    )
+
+
+class _Badness(NamedTuple):
+    is_gone: bool = False
+    is_off: bool = False
+    is_current: bool = False
+
+
+def _weak(census: Census, name: str, current: File, held: list[File]) -> Iterator[tuple[_Badness, File]]:
+    """`held` are the versions of the file that some peer has."""
+    # Without a running peer there is nothing to go back to. Then an earlier version is named first.
+    if current not in held[-1:] and (not held or any(census.is_online(name, each) for each in held)):
+        yield _Badness(is_gone=True, is_current=True), current
+    for each in reversed(held):
+        if len(census.kept_now_on(name, each)) < 2:
+            yield _Badness(is_off=not census.is_online(name, each), is_current=each is current), each
+
+
+def _weak_view(
+    service: Service, census: Census, name: str, version: File, badness: _Badness, held: list[File]
+) -> t.WeakVersion:
+    last_held = max((each.number for each in held if census.is_online(name, each)), default=0)
+    if badness.is_gone:
+        return t.WeakVersion(
+            name=name, version=version.number, is_current=True, holder=None, last_held=last_held
+        )
+    holders = sorted(census.holders(name, version), key=census.off_ms)
+    off = sorted(filter(census.off_ms, holders), key=lambda each: each not in census.keepers)
+    return t.WeakVersion(
+        name=name,
+        version=version.number,
+        is_current=badness.is_current,
+        holder=_holder(service, census, holders[0], name, version),
+        last_held=last_held,
+        off=[_holder(service, census, each, name, version) for each in off[:NAMES_SHOWN_MAX]],
+    )
+
+
+async def count_last_copies(service: Service, request: Request) -> t.LastCopiesAnswer:
+    census, state, group = await _census(service, request), service.machine.state, request.group
+    peer = request.query("on")
+    peers = {peer} if peer else set(state.peers_by_user.get(request.user, ()))
+    rows = (row for row in _removed_files(service, request).values() if not row.is_purged)
+    removed = sum(census.are_last(peers, set(state.keepers_of_removed(group, row))) for row in rows)
+    names, earlier = [], 0
+    async for census, name, history in _histories(service, group, request.user):
+        earlier += sum(census.is_only_on(peers, name, each) for each in history[:-1])
+        if census.is_only_on(peers, name, history[-1]):
+            names.append(name)
+    return t.LastCopiesAnswer(
+        files=len(names),
+        names=names[:NAMES_SHOWN_MAX],
+        earlier_versions=earlier,
+        removed_files=removed,
     )
 
 
@@ -127,9 +201,9 @@ async def copy_metrics(service: Service) -> list[Metric]:
             else:
                 keepers["full" if keeper.is_full else "online"] += 1
     for group in groups:
-        async for census, name, file in _current_versions(service, group):
+        async for census, name, (*_, file) in _histories(service, group, payer=None):
             at_risk += census.is_at_risk(name, file)
-            short += census.kept(name, file) < census.wanted
+            short += census.kept(name, file) < census.wanted_for(name, file)
     return [
         gauge_by("state", "trimaran_keepers", "Keepers of all groups", keepers),
         gauge("trimaran_files_at_risk", "Files on fewer than two computers, in groups with keepers", at_risk),
@@ -157,7 +231,9 @@ async def list_keepers(service: Service, request: Request) -> t.KeepersAnswer:
 
 
 async def put_keeper(service: Service, request: Request) -> t.Done:
-    command = c.PutKeeper(request.group, request.params["peer_id"], request.user, service.wall_ms())
+    command = c.PutKeeper(
+        request.group, await own_peer_id_of(service, request), request.user, service.wall_ms()
+    )
     return await carry_out(service, request, command)
 
 
@@ -173,9 +249,9 @@ async def remove_keeper(service: Service, request: Request) -> t.Done:
 
 async def _own_keeper(service: Service, request: Request) -> Census:
     """Raises `ProblemError` unless the peer in the path is the caller's, and counts as a keeper."""
+    peer_id = await own_peer_id_of(service, request)
     census = await _census(service, request)
-    peer = census.keepers.get(request.params["peer_id"])
-    if peer is None or peer.user != request.user:
+    if peer_id not in census.keepers:
         raise ProblemError(
             kinds.DENIED,
             f"This is no keeper of yours that counts in {request.group!r}.",
@@ -187,14 +263,16 @@ async def _own_keeper(service: Service, request: Request) -> Census:
 
 async def list_duties(service: Service, request: Request) -> t.DutiesAnswer:
     census, state, group = await _own_keeper(service, request), service.machine.state, request.group
-    duties, answered, rows = [], 0, 0
+    service.row_rate.admit(request.user)
+    duties, answered, versions, rows = [], 0, 0, 0
     for name in request.body.names:
         answered += 1
         if (duty := queries.duty(state, census, group, request.params["peer_id"], name)) is not None:
             duties.append(duty)
-            if (rows := rows + len(duty.versions)) >= DUTY_VERSIONS_MAX:
+            versions += len(duty.versions)
+            if (rows := versions + census.rows_read // COPIES_PER_ROW) >= DUTY_ROWS_MAX:
                 break
-    service.row_rate.take(request.user, rows)
+    service.row_rate.owe(request.user, rows)
     return t.DutiesAnswer(
         duties=as_view(duties, list[t.Duty]),
         answered=answered,
@@ -216,6 +294,7 @@ async def change_claims(service: Service, request: Request) -> t.ClaimsAnswer:
         service.silence_ms,
         request.user,
         service.wall_ms(),
+        tuple((each.removal, each.held) for each in body.removed),
     )
     outcome = await service.write_idempotent(command)
     return t.ClaimsAnswer(**outcome.value, revision=outcome.revision)
@@ -224,10 +303,21 @@ async def change_claims(service: Service, request: Request) -> t.ClaimsAnswer:
 # --- removed files ------------------------------------------------------------------------------
 
 
+def _removed_files(service: Service, request: Request) -> dict[str, RemovedFile]:
+    """Return those that the caller, a member, may know of. Raises `ProblemError`."""
+    state, group = service.machine.state, request.group
+    rows = state.removed_files.rows(group)
+    service.row_rate.take(request.user, len(rows))
+    return {key: row for key, row in rows.items() if may_see(state, group, request.user, key, row)}
+
+
 async def list_removed(service: Service, request: Request) -> t.RemovedAnswer:
     await require_member(service, request)
-    rows = service.machine.state.removed_files.rows(request.group)
-    service.row_rate.take(request.user, len(rows))
+    state, group, census = service.machine.state, request.group, service.census(request.group)
+    keepers = {
+        peer_id: t.ComputerView(**_computer(census, peer_id), off_since=_off_since(service, census, peer_id))
+        for peer_id in state.keepers.rows(group)
+    }
     files = [
         t.RemovedView(
             name=row.name,
@@ -240,10 +330,12 @@ async def list_removed(service: Service, request: Request) -> t.RemovedAnswer:
             kept_until=rfc3339(row.removed_ms + limits.REMOVED_KEPT_MS),
             expired=row.removed_ms + limits.REMOVED_KEPT_MS < service.wall_ms(),
             purged=row.is_purged,
+            removal=int(key),
+            keepers=[keepers[each] for each in state.keepers_of_removed(group, row)],
         )
-        for row in rows.values()
+        for key, row in _removed_files(service, request).items()
     ]
-    return t.RemovedAnswer(files=files, era=group_row(service.machine.state, request.group).restored_floor)
+    return t.RemovedAnswer(files=files, era=group_row(state, group).restored_floor)
 
 
 async def restore_file(service: Service, request: Request) -> t.FileAnswer:

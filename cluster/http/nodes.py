@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Awaitable
 from typing import TypeVar
 from urllib.parse import urlsplit
@@ -20,6 +21,11 @@ from cluster.service.service import Service
 from trimaran.hints import command_line
 
 _A = TypeVar("_A")
+
+
+def _computer_in_cluster(service: Service) -> str:
+    """Strangers may ask for the status. They must not recognize the computer in other clusters."""
+    return hashlib.sha256(f"{service.settings.cluster_id} {service.computer_id}".encode()).hexdigest()[:32]
 
 
 async def status(service: Service, request: Request) -> t.StatusAnswer:
@@ -54,6 +60,7 @@ async def status(service: Service, request: Request) -> t.StatusAnswer:
         ca_pem=service.authority.ca_pem() if service.authority is not None else "",
         names=service.authority.names() if service.authority is not None else [],
         addresses=service.addresses,
+        machine=_computer_in_cluster(service),
     )
 
 

@@ -17,7 +17,7 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.network.addresses import host_and_port
 from cluster.api.tokens import SessionClaims
-from cluster.http.files import file_not_found
+from cluster.http.files import COPIES_PER_ROW, file_not_found
 from cluster.http.groups import as_view, carry_out, require_member
 from cluster.http.users import last_session_expiry_ms, signed_session
 from cluster.service.authority import AuthorityError
@@ -29,7 +29,7 @@ from state_machine.commands import Announcement, Fact, LiftQuarantine, PutPeer, 
 from state_machine.levels import COMPUTERS_LEVEL
 from state_machine.outcomes import AnnounceValue
 from state_machine.rules.tracker_owners import is_stranger
-from state_machine.state.rows import peer_of_session
+from state_machine.state.rows import peer_of_session, swarm_key
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
@@ -46,26 +46,36 @@ def peer_id_of(request: Request) -> str:
     return peer_id
 
 
-def own_peer_id_of(request: Request) -> str:
-    """As `peer_id_of`. A session that a computer began with its own password may act only as that computer."""
+async def own_peer_id_of(service: Service, request: Request) -> str:
+    """As `peer_id_of`, for each route by which the caller acts as that peer. Raises `ProblemError` for any other session.
+
+    Otherwise a stolen computer could speak for the user's others: forge or erase their copies, or take their relay.
+    """
     peer_id = peer_id_of(request)
-    if peer_of_session(request.session.session_id) not in (None, peer_id):
-        raise ProblemError(
-            kinds.DENIED,
-            "This session belongs to another peer.",
-            field="peer_id",
-            hint=f"Make a link for this one on your other computer: {command_line('invite', device=True)}",
-        )
+    if not _is_session_of(service, request, peer_id):
+        await service.barrier()  # this node may not know yet that the peer has signed in
+        if not _is_session_of(service, request, peer_id):
+            raise not_your_peer(peer_id)
     return peer_id
+
+
+def _is_session_of(service: Service, request: Request, peer_id: str) -> bool:
+    peer, session_id = service.machine.state.peers.get(peer_id), request.session.session_id
+    if peer is None or peer.user != request.user:
+        return False
+    if (began_on := peer_of_session(session_id)) is not None:
+        return began_on == peer_id
+    # The session of a peer from before level 2 is not known.
+    return peer.session_id == session_id or not (peer.session_id or peer.password_hash)
 
 
 def not_your_peer(peer_id: str) -> ProblemError:
     """Return the refusal for a peer that is not bound to the caller, whether or not another user has it."""
     return ProblemError(
         kinds.DENIED,
-        f"Peer {peer_id} is not bound to your account.",
+        f"Peer {peer_id} is not bound to your session.",
         field="peer_id",
-        hint="Bind it first: PUT /v1/peers/{peer_id}. A peer's home belongs to one user.",
+        hint=f"Sign in on that computer, which binds it (PUT /v1/peers/{{peer_id}}): {command_line('login', 'USER')}",
     )
 
 
@@ -78,6 +88,8 @@ async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
         if file is None:
             raise file_not_found(request)
         manifest_id = file.manifest_id
+    swarm = state.holdings.rows(swarm_key(group, name, manifest_id))
+    service.row_rate.take(request.user, len(swarm) // COPIES_PER_ROW)
     peers = queries.swarm_peers(state, group, name, manifest_id)
     if peers is None:
         raise ProblemError(
@@ -98,7 +110,14 @@ async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
 
 async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
     body: t.PeerBody = request.body
-    peer_id = own_peer_id_of(request)
+    peer_id = peer_id_of(request)
+    if peer_of_session(request.session.session_id) not in (None, peer_id):
+        raise ProblemError(
+            kinds.DENIED,
+            "This session belongs to another peer.",
+            field="peer_id",
+            hint=f"Make a link for this one on your other computer: {command_line('invite', device=True)}",
+        )
     await service.barrier()
     service.check_session(request)  # again, after the barrier: a certificate cannot be revoked
     certificate_pem, expires_at_ms = "", service.wall_ms() + _INSECURE_SECONDS * 1000
@@ -113,8 +132,9 @@ async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
     name = request.query("name") if service.machine.log_level >= COMPUTERS_LEVEL else ""
     is_bound = known is not None and (known.user, known.session_id) == (request.user, session_id)
     if not is_bound or (name and known and not known.name):
+        expiries_ms = last_session_expiry_ms(service, request.user), service.token_expiry_ms()
         outcome = await service.write_idempotent(
-            PutPeer(peer_id, request.user, service.wall_ms(), session_id, name)
+            PutPeer(peer_id, request.user, service.wall_ms(), session_id, name, *expiries_ms)
         )
         revision = outcome.revision
     # The new session keeps the session id, so that signing out revokes every renewed session.
@@ -131,7 +151,15 @@ async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
 
 async def list_peers(service: Service, request: Request) -> t.OwnPeersAnswer:
     await service.wait_until_fresh(request)
-    return t.OwnPeersAnswer(peers=peer_views(service, request.user, request.session.session_id))
+    owners = service.machine.state.tracker_owners
+    return t.OwnPeersAnswer(
+        peers=peer_views(service, request.user, request.session.session_id),
+        trackers={
+            node.info.node_id: node.info.http
+            for node in service.consensus.status().nodes
+            if (owner := owners.get(node.info.node_id)) and owner.user == request.user
+        },
+    )
 
 
 def peer_views(service: Service, user: str, current_session_id: str | None) -> list[t.OwnPeerView]:
@@ -144,6 +172,8 @@ def peer_views(service: Service, user: str, current_session_id: str | None) -> l
             addresses=list(peer.addresses),
             name=peer.name or None,
             copy_of=peer.copy_of or None,
+            added_by=peer.added_by or None,
+            added_through=peer.added_through or None,
         )
         for peer in queries.peers_of(service.machine.state, user)
     ]
@@ -191,7 +221,7 @@ def checked_addresses(service: Service, addresses: list[str]) -> tuple[str, ...]
 
 
 async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
-    peer_id = peer_id_of(request)
+    peer_id = await own_peer_id_of(service, request)
     service.check_session(request)  # again, because the session may have ended while the body arrived
     body: t.AnnounceBody = request.body
     addresses = checked_addresses(service, body.addresses)
@@ -219,19 +249,10 @@ async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
     )
 
 
-async def require_own_peer(service: Service, request: Request) -> str:
-    """Return the id of the peer in the path. Raises `ProblemError` when it is not bound to the caller."""
-    peer_id = peer_id_of(request)
-    await service.barrier()
-    peer = queries.peer(service.machine.state, peer_id)
-    if peer is None or peer.user != request.user:
-        raise not_your_peer(peer_id)
-    return peer_id
-
-
 async def check_peer(service: Service, request: Request) -> t.PeerCheckAnswer:
     body: t.PeerCheckBody = request.body
-    peer_id = await require_own_peer(service, request)
+    await service.barrier()
+    peer_id = await own_peer_id_of(service, request)
     checks = await service.dial_back.check(peer_id, body.addresses, request.http_request.remote or "")
     return t.PeerCheckAnswer(addresses=checks, now_ms=service.wall_ms())
 
@@ -251,7 +272,8 @@ def _may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> bo
 
 async def relay_peer(service: Service, request: Request) -> web.StreamResponse:
     """Tell a peer of each connection for it, for as long as it may use the relay."""
-    peer_id = await require_own_peer(service, request)
+    await service.barrier()
+    peer_id = await own_peer_id_of(service, request)
     is_allowed = partial(_may_use_relay, service, request.session, peer_id)
     if is_stranger(service.machine.state, request.user):
         raise ProblemError(
@@ -308,7 +330,7 @@ async def delete_seeder(service: Service, request: Request) -> t.Done:
 async def _announce_fact(
     service: Service, request: Request, fact: Fact, addresses: tuple[str, ...]
 ) -> AnnounceValue:
-    peer_id = peer_id_of(request)
+    peer_id = await own_peer_id_of(service, request)
     value = await service.announcer.announce(Announcement(peer_id, request.user, addresses, (fact,)))
     if not value.known:
         raise not_your_peer(peer_id)

@@ -7,7 +7,7 @@ from base64 import urlsafe_b64encode
 from cluster.api import types as t
 from cluster.api.tokens import Claims
 from cluster.http.groups import require_admin, require_member
-from cluster.http.swarms import not_your_peer, require_own_peer
+from cluster.http.swarms import not_your_peer, own_peer_id_of
 from cluster.http.users import require_signing
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -66,7 +66,10 @@ async def list_revocations(service: Service, request: Request) -> t.RevocationsA
 
 
 async def list_unaware_peers(service: Service, request: Request) -> t.UnawareAnswer:
-    await require_admin(service, request, "see who has not heard of a removal")
+    if request.params["user"] == request.user:  # who has removed a computer
+        await require_member(service, request)
+    else:
+        await require_admin(service, request, "see who has not heard of a removal")
     state = service.machine.state
     revocation = state.revocations.get(request.group, revocation_key(request.params["user"], ""))
     if revocation is None:
@@ -80,7 +83,7 @@ async def list_unaware_peers(service: Service, request: Request) -> t.UnawareAns
 
 
 async def note_heard(service: Service, request: Request) -> t.Done:
-    peer_id, epoch = await require_own_peer(service, request), request.body.epoch
+    peer_id, epoch = await own_peer_id_of(service, request), request.body.epoch
     if epoch > (service.machine.state.heard_epochs.get(peer_id) or 0):
         await service.write_idempotent(NoteHeard(peer_id, request.user, epoch))
     return t.Done()

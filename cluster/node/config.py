@@ -52,6 +52,7 @@ _DEFAULTS = {
     "name": "",
     "peers": "",
 }
+HOME_COPY_CHECK_SECONDS = 2.0  # four times the longest pause before a node dials again
 _TABLES = {"service": ServiceSettings, "raft_settings": RaftSettings}
 _SET_BY_NODE = frozenset(
     {"cluster_id", "data_dir", "insecure", "version", "node", "founders", "may_create", "peers"}
@@ -153,13 +154,15 @@ def service_settings(config: NodeConfig, cluster_id: str) -> ServiceSettings:
 def raft_settings(
     config: NodeConfig, cluster_id: str, node: NodeInfo, members: tuple[NodeInfo, ...], *, may_create: bool
 ) -> RaftSettings:
+    may_be_copy = not may_create and config.folder.owner.exists()  # a home's tracker that has run before
+    tuning: dict[str, Any] = {"copy_check_seconds": HOME_COPY_CHECK_SECONDS} if may_be_copy else {}
     return RaftSettings(
         node=node,
         cluster_id=cluster_id,
         founders=members,
         may_create=may_create,
         peers=config.peers,
-        **config.raft_settings,
+        **{**tuning, **config.raft_settings},
     )
 
 

@@ -41,7 +41,7 @@ def read_invite(text: str) -> Invite:
     except LinkError:
         link = None
     if not isinstance(link, TrackerLink):
-        raise AuthorityError("this is no whole invite for a tracker: https://HOST:7000/tracker#1.…")
+        raise AuthorityError("this is no whole invite for a tracker: trimaran-tracker:…")
     return Invite(link)
 
 

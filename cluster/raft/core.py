@@ -66,8 +66,8 @@ class RaftCore:
         self.runtime = runtime
         self.replica = replica
         self.wall_clocks = WallClocks(runtime)
-        self.processes = RunningProcesses(runtime)
-        self._connected: set[str] = set()  # nodes with a connection
+        self.processes = RunningProcesses(runtime, settings.copy_check_seconds)
+        self._connected: dict[str, float] = {}  # nodes with a connection, and when it began
         self._log_levels: dict[str, int] = {}  # of nodes that have introduced themselves
         self._compatible: set[str] = set()  # connected nodes that understand the log
         self._on_fatal: Callable[[str], None] | None = None
@@ -188,6 +188,8 @@ class RaftCore:
             return
         self._timer = self.runtime.call_later(self.settings.tick_seconds, self._tick)
         now = self.runtime.now()
+        if self.processes.may_be_copy:
+            self.processes.check_for_copy(self._connected.values(), is_alone=not self.state.other_voters)
         self.raft.tick(now)
         self.proposals.tick(now)
         self.reads.tick(now)
@@ -232,7 +234,7 @@ class RaftCore:
     def on_connected(self, node_id: str) -> None:
         if self.state.stopped:
             return
-        self._connected.add(node_id)
+        self._connected[node_id] = self.runtime.now()
         if self.membership.notify_if_removed(node_id):
             return
         self._introduce(node_id)
@@ -275,7 +277,7 @@ class RaftCore:
         self.snapshot_sending.on_connected(node_id)
 
     def on_disconnected(self, node_id: str) -> None:
-        self._connected.discard(node_id)
+        self._connected.pop(node_id, None)
         self.wall_clocks.forget(node_id)
         self._compatible.discard(node_id)
         if not self.state.stopped:
@@ -283,6 +285,8 @@ class RaftCore:
 
     def on_message(self, node_id: str, message: Message) -> None:
         if self.state.stopped or self.membership.is_removed:
+            return
+        if self.processes.may_be_copy and not isinstance(message, messages.Introduction | messages.Removed):
             return
         is_outdated = self._log_levels.get(node_id, self.replica.log_level) < self.replica.log_level
         if is_outdated and not isinstance(message, messages.Introduction):

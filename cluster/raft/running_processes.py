@@ -4,11 +4,16 @@ Each process of a node sends a random number, its mark, when it introduces itsel
 node was restarted. When an earlier mark comes back again and again, two processes run on the same data, such as a cloned
 machine and its original. They take each other's connections, and both would vote. So neither gets a vote or counts as ready
 until one of them is stopped, and both are told why.
+
+The tracker of a home is often copied, so it does not wait for that to show. After its start it answers nothing until one of
+its connections has lasted `copy_check_seconds`, and nobody says that it runs twice. Until then it gives no vote, wins none
+and confirms no entry. The others repeat what it has not answered.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from typing import Final
 
 from cluster.raft.runtime import Runtime
@@ -21,7 +26,9 @@ _MARKS_MAX: Final = 16
 
 
 class RunningProcesses:
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, copy_check_seconds: float) -> None:
+        self.may_be_copy = copy_check_seconds > 0
+        self._copy_check_seconds = copy_check_seconds
         self.own_mark = runtime.random.getrandbits(62)
         self._runtime = runtime
         self._marks: dict[str, list[int]] = {}  # of each other node; the latest is the last
@@ -56,6 +63,13 @@ class RunningProcesses:
         marks.append(mark)
         del marks[:-_MARKS_MAX]
         return is_new
+
+    def check_for_copy(self, connected_at: Iterable[float], *, is_alone: bool) -> None:
+        """End `may_be_copy` when it is time. `connected_at` says when each present connection began."""
+        now = self._runtime.now()
+        has_lasted = any(now - at >= self._copy_check_seconds for at in connected_at)
+        if is_alone or (has_lasted and not self.own_name_runs_twice()):
+            self.may_be_copy = False
 
     def runs_twice(self, node_id: str) -> bool:
         now = self._runtime.now()

@@ -34,6 +34,8 @@ class RaftSettings:
     transfer_seconds_max: float = 1.5  # how long writes may wait while the leadership is handed over
     lost_leader_seconds_max: float = 0.15  # an election begins this soon after the leader's connection broke
 
+    copy_check_seconds: float = 0.0  # a started node waits this long for a sign of its copy; 2 in a home
+
     batch_bytes: int = 1 << 20  # size of one log entry
     batch_commands: int = 1024  # commands in one log entry
     command_bytes_max: int = 2 << 20  # size of one command

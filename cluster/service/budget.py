@@ -37,8 +37,7 @@ class RateLimit:
     def take(self, caller: str, times: int = 1, kind: kinds.Kind = kinds.RATE_LIMITED) -> None:
         """Count `times`, but at most one burst. Raises `ProblemError` when that is too many."""
         now = self._monotonic()
-        seconds = min(times * self._seconds_each, self._burst_seconds)
-        used_until = max(now, self._used_until.get(caller, now)) + seconds
+        used_until = self._used_until_after(caller, times, now)
         wait_seconds = used_until - now - self._burst_seconds
         if wait_seconds > 1e-6:
             raise ProblemError(
@@ -46,6 +45,20 @@ class RateLimit:
                 f"Too many {self._what}; nothing was done.",
                 retry_after_seconds=wait_seconds,
             )
+        self._note(caller, used_until)
+
+    def owe(self, caller: str, times: int) -> float:
+        """Count what is done already. Return the seconds until it is paid, which are at most those of one burst."""
+        now = self._monotonic()
+        used_until = min(self._used_until_after(caller, times, now), now + 2 * self._burst_seconds)
+        self._note(caller, used_until)
+        return max(0.0, used_until - now - self._burst_seconds)
+
+    def _used_until_after(self, caller: str, times: int, now: float) -> float:
+        seconds = min(times * self._seconds_each, self._burst_seconds)
+        return max(now, self._used_until.get(caller, now)) + seconds
+
+    def _note(self, caller: str, used_until: float) -> None:
         self._used_until[caller] = used_until
         self._used_until.move_to_end(caller)
         if len(self._used_until) > _CALLERS_MAX:
@@ -67,6 +80,14 @@ class RowRate:
         """Count a request. Raises the `ProblemError` `overloaded`, after which clients wait and try again."""
         if rows > _FREE_ROWS_MAX:
             self._limit.take(user, rows, kinds.OVERLOADED)
+
+    def admit(self, user: str) -> None:
+        """Begin a request whose rows are known only after they are read. Raises as `take` while the user owes any."""
+        self._limit.take(user, 0, kinds.OVERLOADED)
+
+    def owe(self, user: str, rows: int) -> float:
+        """Count rows that such a request has read. Return the seconds that it must wait before it reads more."""
+        return self._limit.owe(user, rows) if rows > _FREE_ROWS_MAX else 0.0
 
 
 class Budget:

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import problems as kinds
+from cluster.api.computer import machine_id
 from cluster.api.tracker_health import FORMER_CA
 from cluster.consensus import Applied, BarrierError, Consensus, Rejected, Role
 from cluster.service import problems
@@ -96,6 +97,7 @@ class Service:
         self.settings = settings
         self.authority = authority
         self.claim = claim
+        self.computer_id = machine_id()
         self.ca_rotation: CaRotation | None = None  # set by a node that has certificates
         self.addresses: list[str] = []  # URLs; set by a node that follows its computer's addresses
         self.reached_ms = 0  # when a user other than the owner of this home's tracker last sent a request

@@ -210,7 +210,7 @@ class Sessions:
         except TokenError as error:
             detail = _DETAILS.get(error.fault, "The session is not valid.")
             if error.fault is TokenFault.KEY_UNKNOWN:
-                raise MaybeStaleError(kinds.UNAUTHENTICATED, detail) from None
+                raise MaybeStaleError(kinds.UNAUTHENTICATED, detail, field="kid") from None
             raise _unauthenticated(detail) from None
 
     def is_valid(self, claims: SessionClaims) -> bool:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
@@ -22,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from cluster.api.computer import computer_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.group_links import TrackerLink, hash_of
 from cluster.api.network.own_addresses import LOOPBACK, own_hosts
@@ -36,7 +36,6 @@ from peer.background.copied_tracker import set_aside_if_it_runs_elsewhere
 from peer.errors import not_signed_in
 from peer.home.home import user_of_home
 from peer.home.kept_account import kept_account
-from peer.home.machine import machine_id
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError
@@ -52,7 +51,6 @@ FOLDER_NOTE = "tracker-folder"
 RESTART_SECONDS = 1.0
 ORPHAN_SECONDS_MAX = 10.0
 SILENCE = timedelta(minutes=2)  # a running peer reaches its tracker several times a minute
-_NODE_ID = "n1"
 
 
 def note_folder(home: Path, data_dir: Path) -> None:
@@ -68,7 +66,7 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
     Raises `ConfigError`.
     """
-    config = _new_node(options, _NODE_ID, own_hosts(), port)
+    config = _new_node(options, _node_id("1"), own_hosts(), port)
     create_cluster([config])
     write_durably(kept_ca(options.home_folder), config.folder.ca.read_bytes())
     note_folder(options.home_folder, config.data_dir)
@@ -82,8 +80,7 @@ async def join_as_tracker(
 
     The cluster admits the node when it runs. Raises `ConfigError` and `TrackerError`; then it may be called again.
     """
-    machine = re.sub(r"[^a-z0-9]+", "-", socket.gethostname().partition(".")[0].lower()).strip("-")[:40]
-    node_id = f"{machine or 'node'}-{hash_of(link.secret)[:4]}"  # two machines may have the same name
+    node_id = _node_id(hash_of(link.secret)[:4])
     config = _new_node(options, node_id, own_hosts([http_address(link.tracker).host]), port)
     assert options.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
@@ -91,6 +88,12 @@ async def join_as_tracker(
     )
     note_folder(options.home_folder, config.data_dir)
     return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, _own_url(config)])))
+
+
+def _node_id(suffix: str) -> str:
+    """Name a tracker after its computer, so that people know which one to switch on. Two may have the same name."""
+    computer = re.sub(r"[^a-z0-9]+", "-", computer_name().lower()).strip("-")[:40]
+    return f"{computer or 'node'}-{suffix}"
 
 
 def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
@@ -113,6 +116,11 @@ def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | 
 def _own_url(config: NodeConfig) -> str:
     """The URL at which the home reaches its tracker, in any network and without one."""
     return f"https://{LOOPBACK}:{config.http_listen.port}"
+
+
+def node_id_of(home: Path) -> str | None:
+    """Return the id of the home's tracker; None if it has none."""
+    return load_config(tracker_folder(home), environment={}).node_id if has_tracker(home) else None
 
 
 def outside_url(home: Path) -> str | None:

@@ -52,6 +52,7 @@ T = TypeVar("T")
 log = logging.getLogger("trimaran.peer.download")
 
 RUNNING_MAX: Final = 8  # downloads that are not stalled; others are queued
+SLOT_SECONDS: Final = 10.0  # then a download that fetches lets the queued ones go first
 AWAY_SECONDS: Final = 2.0  # between looks for a disk or folder that is away
 STUCK_SECONDS: Final = 3.0  # in which the connected peers have none of the missing chunks
 # A plan with so many paths takes much memory. So the follower makes one such plan at a time for each member.
@@ -78,6 +79,7 @@ class DownloadRunner:
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
         self._slots = asyncio.Semaphore(RUNNING_MAX)
+        self._waiting_count = 0  # of downloads, for a slot
         self._drivers: list[DownloadDriver] = []
         self._queued: list[SwarmKey] = []  # of downloads that wait for another download of their version
         self._claims: dict[Download, int] = {}  # bytes of `--room` that running downloads will take
@@ -144,20 +146,37 @@ class DownloadRunner:
             turns.cancel()
 
     async def _take_turns(self, download: Download, may_begin: asyncio.Event) -> None:
-        """Give the slot back while the download is stalled, and queue it again when it could go on."""
+        """Give the slot back while the download is stalled, and queue it again when it could go on.
+
+        It also queues again from time to time. Else a few downloads that a peer sends slowly could keep all slots.
+        """
         while True:
-            async with self._slots:
+            async with self._one_slot():
                 may_begin.set()
                 self._hold(download, False)
-                activity = Activity()
+                activity, ends_at = Activity(), time.monotonic() + SLOT_SECONDS
                 while not activity.is_stalled:
                     await _watch(download, activity)
+                    if download.driver is not None and self._waiting_count and time.monotonic() > ends_at:
+                        break
             while activity.is_stalled:
                 # With a source it goes on requesting: nothing else shows that a silent peer sends again.
                 if download.driver is not None and not download.driver.has_source:
                     self._hold(download, True)
                 await _watch(download, activity)
             self._hold(download, True)
+
+    @asynccontextmanager
+    async def _one_slot(self) -> AsyncIterator[None]:
+        self._waiting_count += 1
+        try:
+            await self._slots.acquire()
+        finally:
+            self._waiting_count -= 1
+        try:
+            yield
+        finally:
+            self._slots.release()
 
     def _hold(self, download: Download, is_held: bool) -> None:
         download.is_held = is_held  # also for a driver that starts later
@@ -175,6 +194,8 @@ class DownloadRunner:
             raise errors.withdrawn(copy, "it was taken off the group")
         await context.catalog.save(copy)
         manifest = download.manifest = download.manifest or await self._fetcher(download).manifest()
+        if _is_by_same_author(download):
+            await context.catalog.list_again(copy.group, copy.name, manifest, copy)
         await context.catalog.offer(copy.group, copy.name, manifest)
         if not update.mode.is_automatic or len(manifest.paths()) < MANY_PATHS:
             await self._bring_to(download, manifest)
@@ -317,7 +338,8 @@ class DownloadRunner:
             )
             fit_onto_disk(context, copy, staging.bytes_to_reserve() + twice_bytes, keeps_reserve=is_automatic)
             staging.reserve()
-            staging.reuse(on_read, context.store.index.unlisted_places(copy))
+            unlisted = context.store.index.unlisted_places(copy) if _is_by_same_author(download) else None
+            staging.reuse(on_read, unlisted)
 
         while True:
             download.set_state(State.VERIFYING)
@@ -341,6 +363,9 @@ class DownloadRunner:
 
     async def _wait_for_turn(self, download: Download, key: SwarmKey, turn: asyncio.Lock) -> None:
         download.set_state(State.WAITING, "another download of this version comes first")
+        for driver in self._drivers:
+            if driver.swarm.key == key:  # it may have another name, under which only slow peers offer it
+                self._context.peer_discovery.find(driver)
         self._queued.append(key)
         download.is_behind_other = True
         try:
@@ -493,6 +518,13 @@ class DownloadRunner:
                 await self._claim_room(download, Plan())
             await download.complete()
         return has_ended
+
+
+def _is_by_same_author(download: Download) -> bool:
+    """Whether all files in place came from the author of the new version. Only then may they be reused after their version
+    has left the history: that member has them anyway, and a copy whose version was thinned need not be fetched anew."""
+    copy, author = download.copy, download.update.version.shared_by
+    return copy.version is not None and not copy.is_mixed and copy.version.shared_by == author
 
 
 def _refuse_foreign_target(download: Download, plan: Plan, manifest: Manifest, rows: dict[str, Row]) -> None:

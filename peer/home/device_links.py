@@ -8,10 +8,10 @@ from __future__ import annotations
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from cluster.api import certificates
+from cluster.api.computer import computer_name
 from cluster.api.group_links import hash_of
 from cluster.api.types import DEVICE_LINK_SECONDS_MAX, NewComputerBody
 from peer.home.kept_account import KeptAccount
-from peer.home.machine import computer_name
 from trimaran.errors import usage_error
 
 

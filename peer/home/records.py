@@ -95,12 +95,14 @@ class KeptVersion(Struct):
     was_whole: bool = False
     is_forgotten: bool = False  # by the trackers; see `keep/holder.py`
     is_purged: bool = False  # it was forgotten, and the user has let it go
+    is_passing: bool | None = None  # see `Duty`; decided once, when it has a successor
 
 
 class Kept(Struct, kw_only=True):
     """What a keeper records of a file. Times are Unix times, by this computer's clock."""
 
     versions: dict[str, KeptVersion] = {}  # by manifest id
+    lasting: set[bytes] = set()  # see `archive.end_versions`
     read_at: float  # when all its bytes were last hashed
     read_path: str = ""  # how far the next reading has come
     released_at: float | None = None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator, Set
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,10 +21,11 @@ from peer.download.room import free_disk_bytes
 from peer.home.records import Copy, GroupKey
 from peer.paths import MARK
 from peer.storage.atomic import Tree, rename_new
-from peer.storage.index import FOLDER, Reason, Signature, Status, TrashRow, is_file
+from peer.storage.index import FOLDER, Listing, Reason, Signature, Status, TrashRow, is_file
 from peer.storage.store import NO_RESOURCES, opened
 from peer.storage.trash import location, make_trash
 from peer.storage.update import recover
+from trimaran.reports import State
 
 _OWNER = f"{MARK}/keeper"  # names the group and the peer, so that no two keepers use one folder
 
@@ -36,6 +37,10 @@ def owner_of(folder: Path) -> tuple[str, str] | None:
     except OSError:
         return None
     return group, peer_id
+
+
+def is_empty(folder: Path) -> bool:
+    return not folder.exists() or all(each.name == "lost+found" for each in folder.iterdir())
 
 
 def take_folder(folder: Path, group: GroupKey, peer_id: str) -> None:
@@ -89,28 +94,51 @@ def _contents(context: DownloadContext, manifest_id: str) -> set[bytes]:
 
 def has_all_files(context: DownloadContext, copy: Copy, manifest_id: str) -> bool:
     """Whether a copy and its history have a version, even one that the group does not list."""
+    return _contents(context, manifest_id) <= set(_held(context, copy))
+
+
+def has_any_file(context: DownloadContext, copy: Copy) -> bool:
+    return next(_held(context, copy), None) is not None
+
+
+def _held(context: DownloadContext, copy: Copy) -> Iterator[bytes]:
     index = context.store.index
-    held = {row.content for _, row in index.each_row(copy) if row.status is Status.HELD}
-    held |= {row.content for row in index.kept_rows(copy) if row.reason is Reason.KEPT}
-    return _contents(context, manifest_id) <= held
+    if copy.state is not State.MISSING:  # then its rows stay as they were
+        yield from (row.content for _, row in index.each_row(copy) if row.status is Status.HELD)
+    yield from (row.content for row in index.kept_rows(copy) if row.reason is Reason.KEPT)
 
 
-def end_versions(
-    context: DownloadContext, copy: Copy, ended: Collection[str], others: Collection[str], now: float
-) -> None:
-    """Let the files that only the `ended` versions have become common trash, which expires in 30 days."""
-    contents: set[bytes] = set()
+def end_versions(context: DownloadContext, copy: Copy, ended: Set[str], now: float) -> set[bytes]:
+    """Let the files that only the `ended` versions have become common trash, which expires in 30 days.
+
+    A file may go early for room only if all versions that had it were passing. Versions can be withdrawn in any order, so
+    this returns the next `Kept.lasting`: the files that must not go early, although no other version may show that.
+    """
+    assert copy.kept is not None
+    versions, lasting = copy.kept.versions, set(copy.kept.lasting)
+    leaving: set[bytes] = set()
     for manifest_id in ended:
         if context.store.manifest(manifest_id) is not None:
-            contents |= _contents(context, manifest_id)
-    for manifest_id in reversed(list(others)):
-        if contents:
-            contents -= _contents(context, manifest_id)
+            leaving |= (contents := _contents(context, manifest_id))
+            if not versions[manifest_id].is_passing:
+                lasting |= contents
+    for manifest_id, version in reversed(list(versions.items())):
+        if leaving and manifest_id not in ended:
+            leaving -= (contents := _contents(context, manifest_id))
+            if version.is_passing is False:
+                lasting -= contents
     context.store.index.put_trash(
-        replace(row, name=copy.name, reason=Reason.REPLACED, trashed_at=now)
+        replace(
+            row,
+            name=copy.name,
+            reason=Reason.DROPPED if row.content in lasting else Reason.REPLACED,
+            trashed_at=now,
+            listing=Listing.OWN if row.listing is Listing.OWN else Listing.UNLISTED,
+        )
         for row in context.store.index.kept_rows(copy)
-        if row.content in contents
+        if row.content in leaving
     )
+    return lasting - leaving
 
 
 def delete_duplicates(context: DownloadContext, copy: Copy) -> None:

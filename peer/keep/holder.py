@@ -12,7 +12,7 @@ import contextlib
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -77,6 +77,7 @@ class Holder:
         self.folder = folder
         self.copies: dict[Identity, Copy] = {}
         self.surplus_since: dict[int, float] = {}  # by the id of a released copy; see `leave`
+        self.published_again: set[int] = set()  # ids of copies; see `leave_published_again`
         self._tops: dict[str, Copy] = {}  # all copies in the folder, by their folded names there
 
     def refresh(self) -> None:
@@ -146,13 +147,24 @@ class Holder:
         before = _summary(kept)
         if copy.is_removed:
             self._catalog.bring_back(copy, duty.name)
+            for file in duty.versions:  # they may have other numbers now
+                if file.manifest_id in kept.versions:
+                    self.note(copy, file, answer)
         kept.is_forgotten, kept.removed_at = False, None
         if duty.first is not None:  # restored trackers may have forgotten the release
             kept.released_at = None
         listed = {each.manifest_id: each for each in duty.versions}
+        numbers = {each.version for each in duty.versions}
+        for version in kept.versions.values():
+            # It was withdrawn. If its manifest is listed again, that gives no right to the files that it had.
+            if version.number not in numbers and not is_forgotten(version, current, answer):
+                version.was_whole = False
         whole = await self._offer(copy, listed.keys() & kept.versions.keys())
         for manifest_id in (whole | kept.versions.keys()) & listed.keys():
-            self.note(copy, listed[manifest_id], answer).was_whole |= manifest_id in whole
+            version = self.note(copy, listed[manifest_id], answer)
+            version.was_whole |= manifest_id in whole
+            if version.is_passing is None and version.number != current.version:
+                version.is_passing = version.number in duty.passing
         unlisted = {key: each for key, each in kept.versions.items() if key not in listed}
         for version in unlisted.values():
             version.is_forgotten = is_forgotten(version, current, answer)
@@ -187,6 +199,8 @@ class Holder:
             if manifest_id not in offered or (manifest_id in lost and versions[manifest_id].was_whole):
                 manifest = await asyncio.to_thread(self._context.store.manifest, manifest_id)
                 if manifest is not None:
+                    if versions[manifest_id].was_whole:
+                        await self._catalog.list_again(self.group, copy.name, manifest)
                     await self._catalog.offer(self.group, copy.name, manifest)
         return {each.manifest_id for each in self._catalog.offers(self.group, copy.name) if each.is_kept}
 
@@ -200,8 +214,9 @@ class Holder:
             or known.is_purged
             or (known.number, known.era) != (file.version, answer.era)
         ):
-            was_whole = known is not None and known.was_whole
-            versions[file.manifest_id] = KeptVersion(file.version, answer.era, answer.revision, was_whole)
+            new = versions[file.manifest_id] = KeptVersion(file.version, answer.era, answer.revision)
+            if known is not None:
+                new.was_whole, new.is_passing = known.was_whole, False
         return versions[file.manifest_id]
 
     async def _end_versions(self, copy: Copy, manifest_ids: Iterable[str]) -> None:
@@ -210,7 +225,7 @@ class Holder:
         ended = {each for each in manifest_ids if not copy.version or each != copy.version.manifest_id}
         if ended and not copy.is_mixed and copy.update is None:
             now = max(time.time(), self._context.agent.clock.trackers_seconds() or 0)
-            await self._on_disk(copy, archive.end_versions, ended, versions.keys() - ended, now)
+            kept_of(copy).lasting = await self._on_disk(copy, archive.end_versions, ended, now)
             for manifest_id in ended:
                 del versions[manifest_id]
             await self._catalog.save(copy)
@@ -271,6 +286,54 @@ class Holder:
                 await self._catalog.save(copy)
             await self._cancel(copy)
             await self.place(copy)
+
+    async def held(self, removed: t.RemovedAnswer) -> set[int]:
+        """Return the removals of whose files something is here."""
+        copies = {each.removal: self.copies.get(identity(each.file_id, each.name)) for each in removed.files}
+        return await asyncio.to_thread(
+            lambda: {
+                key for key, copy in copies.items() if copy and archive.has_any_file(self._context, copy)
+            }
+        )
+
+    async def leave_published_again(self, safe: Set[str], answer: t.DutiesAnswer) -> None:
+        """Let forgotten files go like surplus ones, if another keeper has published all their versions again.
+
+        That gave them another id. `safe` are the listed manifests that this keeper, or enough others, hold whole.
+        """
+        forgotten = [each for each in self.copies.values() if kept_of(each).is_forgotten]
+        self.published_again = {each.id for each in forgotten if kept_of(each).versions.keys() <= safe}
+        for copy in forgotten:
+            if copy.id in self.published_again:
+                await self.leave(copy, answer)
+            elif (kept := kept_of(copy)).released_at is not None:
+                kept.released_at = None
+                self.surplus_since.pop(copy.id, None)
+                await self._catalog.save(copy)
+
+    async def note_forgotten(self, listed: t.FilesAnswer, removed: t.RemovedAnswer) -> None:
+        """Note what restored trackers have forgotten, while this is no keeper to them. It changes no file."""
+        files = {identity(each.file_id, each.name): each for each in listed.files}
+        records = {identity(each.file_id, each.name): each for each in removed.files}
+        for key, copy in list(self.copies.items()):
+            kept = kept_of(copy)
+            before = _summary(kept)
+            older = {
+                manifest_id: each for manifest_id, each in kept.versions.items() if each.era != removed.era
+            }
+            if key in records:
+                for version in older.values():
+                    version.is_forgotten |= version.number > records[key].version
+            elif key not in files:
+                kept.is_forgotten |= bool(older)
+            elif older.keys() - {files[key].manifest_id}:
+                versions = (
+                    await self._context.client.list_versions(self.group.name, files[key].name)
+                ).versions
+                for manifest_id in older.keys() - {each.manifest_id for each in versions}:
+                    older[manifest_id].is_forgotten = True
+            if _summary(kept) != before:
+                await self._catalog.save(copy)
 
     async def _cancel(self, copy: Copy) -> None:
         if (download := self._downloads.unfinished.get(copy.id)) is not None:

@@ -2,6 +2,8 @@
 
 It works in rounds. A round looks at the files of which it has heard something. From time to time a round looks at all
 files, because no event tells that another keeper has become silent. `rules.py` decides about each file.
+
+One version of a file is fetched at a time. So that a slow one holds back no other, they take turns; see `_is_turn_over`.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ import asyncio
 import contextlib
 import heapq
 import logging
+import math
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -28,8 +31,8 @@ from peer.download.download import DownloadContext
 from peer.download.manager import DownloadManager
 from peer.home.records import Copy, GroupKey, Mode
 from peer.keep import archive
-from peer.keep.holder import Holder, forgotten_versions, identity, kept_of
-from peer.keep.rules import Held, Leave, Take, decide
+from peer.keep.holder import Holder, Identity, forgotten_versions, identity, kept_of
+from peer.keep.rules import Held, Leave, Take, decide, lacking, may_interrupt
 from peer.manifest import FORMAT
 from peer.storage.index import disk_bytes
 from state_machine import limits
@@ -39,8 +42,11 @@ from trimaran.reports import HeldBack, KeepReport, KeptFile, State
 
 log = logging.getLogger("trimaran.peer.keep")
 
-DOWNLOADS_MAX: Final = 8  # at once, without those that are stalled
-PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, with those that are stalled
+DOWNLOADS_MAX: Final = 8  # at once, without those that are stalled or slow
+SLOT_SECONDS: Final = 60.0  # then a download is slow
+TURN_SECONDS: Final = 5.0  # of a version, at first, while the current one waits
+HISTORY_TURN_SECONDS: Final = 60.0  # the same while an earlier one waits
+PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, also stalled and slow ones
 GATHER_SECONDS: Final = 0.1  # after a change; further changes in this time are handled together
 LOOK_SECONDS: Final = 60.0  # between rounds that look at all files, at most half of a claim's patience
 PAUSE_FACTOR: Final = 20  # but the pause is at least so many times as long as the last such round
@@ -67,10 +73,27 @@ class _Waiting(Struct, frozen=True):
     claim: int | None
 
 
-class _Attempt(Struct, frozen=True):
+class _Attempt(Struct):
+    copy: Copy
     waiting: _Waiting
     task: asyncio.Task[None]
     activity: Activity
+    started_at: float
+    ends_at: float = math.inf  # of its turn, if another version waits
+    holds_back: str = ""  # for the report, if that is the current version
+
+
+_Key = tuple[Identity, str]  # a file and a manifest id. Any member can list a manifest id under another file
+# Who shared the version that gives way, who shared the next one, and whether that one is current.
+_Change = tuple[str, str, bool]
+
+
+def _key(file: t.FileView) -> _Key:
+    return identity(file.file_id, file.name), file.manifest_id
+
+
+def _change(attempt: _Attempt, file: t.FileView, duty: t.Duty) -> _Change:
+    return attempt.waiting.file.shared_by, file.shared_by, file is duty.versions[-1]
 
 
 class _Obstacle(Struct, frozen=True):
@@ -112,13 +135,20 @@ class Keeper:
         self._woken = asyncio.Event()
         self._changed: set[str] = set()  # names
         self._offered: set[str] = set()  # manifests of which a peer has got all since the last round began
-        self._awaited: dict[str, str] = {}  # names, by the manifests that no running peer has
+        self._awaited: dict[str, dict[_Key, str]] = {}  # names, by the manifests that no running peer has
         self._queue: dict[str, _Waiting] = {}  # by name
-        self._attempts: dict[str, _Attempt] = {}  # by name
-        self._obstacles: dict[str, _Obstacle] = {}  # by manifest id
-        self._failed: set[str] = set()  # manifests whose last download has failed
-        self._unplaceable: dict[str, float] = {}  # by manifest id: until when it is only kept as history
+        self._attempts: dict[int, _Attempt] = {}  # by the id of the copy, because names change
+        # The changes of turn since a current version arrived, by the same id.
+        self._changes: dict[int, Counter[_Change]] = {}
+        self._obstacles: dict[_Key, _Obstacle] = {}
+        self._failed: set[_Key] = set()  # versions whose last download has failed
+        self._unplaceable: dict[_Key, float] = {}  # until when it is only kept as history
         self._unfit: dict[str, str] = {}  # by name: why the keeper is too full for it
+        self._forgotten: set[str] = set()  # the manifests of files that the trackers have forgotten
+        self._safe: set[str] = (
+            set()
+        )  # those of them that are listed again, and held; see `leave_published_again`
+        self._noted_era = 0
         self._is_full = False  # as the trackers know it
         self._look_seconds = LOOK_SECONDS
         self._look_at = self._rested_at = self._renew_at = 0.0
@@ -199,15 +229,24 @@ class Keeper:
         if context.agent.credentials.is_earlier_group(*self.keeping.group):
             return "the group was deleted, and another has its name. The files stay"
         if context.agent.credentials.session_error is not None:
-            return f"the session has ended. Sign in again: {command_line('login', context.user)}"
+            return (
+                "the session has ended, so it cannot ask what the trackers still know. The files stay. If restored "
+                f"trackers have forgotten this user or computer, use `{command_line('logout')}`, and then "
+                f"`{command_line('join')}` with a new link. Else: {command_line('login', context.user)}"
+            )
         if lost := context.catalog.lost_groups.get(self._name):
             return f"{lost.partition(';')[0]}. The files stay"
         if reason := await self.check_folder():
             return reason
         names, offered, self._changed, self._offered = self._changed, self._offered, set(), set()
         for manifest_id in offered & self._awaited.keys():
-            names.add(self._awaited.pop(manifest_id))
-            self._obstacles.pop(manifest_id, None)
+            for key, name in self._awaited.pop(manifest_id).items():
+                names.add(name)
+                self._obstacles.pop(key, None)
+        for attempt in self._attempts.values():
+            if attempt.ends_at <= loop.time():
+                attempt.ends_at = math.inf
+                names.add(attempt.copy.name)
         if (started_at := loop.time()) >= self._look_at:
             self._look_at = float("inf")  # news that come meanwhile lower it again
             if reason := await self._look_at_all():
@@ -227,6 +266,8 @@ class Keeper:
             return "the group was deleted, and another has its name. The files stay"
         keepers = (await self._client.list_keepers(self._name)).keepers
         own = next((each for each in keepers if each.peer_id == self._context.peer_id), None)
+        if own is None or not own.accepted:
+            await self._note_forgotten()
         if own is None:
             again = command_line("keep", self._name, self.holder.folder)
             return f"it is no keeper of the group any more. The files stay. To make it one again: {again}"
@@ -244,12 +285,45 @@ class Keeper:
         present = {identity(each.file_id, each.name) for each in listed.files}
         if gone := [copy for key, copy in self.holder.copies.items() if key not in present]:
             await self.holder.set_aside(gone, removed)
+        await self._tell_removed(removed)
+        self._forgotten = {
+            key for copy in gone if kept_of(copy).is_forgotten for key in kept_of(copy).versions
+        }
+        self._safe = set()
         now = asyncio.get_running_loop().time()
         self._obstacles = {key: each for key, each in self._obstacles.items() if each.until > now}
         self._unplaceable = {key: until for key, until in self._unplaceable.items() if until > now}
+        self._failed = {key for key in self._failed if key[0] in present}
+        self._changes = {
+            key: each for key, each in self._changes.items() if key in self._context.catalog.copies
+        }
         self._queue, self._awaited, self._unfit = {}, {}, {}
-        await self._look([each.name for each in sorted(listed.files, key=lambda each: each.size_bytes)])
+        answer = await self._look(
+            [each.name for each in sorted(listed.files, key=lambda each: each.size_bytes)]
+        )
+        await self.holder.leave_published_again(self._safe, answer)
         return ""
+
+    async def _note_forgotten(self) -> None:
+        """Once for each restore of the trackers, because it may ask them about each file."""
+        removed = await self._client.list_removed(self._name)
+        if removed.era != self._noted_era:
+            await self.holder.note_forgotten(await self._client.list_files(self._name), removed)
+            self._noted_era = removed.era
+
+    async def _tell_removed(self, removed: t.RemovedAnswer) -> None:
+        """Correct what the trackers think this keeper holds. It may have a new disk, or one that was away."""
+        held, peer_id = await self.holder.held(removed), self._context.peer_id
+        wrong = [
+            t.RemovalBody(removal=file.removal, held=file.removal in held)
+            for file in removed.files
+            if (file.removal in held) != any(each.peer_id == peer_id for each in file.keepers)
+        ]
+        for start in range(0, len(wrong), limits.CLAIMS_PER_REQUEST_MAX):
+            body = t.ClaimsBody(
+                removed=wrong[start : start + limits.CLAIMS_PER_REQUEST_MAX], full=self._is_full
+            )
+            await self._client.change_claims(self._name, peer_id, body)
 
     def _next_in_queue(self) -> set[str]:
         may_start = self._may_start()
@@ -258,15 +332,20 @@ class Keeper:
             each.name for each in heapq.nsmallest(DOWNLOADS_MAX, waiting, key=lambda each: each.size_bytes)
         }
 
-    def _may_start(self, *starting: t.FileView) -> Callable[[t.FileView], bool]:
-        """Each member has one download, however slow those of the others are."""
-        attempts = self._attempts.values()
-        moving = len(starting) + sum(not each.activity.is_stalled for each in attempts)
+    def _may_start(
+        self, *starting: t.FileView, ending: _Attempt | None = None
+    ) -> Callable[[t.FileView], bool]:
+        """Each member has one download, however many the others have."""
+        attempts = [each for each in self._attempts.values() if each is not ending]
+        slow_at = asyncio.get_running_loop().time() - SLOT_SECONDS
+        moving = len(starting) + sum(
+            each.started_at > slow_at and not each.activity.is_stalled for each in attempts
+        )
         by_member = Counter(each.shared_by for each in (*starting, *(each.waiting.file for each in attempts)))
         return lambda file: by_member[file.shared_by] < (PER_MEMBER_MAX if moving < DOWNLOADS_MAX else 1)
 
-    async def _look(self, names: list[str]) -> None:
-        """Asks also without names, because the answer says how often to look."""
+    async def _look(self, names: list[str]) -> t.DutiesAnswer:
+        """Return the last answer. Asks also without names, because the answer says how often to look."""
         while True:
             asked = names[: limits.CLAIMS_PER_REQUEST_MAX]
             answer = await self._client.list_duties(self._name, self._context.peer_id, asked)
@@ -277,7 +356,7 @@ class Keeper:
                 self._unfit.pop(name, None)
             await self._do_duties(answer)
             if not (names := names[answer.answered :]):
-                return
+                return answer
 
     async def _do_duties(self, answer: t.DutiesAnswer) -> None:
         steps = _Steps()
@@ -297,37 +376,93 @@ class Keeper:
                 name not in steps.claims or name in granted.claimed
             ):
                 copy, activity = copy or await self.holder.add(current), Activity()
+                if (before := self._attempts.get(copy.id)) is not None:
+                    self._changes.setdefault(copy.id, Counter())[_change(before, waiting.file, duty)] += 1
+                    await self._end(before)
                 fetching = self._fetch(copy, waiting.file, waiting.file is current, answer, activity)
-                self._attempts[name] = _Attempt(waiting, asyncio.create_task(fetching), activity)
+                task, now = asyncio.create_task(fetching), asyncio.get_running_loop().time()
+                self._attempts[copy.id] = _Attempt(copy, waiting, task, activity, now)
 
     async def _plan(self, duty: t.Duty, answer: t.DutiesAnswer, steps: _Steps) -> None:
         """Add what should be done about one file."""
         name, copy = duty.name, self._copy_of(duty.versions[-1])
         if copy is not None and copy.name != name and not copy.is_removed:
             return  # the news of its new name are on their way
+        if (attempt := self._attempt_of(copy)) is not None and attempt.waiting.file.name != name:
+            await self._end(attempt)  # it would keep the old name in the folder, which another file may need
         held = Held() if copy is None else await self.holder.compare(copy, duty, answer)
-        decision = decide(duty, held, partial(self._may_fetch, copy, duty))
-        self._awaited |= {each.manifest_id: name for each in duty.versions if not each.seeders}
+        self._safe |= self._forgotten & {
+            each.manifest_id
+            for each in duty.versions
+            if each.manifest_id in held.whole or each.version in duty.covered
+        }
+        may_fetch = partial(self._may_fetch, copy, duty)
+        decision = decide(duty, held, may_fetch)
+        for each in duty.versions:
+            if not each.seeders:
+                self._awaited.setdefault(each.manifest_id, {})[_key(each)] = name
         if copy is not None and decision is Leave.DELETE:
             await self.holder.leave(copy, answer)
         elif copy is not None:
             self.holder.surplus_since.pop(copy.id, None)
         if decision is Leave.RELEASE:
             steps.releases.append(name)
-        if not isinstance(decision, Take) or name in self._attempts:
+        if (attempt := self._attempt_of(copy)) is not None:
+            attempt.ends_at, attempt.holds_back = math.inf, ""
+        if not isinstance(decision, Take):
             return
-        if (file := decision.fetch) is None:
-            if duty.first is None and held.whole:
+        if decision.fetch is None:
+            if attempt is None and duty.first is None and held.whole:
                 steps.claims[name] = decision.first
-        elif not self._may_start(*(each.file for each in steps.downloads.values()))(file):
+            return
+        files = [
+            each
+            for each in lacking(duty, held, decision.first)
+            if may_fetch(each) and (attempt is None or may_interrupt(each, attempt.waiting.file))
+        ]
+        if not files:
+            return
+        may_start = self._may_start(*(each.file for each in steps.downloads.values()), ending=attempt)
+        file = next(filter(may_start, files), files[0])
+        if attempt is not None and not self._is_turn_over(attempt, file, duty):
+            return
+        if not may_start(file):
             self._queue[name] = _Waiting(file, duty.first)
         elif reason := await self._why_unfit(file, steps, is_new=copy is None):
             self._unfit[name] = reason
         else:
             steps.downloads[name] = _Waiting(file, decision.first)
             # Repeating a claim keeps others from the version. After a failure, they should get their chance.
-            if decision.first != duty.first or file.manifest_id not in self._failed:
+            if decision.first != duty.first or _key(file) not in self._failed:
                 steps.claims[name] = decision.first
+
+    def _is_turn_over(self, attempt: _Attempt, file: t.FileView, duty: t.Duty) -> bool:
+        """Whether an attempt gives way to another version now. If not, note when it does.
+
+        Each turn is twice as long as the last, or a file that changes all day would never arrive. They are counted for
+        each pair of members, or one could make the turns long with versions of their own.
+        """
+        is_current = file is duty.versions[-1]
+        changes = self._changes.get(attempt.copy.id, Counter())[_change(attempt, file, duty)]
+        ends_at = attempt.started_at + (TURN_SECONDS if is_current else HISTORY_TURN_SECONDS) * 2**changes
+        if ends_at <= asyncio.get_running_loop().time():
+            return True
+        attempt.ends_at = ends_at
+        if is_current:
+            attempt.holds_back = (
+                f"it takes turns with version {attempt.waiting.file.version}, which is on its way"
+            )
+        return False
+
+    def _attempt_of(self, copy: Copy | None) -> _Attempt | None:
+        return None if copy is None else self._attempts.get(copy.id)
+
+    async def _end(self, attempt: _Attempt) -> None:
+        """The next attempt goes on with what this one has fetched."""
+        await cancel_and_wait(attempt.task)
+        self._attempts.pop(attempt.copy.id, None)  # a task that had not begun has not done it
+        if (download := self._downloads.unfinished.get(attempt.copy.id)) is not None and download.is_running:
+            await download.stop(State.WAITING)
 
     async def _why_unfit(self, file: t.FileView, steps: _Steps, *, is_new: bool) -> str:
         """Of a file that is not new, most bytes may be here. Its download finds out whether the rest fits."""
@@ -353,13 +488,13 @@ class Keeper:
         return self.holder.copies.get(identity(file.file_id, file.name))
 
     def _may_fetch(self, copy: Copy | None, duty: t.Duty, file: t.FileView) -> bool:
-        update, obstacle = copy and copy.update, self._obstacles.get(file.manifest_id)
+        update, obstacle = copy and copy.update, self._obstacles.get(_key(file))
         if obstacle is not None and obstacle.is_room:
             self._unfit[duty.name] = NO_ROOM
         if obstacle is not None or file.format != FORMAT or (update and update.state is State.PAUSED):
             return False
         is_current = file is duty.versions[-1]
-        if is_current and file.manifest_id in self._unplaceable and self._is_kept(file):
+        if is_current and _key(file) in self._unplaceable and self._is_kept(file):
             return False
         # Several peers together may have a version that none has whole, as when two disks have damaged it.
         known = kept_of(copy).versions.get(file.manifest_id) if copy is not None else None
@@ -399,16 +534,20 @@ class Keeper:
     async def _fetch(
         self, copy: Copy, file: t.FileView, is_current: bool, answer: t.DutiesAnswer, activity: Activity
     ) -> None:
-        mode = Mode.KEEP if is_current and file.manifest_id not in self._unplaceable else Mode.HISTORY
+        mode = Mode.KEEP if is_current and _key(file) not in self._unplaceable else Mode.HISTORY
         try:
             manifest = await self._downloads.fetch_manifest(file, STALLED_SECONDS, activity.note)
             self.holder.note(copy, file, answer)
             await self._context.catalog.save(copy)
             await self._downloads.keep(copy, file, manifest, mode, self.keeping.room_bytes, activity.note)
-            self._failed.discard(file.manifest_id)
+            self._failed.discard(_key(file))
+            if is_current:
+                self._changes.pop(copy.id, None)
             await self.holder.tidy(copy)
+            if file.manifest_id in self._forgotten:
+                self.look_at_all()
             if mode is Mode.KEEP and (copy.conflicts or copy.state is not State.COMPLETE):
-                self._unplaceable[file.manifest_id] = self._after(PARTS_FACTOR)
+                self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
             elif not self._is_kept(file):
                 self._hold_back(file, "it has changed on the disk at once")
         except NewerVersionError:
@@ -417,10 +556,10 @@ class Keeper:
             if error.code == "obeyed-name" and not kept_of(copy).has_obeyed_name:
                 kept_of(copy).has_obeyed_name = True
             elif error.code in ("in-home", "target-unwritable", "file-too-large") and mode is Mode.KEEP:
-                self._unplaceable[file.manifest_id] = self._after(PARTS_FACTOR)
+                self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
             elif error.code in ("no-peers", "unfinished"):
                 self._hold_back(file, activity.reason)
-                self._awaited[file.manifest_id] = file.name
+                self._awaited.setdefault(file.manifest_id, {})[_key(file)] = copy.name
             else:
                 self._hold_back(file, error.message, is_room=error.code in ("no-room", "no-space"))
         except (TrackerError, OSError) as error:
@@ -429,13 +568,13 @@ class Keeper:
             log.exception("keeping %s/%s failed", self._name, file.name)
             self._hold_back(file, f"something unexpected happened: {error!r}")
         finally:
-            del self._attempts[file.name]
+            del self._attempts[copy.id]
             self.look_at(copy.name)
 
     def _hold_back(self, file: t.FileView, reason: str, *, is_room: bool = False) -> None:
-        self._failed.add(file.manifest_id)
+        self._failed.add(_key(file))
         until = self._after(1 if file.seeders else PARTS_FACTOR)
-        self._obstacles[file.manifest_id] = _Obstacle(file.name, reason, until, is_room)
+        self._obstacles[_key(file)] = _Obstacle(file.name, reason, until, is_room)
 
     def _after(self, looks: int) -> float:
         return asyncio.get_running_loop().time() + looks * self._look_seconds
@@ -463,6 +602,7 @@ class Keeper:
             each for each in copies if each.version and not each.is_removed and not kept_of(each).released_at
         ]
         held_back = {each.name: each.reason for each in self._obstacles.values()}
+        held_back |= {each.copy.name: each.holds_back for each in self._attempts.values() if each.holds_back}
         held_back |= self._unfit
         return KeepReport(
             group=self._name,
@@ -470,7 +610,7 @@ class Keeper:
             room_bytes=keeping.room_bytes,
             used_bytes=used_bytes,
             files=len(current),
-            coming=len(self._attempts) + len(self._queue),
+            coming=len({each.copy.name for each in self._attempts.values()} | self._queue.keys()),
             is_full=bool(self._unfit),
             held_back=[HeldBack(name=name, why=why) for name, why in sorted(held_back.items())],
             elsewhere=[KeptFile(name=each.name, path=each.path) for each in current if each.top != each.name],
@@ -481,7 +621,7 @@ class Keeper:
                     versions=[kept_of(each).versions[key].number for key in keys],
                 )
                 for each in copies
-                if (keys := forgotten_versions(each))
+                if (keys := forgotten_versions(each)) and each.id not in holder.published_again
             ],
             reason=self._reason,
         )

@@ -62,16 +62,17 @@ class Keepers:
         self._downloads = downloads
         self._publisher = publisher
         self._on_listed = on_listed
-        self._saved = {each.group: each for each in _load(context.database, context.user)}
-        self.by_group = {
-            each.group.name: Keeper(context, downloads, each, on_listed)
-            for each in self._saved.values()
-            if not each.is_ended
-        }
+        self._saved: dict[GroupKey, Keeping] = {}
+        self.by_group: dict[str, Keeper] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def restore(self) -> None:
-        """Find out which folders are there, before the peer announces what it keeps."""
+        """Load the kept groups, and find out which folders are there, before the peer announces what it keeps."""
+        context = self._context
+        for each in await asyncio.to_thread(_load, context.database, context.user):
+            self._saved[each.group] = each
+            if not each.is_ended:
+                self.by_group[each.group.name] = Keeper(context, self._downloads, each, self._on_listed)
         for keeper in self.by_group.values():
             await keeper.check_folder()
             keeper.holder.refresh()
@@ -114,7 +115,7 @@ class Keepers:
                 code="folder-in-use",
                 hint="Name a new folder. If that home is lost, and the group lacks a file: share it from the old folder.",
             )
-        if owner is None and folder.exists() and {each.name for each in folder.iterdir()} - {"lost+found"}:
+        if owner is None and not await asyncio.to_thread(archive.is_empty, folder):
             raise _unusable(folder, "is not empty, and a keeper needs a folder of its own")
         before = self.folder_of(group)
         if before and before != folder and (await asyncio.to_thread(archive.owner_of, before)) is not None:

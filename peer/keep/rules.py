@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from enum import Enum, auto
 
 from msgspec import Struct
@@ -53,14 +53,24 @@ def decide(duty: t.Duty, held: Held, may_fetch: Callable[[t.FileView], bool]) ->
         firsts += [each.version for each in duty.versions if each.manifest_id in held.whole]
     if not firsts:
         return None
-    first, current = min(firsts), duty.versions[-1]
-    lacking = (
+    return Take(min(firsts), next(filter(may_fetch, lacking(duty, held, min(firsts))), None))
+
+
+def lacking(duty: t.Duty, held: Held, first: int) -> Iterator[t.FileView]:
+    """Return the versions that are still to be fetched, the newest first."""
+    current = duty.versions[-1]
+    return (
         each
         for each in reversed(duty.versions)
         if each.version >= first
         and (each.manifest_id not in held.whole or (each is current and not held.is_placed))
     )
-    return Take(first, next(filter(may_fetch, lacking), None))
+
+
+def may_interrupt(file: t.FileView, running: t.FileView) -> bool:
+    """Whether a version takes turns with the one that is being fetched. A member's own earlier ones wait."""
+    is_other = file.manifest_id != running.manifest_id
+    return is_other and (file.version > running.version or file.shared_by != running.shared_by)
 
 
 def is_forgotten(version: KeptVersion, current: t.FileView, answer: t.DutiesAnswer) -> bool:

@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from pathlib import Path
 from typing import Final
 
 import msgspec
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
 from cluster.api import certificates
 from cluster.api import types as t
@@ -25,7 +27,7 @@ from peer.home.account import Account
 from peer.home.device_links import new_computer_body
 from peer.home.home import KEY_FILE, SESSION_FILE
 from peer.home.identity import SignIn
-from peer.home.kept_account import keep_new_account, kept_account
+from peer.home.kept_account import KeptAccount, keep_new_account, kept_account
 from peer.session.local import LocalSession
 from peer.verbs.accounts import kept_password
 from peer.verbs.host import Host
@@ -41,6 +43,7 @@ class CopyCheck:
         self._host = host
         self._run = 0  # the number of this run; 0 before it has one
         self._addresses: list[str] = []  # that this peer had when the run began
+        self._is_copy = False  # found out by this process
         self._task: asyncio.Task[None] | None = None
 
     def announced(self, answer: t.AnnounceAnswer) -> None:
@@ -60,6 +63,8 @@ class CopyCheck:
             log.warning("the check for a copy of this home failed, and is repeated: %s", error)
 
     async def _check(self, session: LocalSession, answer: t.AnnounceAnswer) -> None:
+        if self._is_copy:  # the trackers may notice the two nodes only later
+            await set_aside_if_it_runs_twice(self._host.home.folder)
         if answer.run is None or answer.revision < self._run or session.engine is None:
             return  # the trackers are too old, or this one has not heard of this run yet
         # The clone of a running virtual machine has the same number in its memory, but gets other addresses.
@@ -80,26 +85,34 @@ class CopyCheck:
         """Become one more computer of the user, by a device link. The home then keeps nothing of the other's secrets."""
         log.warning("this home is a copy of one that runs, too, and gets a key of its own")
         options, home, trackers = self._host.options, self._host.home, account.trackers
+        self._is_copy = True
         await set_aside_if_it_runs_twice(home.folder)
-        waiting = (
-            home.next_identity
-        )  # an interrupted attempt has left its key there, so no second peer is made
-        waiting.mkdir(mode=0o700, exist_ok=True)
-        key = certificates.load_or_make_key(waiting / KEY_FILE)
-        own = kept_account(waiting) or keep_new_account(waiting, account.user)
+        waiting = home.next_identity
+        key, own = await asyncio.to_thread(_next_secrets, waiting, account.user)
         secret = new_secret()
         link = t.DeviceLinkBody(
             secret_hash=hash_of(secret),
             valid_seconds=LINK_SECONDS,
-            kept_password=kept_password(options, account.user),
+            kept_password=await asyncio.to_thread(kept_password, options, account.user),
             is_for_copy=True,
         )
         await trackers.create_device_link(session.identity.peer_id, link)
         await trackers.use_device_link(new := new_computer_body(secret, own, key))
         login = await trackers.login(own.user, own.password)
         peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)
-        write_durably(waiting / home.certificate_file.name, peer.certificate_pem.encode())
+        await asyncio.to_thread(
+            write_durably, waiting / home.certificate_file.name, peer.certificate_pem.encode()
+        )
         sign_in = SignIn(login.user, login.session, login.expires_at, time.time())
-        write_durably(waiting / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600)
+        await asyncio.to_thread(
+            write_durably, waiting / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600
+        )
         self._run = 0
         await session.use_next_identity()
+
+
+def _next_secrets(folder: Path, user: str) -> tuple[EllipticCurvePrivateKey, KeptAccount]:
+    """Make a key and a password. An interrupted attempt has left its own in the folder, so no second peer is made."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    key = certificates.load_or_make_key(folder / KEY_FILE)
+    return key, kept_account(folder) or keep_new_account(folder, user)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -10,8 +11,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import AnnounceAnswer
 from peer.background.tracker import running_tracker
+from peer.errors import is_session_unknown
 from peer.home.home import Home, HomeInUseError
 from peer.home.kept_account import sign_in_if_needed
 from peer.page.server import PageServer
@@ -19,19 +22,23 @@ from peer.process.control_server import ControlServer
 from peer.process.copied_home import CopyCheck
 from peer.session.local import LocalSession
 from peer.settings import NO_PEER_OPTIONS, PeerOptions
+from peer.verbs.accounts import kept_password
 from peer.verbs.groups import list_groups, waiting_requests
 from peer.verbs.host import Host
 from trimaran.connection import peer_lifetime
-from trimaran.errors import ConflictError, TrimaranError
+from trimaran.errors import ConflictError, DeniedError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.home import CONTROL_SOCKET
 from trimaran.protocol import Lifetime
 from trimaran.reports import WaitingRequest
 from trimaran.settings import HomeOptions, is_cluster_of_home
 
+log = logging.getLogger("trimaran.peer")
+
 LOCK_SECONDS_MAX: Final = 10.0  # how long a starting peer waits for a command, or for a peer that is ending
 IDLE_SECONDS: Final = 10.0  # a peer on demand ends after one whole such period without calls
 RETRY_SECONDS: Final = 10.0
+SIGN_IN_SECONDS: Final = 60.0  # between two sign-ins that nobody has asked for
 
 
 class ServingHost(Host):
@@ -40,6 +47,8 @@ class ServingHost(Host):
         self.control = ControlServer(self)
         self.page = PageServer(self)
         self._copy_check = CopyCheck(self)
+        self._signing_in: asyncio.Task[bool] | None = None
+        self._sign_in_at = 0.0  # not earlier
 
     async def open_page(self) -> str:
         await self.engine()
@@ -50,11 +59,43 @@ class ServingHost(Host):
 
     def access_ended(self) -> None:
         self.page.end_access()
+        if self._signing_in is not None and self._signing_in is not asyncio.current_task():
+            self._signing_in.cancel()  # a user who signs out stays signed out
+
+    def session_refused(self, refusal: Exception | None) -> None:
+        self.page.end_access()
+        if self._signing_in is None or self._signing_in.done():
+            self._signing_in = asyncio.create_task(self.sign_in_again(refusal))
+
+    async def sign_in_again(self, refusal: BaseException | None) -> bool:
+        """Use the kept password if the trackers have only forgotten the session. Try until they accept or refuse it, and
+        return whether they have accepted it."""
+        session = self.open_session
+        if (
+            session is None
+            or not is_session_unknown(refusal)
+            or (sign_in := session.identity.sign_in) is None
+        ):
+            return False
+        password = await asyncio.to_thread(kept_password, self.options, sign_in.user)
+        while password is not None and not session.is_closing:
+            await asyncio.sleep(self._sign_in_at - time.monotonic())
+            self._sign_in_at = time.monotonic() + SIGN_IN_SECONDS
+            try:
+                await session.login(sign_in.user, password)
+            except (TrimaranError, OSError) as error:
+                log.warning("signing in again has failed: %s", error)
+                if isinstance(error, DeniedError) and error.code != "rate-limited":
+                    break
+            else:
+                return True
+        return False
 
     def announced(self, answer: AnnounceAnswer) -> None:
         self._copy_check.announced(answer)
 
     async def closing(self) -> None:
+        await cancel_and_wait(self._signing_in)
         await self._copy_check.stop()
         await self.control.stop()
         await self.page.stop()
@@ -82,7 +123,12 @@ async def run_peer(
             session = await host.session()
             if is_cluster_of_home(host.options):  # no other cluster gets the kept password
                 await sign_in_if_needed(session.login, session.register, settings.home)
-            peer_id = (await session.whoami()).peer_id
+            try:
+                await session.whoami()
+            except TrimaranError as error:
+                if not await host.sign_in_again(error.__cause__):
+                    raise
+            peer_id = session.identity.peer_id
             notes = asyncio.create_task(_follow_groups(host, requests_changed, on_request))
             try:
                 await session.serve_while(

@@ -11,13 +11,13 @@ import logging
 import time
 from typing import Final
 
+from cluster.api.computer import computer_name
 from cluster.api.types import SessionAnswer, StatusAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import is_unanswered, not_signed_in, translate_tracker_error, translated_errors
 from peer.home.home import Home, HomeCluster, check_home_is_of, home_cluster, learnt_trackers
 from peer.home.identity import Identity, SignIn, adopt_next_identity
-from peer.home.machine import computer_name
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings

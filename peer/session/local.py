@@ -53,6 +53,9 @@ class SessionEvents:
     def access_ended(self) -> None:
         """The sign-in has ended or was replaced."""
 
+    def session_refused(self, refusal: Exception | None) -> None:
+        """The trackers refuse the session of the engine, which may be starting yet."""
+
     def announced(self, answer: AnnounceAnswer) -> None:
         """A tracker has answered an announcement."""
 
@@ -104,7 +107,9 @@ class LocalSession(AccountSession):
             if self.engine is None:
                 trackers = self._trackers_for_engine()
                 engine = Engine(self._settings, self._home, self.database, self.identity, trackers)
-                engine.on_session_ended = self.events.access_ended
+                engine.on_session_ended = lambda: self.events.session_refused(
+                    engine.agent.credentials.session_error
+                )
                 engine.agent.announcer.on_announced = self.events.announced
                 try:
                     await engine.start(resume=resume)

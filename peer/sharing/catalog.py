@@ -367,16 +367,24 @@ class Catalog:
             if group in (None, key.name):
                 yield from list(offers.values())
 
-    async def offer(self, group: GroupKey, name: str, manifest: Manifest) -> None:
-        """Offer a version that the trackers list under this name, for what this peer has of it. Its manifest is saved."""
-        index, copies = self._context.store.index, self._in_group(group, name)
+    async def list_again(
+        self, group: GroupKey, name: str, manifest: Manifest, only: Copy | None = None
+    ) -> None:
+        """Let the `UNLISTED` files of a version count again: in all copies and the trash of its name, or `only` in one copy.
+
+        Any member can publish the manifest of a withdrawn version. So the caller needs a better reason than that it is listed.
+        """
+        index, copies = self._context.store.index, [only] if only else self._in_group(group, name)
 
         def list_again() -> None:
             if unlisted := index.unlisted(group, name, copies):
                 listed = unlisted & {entry.file_hash for entry in manifest.files}
-                index.set_listing(group, name, copies, listed, Listing.LISTED)
+                index.set_listing(group, name, copies, listed, Listing.LISTED, in_trash=only is None)
 
         await asyncio.to_thread(list_again)
+
+    async def offer(self, group: GroupKey, name: str, manifest: Manifest) -> None:
+        """Offer a version that the trackers list under this name, for what this peer has of it. Its manifest is saved."""
         offer = self._offers.get((group, name), {}).get(manifest.id)
         if offer is None:
             offer = Offer(
@@ -473,6 +481,7 @@ class Catalog:
                 if offer not in kept and (
                     manifest := await asyncio.to_thread(store.manifest, offer.manifest_id)
                 ):
+                    await self.list_again(group, name, manifest)
                     await self.offer(group, name, manifest)
 
     async def end_offers(self, offers: Iterable[Offer]) -> None:

@@ -128,6 +128,7 @@ class GroupChanges:
         if manifest is not None and copy.is_removed and copy.id in self._catalog.copies:
             copy.is_removed, copy.file_id, copy.version = False, file.file_id, version_of(file)
             await self._catalog.save(copy)
+            await self._catalog.list_again(copy.group, copy.name, manifest)
             await self._catalog.offer(copy.group, copy.name, manifest)
 
     def file_removed(self, group: str, name: str) -> None:

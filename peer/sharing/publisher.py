@@ -249,6 +249,7 @@ class Publisher:
             replaces=replaces.version or None if replaces is not None else None,
             message=message,
             is_watch=is_watch,
+            machine=context.agent.announcer.machine,
         )
         try:
             answer = await PendingWrites(context.database).once(

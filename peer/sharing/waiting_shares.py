@@ -58,8 +58,9 @@ class WaitingShares:
     def __init__(self, context: SharingContext, publisher: Publisher) -> None:
         self._context = context
         self._publisher = publisher
-        self.tasks: dict[str, asyncio.Task[None]] = {}  # by the setting of each request that waits
-        self._turn = asyncio.Lock()
+        self.tasks: dict[str, asyncio.Task[ShareReport | Exception]] = {}  # by the setting of each that waits
+        self._turn = asyncio.Lock()  # to publish
+        self._changing = asyncio.Lock()  # to replace or drop a request, so that each has at most one task
 
     async def start(self) -> None:
         for request in await asyncio.to_thread(_load, self._context.database):
@@ -80,12 +81,17 @@ class WaitingShares:
         await self.drop(report.group, report.name)
         return report
 
+    def task_of(self, group: str, name: str) -> asyncio.Task[ShareReport | Exception] | None:
+        """Return the task that publishes a waiting request. It is cancelled if the request is replaced or dropped."""
+        return self.tasks.get(f"{_PREFIX}{group}/{name}")
+
     async def drop(self, group: str, name: str) -> bool:
         """Forget the request for a name. Return whether there was one."""
         setting, database = f"{_PREFIX}{group}/{name}", self._context.database
-        await cancel_and_wait(self.tasks.pop(setting, None))
-        if was_saved := await asyncio.to_thread(database.setting, setting) is not None:
-            await self._delete(setting)
+        async with self._changing:
+            await cancel_and_wait(self.tasks.pop(setting, None))
+            if was_saved := await asyncio.to_thread(database.setting, setting) is not None:
+                await self._delete(setting)
         return was_saved
 
     async def _add(self, request: ShareRequest, group_id: int) -> ShareReport:
@@ -99,9 +105,10 @@ class WaitingShares:
         request.name, request.group_id = choices.name, group_id
         request.size_bytes = sum(seen.signature.size_bytes for seen in found.files.values())
         request.known_manifest_id = known.manifest_id if known else None
-        await cancel_and_wait(self.tasks.pop(request.setting, None))
-        await self._save(request)
-        self._begin(request)
+        async with self._changing:
+            await cancel_and_wait(self.tasks.pop(request.setting, None))
+            await self._save(request)
+            self._begin(request)
         warning = f"{group} has a file {choices.name}. If yours differs, it needs --replace."
         return ShareReport(
             group=group,
@@ -119,10 +126,11 @@ class WaitingShares:
     def _begin(self, request: ShareRequest) -> None:
         self.tasks[request.setting] = self._context.run_in_background(self._finish(request))
 
-    async def _finish(self, request: ShareRequest) -> None:
+    async def _finish(self, request: ShareRequest) -> ShareReport | Exception:
+        outcome: ShareReport | Exception | None
         async with self._turn:
             try:
-                while self._context.agent.trackers_unreachable or not await self._try(request):  # noqa: ASYNC110
+                while self._context.agent.trackers_unreachable or not (outcome := await self._try(request)):  # noqa: ASYNC110
                     await asyncio.sleep(RETRY_SECONDS)
                 await self._delete(request.setting)
             except Exception as error:  # also a defect, which must not leave the request waiting in silence
@@ -131,10 +139,12 @@ class WaitingShares:
                     f"{error.message} {error.hint}" if isinstance(error, TrimaranError) else str(error)
                 )
                 await self._save(request)
+                outcome = error
         del self.tasks[request.setting]
+        return outcome
 
-    async def _try(self, request: ShareRequest) -> bool:
-        """Return whether it was published. Much may have happened since the user asked for it."""
+    async def _try(self, request: ShareRequest) -> ShareReport | None:
+        """Return None if it must wait longer. Much may have happened since the user asked for it."""
         context, group = self._context, request.group
         try:
             with translated_errors():
@@ -145,12 +155,11 @@ class WaitingShares:
             own = [copy.publishing for copy in context.catalog.find(group, request.name or "")]
             if current and current.manifest_id not in (request.known_manifest_id, *own):
                 request.replace = request.force = False  # the user has not seen this version
-            await self._publish(request, lambda _: None)
+            return await self._publish(request, lambda _: None)
         except TrimaranError as error:
             if isinstance(error, UnavailableError) or error.code in ("unauthenticated", "rate-limited"):
-                return False
+                return None
             raise
-        return True
 
     async def _publish(self, request: ShareRequest, on_progress: OnProgress) -> ShareReport:
         return await self._publisher.share(

@@ -78,9 +78,7 @@ class Listing(IntEnum):
 
     OWN = 0  # it was on this machine before, and only has the same hash
     LISTED = 1
-    UNLISTED = (
-        2  # its version has left the history; it counts again when another version of the same file has it
-    )
+    UNLISTED = 2  # its version has left the history; see `Catalog.list_again`
 
 
 class Row(Struct, frozen=True, gc=False):
@@ -262,7 +260,7 @@ class Index:
         return found
 
     def unlisted_places(self, copy: Copy) -> dict[bytes, list[Place]]:
-        """Return the `UNLISTED` files of a copy. Only the next version of that copy may take chunks from them."""
+        """Return the `UNLISTED` files of a copy. Only the same author's next version may take chunks from them."""
         sql = "SELECT content, path FROM files WHERE copy=? AND listing=2"
         return {
             content: [Place(copy.id, path, Status.CHANGED)]
@@ -280,8 +278,11 @@ class Index:
         copies: Sequence[Copy],
         file_hashes: Iterable[bytes],
         listing: Listing,
+        *,
+        in_trash: bool = True,
     ) -> None:
         """Mark files in these copies, and in the trash of their name, as `LISTED` or `UNLISTED`. `OWN` ones stay."""
+        names = _trash_names(name, copies) if in_trash else []
         with self._database.transaction() as sql:
             for file_hash in file_hashes:
                 sql.executemany(
@@ -291,7 +292,7 @@ class Index:
                 sql.executemany(
                     "UPDATE trash INDEXED BY trash_by_content SET listing=? "
                     "WHERE content=? AND group_key=? AND name=? AND listing>0",
-                    [(listing, file_hash, str(group), each) for each in _trash_names(name, copies)],
+                    [(listing, file_hash, str(group), each) for each in names],
                 )
 
     def unlisted(self, group: GroupKey, name: str, copies: Sequence[Copy]) -> set[bytes]:

@@ -17,11 +17,11 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.computer import machine_id
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_refusal
-from peer.home.machine import machine_id
 from peer.home.records import ShareKey
 from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents

@@ -14,11 +14,11 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from cluster.api.certificates import CertificateError
+from cluster.api.computer import computer_name
 from cluster.api.tokens import epoch_of_own_token
 from cluster.client.errors import TrackerError
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.identity import Identity
-from peer.home.machine import computer_name
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_rights import SavedRights, SavedToken

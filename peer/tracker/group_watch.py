@@ -41,6 +41,7 @@ RETRY_SECONDS_MAX: Final = 10.0
 LISTED_SECONDS: Final = 86_400.0
 # Between requests for signing keys. An attacker could cause many by showing tokens with invented keys.
 KEYS_SECONDS_MIN: Final = 1.0
+CONFIRM_SECONDS_MIN: Final = 0.25
 SWARMS_LISTED_MAX: Final = 32  # swarms of each group whose peers are listed for the cache
 SWARM_LISTED_SECONDS: Final = 0.05  # between these requests
 
@@ -102,6 +103,8 @@ class GroupWatch:
         self._groups_changed = asyncio.Event()
         self._cached_groups: set[str] = set()  # groups whose files and swarms were listed for the cache
         self._keys_wanted = asyncio.Event()
+        self._heard_epoch = 0  # of the latest removal that waits to be confirmed
+        self._is_confirming = False
         authorizer.on_unknown_key = self._keys_wanted.set
 
     def join_group(self, group: str) -> None:
@@ -184,10 +187,23 @@ class GroupWatch:
         return revision
 
     async def _confirm(self, epoch: int) -> None:
-        """Tell the trackers that this peer has saved a removal. `kick` names the peers that do not."""
-        if await self._rights.setting.save() is not None:
-            with suppress(TrackerError):
-                await self._client.note_heard(self._peer_id, epoch)
+        """Tell the trackers that this peer has saved a removal. `kick` and `peer remove` name the peers that do not.
+
+        One word covers all earlier removals. So a member who signs out again and again causes few writes.
+        """
+        self._heard_epoch = max(self._heard_epoch, epoch)
+        if self._is_confirming:
+            return
+        self._is_confirming = True
+        try:
+            while epoch := self._heard_epoch:
+                self._heard_epoch = 0
+                if await self._rights.setting.save() is not None:
+                    with suppress(TrackerError):
+                        await self._client.note_heard(self._peer_id, epoch)
+                await asyncio.sleep(CONFIRM_SECONDS_MIN)
+        finally:
+            self._is_confirming = False
 
     async def _follow_until_groups_change(self, groups: list[str], revision: int) -> None:
         """Follow the events after `revision`, until the groups change, or for a day. Then the caller lists the state
@@ -261,6 +277,7 @@ class GroupWatch:
 
     def _tokens_revoked(self, event: GroupEvent) -> None:
         self._revoke(event, user=event.subject)
+        self._run_in_background(self._confirm(event.epoch))
         if (
             event.subject == self._user
         ):  # on another peer; this one still has its session, and gets a new token

@@ -104,8 +104,11 @@ class FileLinkTrackers:
     async def publish_file(
         self, group: str, name: str, body: t.FileBody, *, key: str | None = None
     ) -> t.FileAnswer:
-        fields = structs.asdict(body)
-        del fields["replace"], fields["replaces"], fields["is_watch"]
+        fields = {
+            field: value
+            for field, value in structs.asdict(body).items()
+            if field in t.FileView.__struct_fields__
+        }
         self.files[name] = t.FileView(
             group=group, name=name, seeders=1, leechers=0, shared_by="", shared_at="", **fields
         )

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
+
 from cluster.api import types as t
 from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
 from cluster.client.link_addresses import addresses_for_link
-from peer.background.tracker import tracker_for_sign_in
-from peer.home.account import stored_sign_in
+from peer.background.tracker import node_id_of, tracker_for_sign_in
+from peer.errors import not_signed_in
+from peer.home.account import signed_in, stored_sign_in
 from peer.home.device_links import check_device_link_seconds
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import forget_account, kept_account
@@ -132,6 +135,19 @@ async def remove_peer(host: Host, peer_id: str) -> t.Done:
     )
 
 
+@performs(Peers.after_removal)
+async def after_removal(host: Host) -> r.AfterRemoval:
+    async with host.account() as account:
+        own_groups = [each.name for each in (await account.trackers.list_own_groups()).groups if each.role]
+        trackers = (await account.trackers.list_peers()).trackers
+    here = await asyncio.to_thread(node_id_of, host.options.home_folder)
+    unaware = await groups.unaware_peers_in(host, own_groups, account.user)
+    return r.AfterRemoval(
+        unaware=msgspec.convert(unaware, r.UnawarePeers, from_attributes=True),
+        trackers={node: url for node, url in trackers.items() if node != here},
+    )
+
+
 @performs(Peers.create_link)
 async def create_device_link(host: Host, valid_seconds: int) -> r.DeviceLink:
     check_device_link_seconds(valid_seconds)
@@ -150,6 +166,19 @@ async def create_device_link(host: Host, valid_seconds: int) -> r.DeviceLink:
         answer = await account.trackers.create_device_link(peer_id, body)
     link = DeviceLink(tracker, account.user, secret, pin, tuple(others))
     return r.DeviceLink(link=str(link), user=account.user, expires_at=answer.expires_at)
+
+
+async def add_sign_in_to_tracker_link(options: HomeOptions, secret: str) -> str:
+    """Make a tracker link's secret a device link, too. Return the user. Raises `TrimaranError` and `TrackerError`."""
+    async with signed_in(options) as account:
+        peers = (await account.trackers.list_peers()).peers
+        if (own := next((peer for peer in peers if peer.current), None)) is None:
+            raise not_signed_in()
+        kept = kept_password(options, account.user)
+        # The trackers give it the time of the tracker link.
+        body = t.DeviceLinkBody(secret_hash=hash_of(secret), valid_seconds=1, kept_password=kept)
+        await account.trackers.create_device_link(own.peer_id, body)
+    return account.user
 
 
 @performs(Peers.revoke_links)

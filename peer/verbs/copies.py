@@ -7,14 +7,18 @@ import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
+from urllib.parse import urlsplit
 
 import msgspec
 
 from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
 from peer.home.records import GroupKey
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
 from state_machine.limits import KEEPERS_PER_GROUP_MAX
+from state_machine.names import is_peer_id
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
@@ -37,6 +41,7 @@ WAIT_SECONDS: Final = 0.25  # between two questions of `share --wait` to the tra
 WAIT_SECONDS_MAX: Final = 2.0
 GROUPS_JUDGED_MAX: Final = 50  # by `status`
 RISK_SECONDS_MAX: Final = 5.0
+NODE_SECONDS_MAX: Final = 2.0
 
 
 # --- this peer as a keeper ----------------------------------------------------------------------
@@ -129,7 +134,7 @@ async def remove_keeper(host: Host, group: str, keeper: str) -> t.Done:
     return await groups.write(host, action, lambda at, key: at.remove_keeper(group, peer_id, key=key))
 
 
-def _name(keeper: t.KeeperView) -> str:
+def _name(keeper: t.KeeperView | t.HolderView) -> str:
     return f"{keeper.user}/{keeper.computer}"
 
 
@@ -137,74 +142,178 @@ def _name(keeper: t.KeeperView) -> str:
 
 
 @performs(Copies.last)
-async def last_copies(host: Host, group: str, name: str | None, computer: str) -> r.LastCopies:
-    own = (await (await host.session()).status()).peer_id
-    if name is None:
-        risk = await groups.read(
-            host, lambda at: at.show_risk(group, only_on=own if computer == "this" else computer)
+async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
+    if computer == "this":
+        computer = (await (await host.session()).status()).peer_id
+    elif computer != "all" and not is_peer_id(computer):
+        computer = await _find_keeper(host, group, computer)
+    last = await groups.read(
+        host, lambda at: at.count_last_copies(group, None if computer == "all" else computer)
+    )
+    return r.LastCopies(
+        group=group,
+        files=last.files,
+        names=last.names,
+        earlier_versions=last.earlier_versions,
+        removed_files=last.removed_files,
+    )
+
+
+async def refuse_last_copy(host: Host, group: str, name: str) -> None:
+    """Raise ConflictError if only this peer shares a file. Trackers that cannot tell are no obstacle."""
+    own, holders = (await host.engine()).peer_id, []
+    with suppress(TrimaranError):
+        async with host.account() as account:
+            holders = (await account.trackers.within(RISK_SECONDS_MAX).list_copies(group, name)).holders
+    if [(each.peer_id, each.kept) for each in holders if each.counts or each.peer_id == own] == [
+        (own, False)
+    ]:
+        raise ConflictError(
+            f"This computer has the last copy of {name} in {group}.",
+            code="last-copy",
+            hint="Nothing was changed. Let another computer get it first, or pass `force`.",
         )
-        return r.LastCopies(group=group, files=risk.at_risk, names=risk.names)
-    holders = (await groups.read(host, lambda at: at.list_copies(group, name))).holders
-    is_last = [(each.peer_id, each.kept) for each in holders] == [(own, False)]
-    return r.LastCopies(group=group, files=int(is_last), names=[name] if is_last else [])
 
 
-async def safety_of(host: Host, names: list[str], nodes: dict[str, bool]) -> list[r.Safety]:
-    """Say whether each of these groups can lose a computer. `nodes` says of each tracker whether it answers."""
-    if sum(nodes.values()) - 1 > len(nodes) // 2:
-        fault = ""
-    elif silent := [node for node, answers in nodes.items() if not answers]:
-        fault = f"its trackers need all that run now. Switch {format_names(silent)} on."
-    else:
-        fault = f"it has {format_count(len(nodes), 'tracker')}, and needs three. "
-        has_own = has_tracker(host.options.home_folder)
-        fault += f"{'To add one' if has_own else 'Who runs one can add another'}: {command_line('invite', tracker=True)}"
+async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> str:
+    """Say why the cluster cannot lose a computer, and what cures that; "" if it can."""
+    voters = [each for each in nodes if each.role not in ("learner", "removed")]
+    running = [each for each in voters if each.reachable]
+    computers = await _computers_of(host, running)
+    most = max(computers, key=computers.count, default="")
+    together = [node for node, computer in zip(running, computers, strict=True) if computer == most]
+    if len(running) - len(together) > len(voters) // 2:
+        return ""
+    there = "" if has_tracker(host.options.home_folder) else " on a computer with a tracker"
+    invite = command_line("invite", tracker=True)
+    if silent := next((each for each in voters if not each.reachable), None):
+        return (
+            f"the tracker {silent.id} at {_host_of(silent)} does not answer. Switch its computer on. If it is lost for "
+            f"good, type{there} `{command_line('cluster remove', silent.id)}`, and then for a new one: {invite}"
+        )
+    if len(voters) < 3:
+        return f"it has {format_count(len(voters), 'tracker')}, and needs three. To add one, type{there}: {invite}"
+    spare = min(reversed(together), key=lambda node: node.role == "leader")  # a leader cannot be removed
+    return (
+        f"the trackers {format_names([each.id for each in together])} run on one computer. Type{there} `{invite}`, "
+        f"use the link on a computer that has none, and then type: {command_line('cluster remove', spare.id)}"
+    )
+
+
+async def _computers_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
+    """Ask each node for its computer. One that does not tell is known by the host in its address."""
+
+    async def ask(client: TrackerClient, node: t.NodeView) -> str:
+        with suppress(TrackerError):
+            return (await client.within(NODE_SECONDS_MAX).status(at=node.address)).machine
+        return ""
+
+    async with host.trackers() as client:
+        told = await asyncio.gather(*(ask(client, node) for node in nodes))
+    pairs = list(zip(map(_host_of, nodes), told, strict=True))
+    at_host = {address: machine for address, machine in pairs if machine}
+    return [machine or at_host.get(address, address) for address, machine in pairs]
+
+
+def _host_of(node: t.NodeView) -> str:
+    return urlsplit(node.address).hostname or node.address
+
+
+async def safety_of(host: Host, names: list[str], of_trackers: str) -> list[r.Safety]:
+    """Say whether each of these groups can lose a computer. `of_trackers` is what `trackers_fault` says."""
     found = []
     with suppress(TrimaranError):  # trackers of earlier builds know no copies
         async with host.account() as account:
             for group in names[:GROUPS_JUDGED_MAX]:
-                found.append(
-                    _safety(group, await account.trackers.within(RISK_SECONDS_MAX).show_risk(group), fault)
-                )
+                risk = await account.trackers.within(RISK_SECONDS_MAX).show_risk(group)
+                found.append(_safety(group, risk, of_trackers))
     return found
 
 
-def _safety(group: str, risk: t.RiskAnswer, trackers_fault: str) -> r.Safety:
-    """`trackers_fault` is why the cluster cannot lose a tracker, with its cure; "" if it can."""
-    if risk.at_risk:
-        names = (
-            format_names(risk.names)
-            if risk.at_risk == len(risk.names)
-            else format_count(risk.at_risk, "file")
-        )
-        fault = f"{names} {'is' if risk.at_risk == 1 else 'are'} on fewer than two. {_cure(group, risk)}"
+def _safety(group: str, risk: t.RiskAnswer, of_trackers: str) -> r.Safety:
+    """A person's copy may change at any moment. So two running keepers must hold each version that any computer has."""
+    if fault := _copies_fault(group, risk) or of_trackers:
+        sentence = f"{group} cannot lose a computer: {fault}"
     else:
-        fault = trackers_fault
-    sentence = f"{group} cannot lose a computer: {fault}" if fault else f"{group} can lose any one computer."
+        lost = (
+            f"{format_count(risk.lost, 'earlier version')} {'is' if risk.lost == 1 else 'are'} lost already"
+        )
+        sentence = f"{group} can lose any one computer{f', but {lost}' if risk.lost else ''}."
     return r.Safety(
-        group=group, can_lose_computer=not fault, files=risk.files, at_risk=risk.at_risk, sentence=sentence
+        group=group,
+        can_lose_computer=not fault,
+        files=risk.files,
+        at_risk=risk.at_risk,
+        sentence=sentence,
+        waiting_keepers=[_name(each) for each in risk.keepers if not each.accepted],
     )
 
 
-def _cure(group: str, risk: t.RiskAnswer) -> str:
-    counting = [each for each in risk.keepers if each.counts]
-    computers = len({each.machine for each in counting})
-    if computers < 2:
-        if waiting := next((each for each in risk.keepers if not each.accepted), None):
-            return (
-                f"An admin can accept a keeper: {command_line('group keepers', group, accept=_name(waiting))}"
-            )
-        if silent := next((each for each in risk.keepers if not each.counts and each.off_since), None):
-            return f"Switch {_name(silent)} on, or on another computer: {command_line('keep', group)}"
-        return f"On another computer that is usually on: {command_line('keep', group)}"
+def _copies_fault(group: str, risk: t.RiskAnswer) -> str:
+    """Say what the copies lack, and what cures that; "" if nothing."""
+    weak, counting = risk.weakest, [each for each in risk.keepers if each.counts]
+    if weak and not weak.holder:
+        return f"no computer has {weak.name} as it was shared last. Share it again, or {_do_without(group, weak)}"
+    if len({each.machine for each in counting}) < 2:
+        fault = f"only {_name(counting[0])} keeps it" if counting else "it has no keeper that counts"
+        return f"{fault}, and it needs two. {_another_keeper(group, risk)}"
     if risk.copies < 2:
-        return f"An admin can ask for more copies: {command_line('group copies', group, '2')}"
+        return (
+            f"it wants only one copy. An admin can ask for more: {command_line('group copies', group, '2')}"
+        )
+    running = {each.machine for each in counting if not each.off_since}
+    if len(running) < 2:
+        off = [each for each in counting if each.machine not in running]
+        return f"fewer than two of its keepers run. {_switch_on_or_remove(group, off)}"
+    if not weak or not (holder := weak.holder):
+        return ""
+    what = weak.name if weak.is_current else f"version {weak.version} of {weak.name}"
+    more = f" and {format_count(risk.weak - 1, 'other file')}" if risk.weak > 1 else ""
+    fault = f"fewer than two running keepers hold {what}{more}."
+    # While a running peer has it, the others fetch it, unless they wait for a keeper that still counts.
+    awaited = {each.peer_id for each in weak.off if each.kept or holder.off_since}
+    if off := [each for each in risk.keepers if each.accepted and each.peer_id in awaited]:
+        return f"{fault} {_switch_on_or_remove(group, off)}"
+    if holder.off_since:
+        lost = "If it is lost for good" if len(weak.off) < 2 else "If all that have it are lost for good"
+        return (
+            f"{fault} Switch {format_names(sorted(map(_name, weak.off or [holder])))} on. "
+            f"{lost}, an admin can {_do_without(group, weak)}"
+        )
+    if len({each.machine for each in counting if not each.full and not each.off_since}) >= 2:
+        return f"{fault} They are fetching. If this lasts, ask on each keeper why: {command_line('keep')}"
     if full := next((each for each in counting if each.full), None):
-        return f"{_name(full)} is full. There: {command_line('keep', group, room='SIZE')}"
-    if risk.offline:
-        return f"Switch on the computer that has it: {command_line('info', f'{group}/NAME')}"
-    off = [_name(each) for each in counting if each.off_since]
-    return f"Switch {format_names(off)} on." if off else "The keepers are fetching."
+        return f"{fault} {_name(full)} is full. Make room on its disk, or type there: {command_line('keep', group, room='SIZE')}"
+    return f"{fault} {_another_keeper(group, risk)}"
+
+
+def _switch_on_or_remove(group: str, off: list[t.KeeperView]) -> str:
+    names = sorted(map(_name, off))
+    return (
+        f"Switch {format_names(names)} on. If {names[0] if names[1:] else 'it'} is lost for good, "
+        f"an admin types: {command_line('group keepers', group, remove=names[0])}"
+    )
+
+
+def _do_without(group: str, weak: t.WeakVersion) -> str:
+    """Say how the group goes on without a version."""
+    shared = f"{group}/{weak.name}"
+    if not weak.is_current:
+        return f"give that version up: {command_line('remove', f'{shared}@@{weak.version}')}"
+    if weak.last_held:
+        return f"go back: {command_line('revert', f'{shared}@@{weak.last_held}')}"
+    return f"give the file up: {command_line('remove', shared)}"
+
+
+def _another_keeper(group: str, risk: t.RiskAnswer) -> str:
+    """A keeper helps only on a computer that has none yet."""
+    taken = {each.machine for each in risk.keepers if each.counts}
+    for each in risk.keepers:
+        if not each.accepted and not each.off_since and each.machine not in taken:
+            return f"An admin can accept one that waits: {command_line('group keepers', group, accept=_name(each))}"
+    off = sorted(_name(each) for each in risk.keepers if each.accepted and each.off_since)
+    first = f"Switch {format_names(off)} on, or type" if off else "Type"
+    return f"{first} on another computer that is usually on: {command_line('keep', group)}"
 
 
 async def require_other_keeper(host: Host, group: str) -> None:
@@ -221,35 +330,42 @@ async def require_other_keeper(host: Host, group: str) -> None:
 
 async def wait_for_keepers(
     host: Host, shared: r.ShareReport, timeout_seconds: float | None, on_progress: r.OnProgress
-) -> int:
-    """Return how many keepers hold a version, when that is as many as the group wants. Raises TrimaranError."""
-    group, name, pause_seconds = shared.group, shared.name, WAIT_SECONDS
-    if shared.is_waiting:
-        raise UnfinishedError(
-            f"No tracker answers any more, so no keeper has {group}/{name}. It is shared when one is back.",
-            code="unfinished",
-            hint="Leave this computer on, and repeat the command then.",
-        )
+) -> r.ShareReport:
+    """Return when as many keepers hold a version as the group wants. Raises TrimaranError."""
+    engine, group, name, pause_seconds = await host.engine(), shared.group, shared.name, WAIT_SECONDS
+    published = engine.waiting_shares.task_of(group, name) if shared.is_waiting else None
     waiting = r.Progress(
         group=group,
         name=name,
         state=r.State.WAITING,
         done_bytes=0,
         size_bytes=0,
-        message="no tracker answers",
+        message="no tracker answers; it is shared when one is back" if published else "no tracker answers",
     )
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_seconds):
+            if shared.is_waiting:
+                while published and not published.done():
+                    on_progress(waiting)
+                    await asyncio.wait({published}, timeout=WAIT_SECONDS)  # the share outlasts this call
+                shared = _published(shared, published)
+                waiting = msgspec.structs.replace(waiting, message="no keeper has it yet")
             while True:
                 with suppress(UnavailableError):
                     answer = await groups.read(
                         host, lambda at: at.list_copies(group, name, version=shared.version)
                     )
-                    if _is_kept(shared, answer, (await host.engine()).agent.announcer.machine):
-                        return answer.copies.kept
+                    if _is_kept(shared, answer, engine.agent.announcer.machine):
+                        return msgspec.structs.replace(shared, keepers=answer.copies.kept)
                     waiting = await _progress(host, shared, answer)
                 on_progress(waiting)
                 await asyncio.sleep(pause_seconds := min(pause_seconds * 1.1, WAIT_SECONDS_MAX))
+    if shared.is_waiting:
+        raise UnfinishedError(
+            f"{group}/{name} is not shared yet, because no tracker answered. This peer shares it when one is back.",
+            code="timeout",
+            hint=f"Leave this computer on, and its peer running: {command_line('start')}",
+        )
     raise UnfinishedError(
         f"{group}/{name} is shared, but the wait has ended early: {waiting.message}.",
         code="timeout",
@@ -257,9 +373,23 @@ async def wait_for_keepers(
     )
 
 
+def _published(queued: r.ShareReport, task: asyncio.Task[r.ShareReport | Exception] | None) -> r.ShareReport:
+    """Return what has become of a share that waited for the trackers. Raises TrimaranError."""
+    if task is None or task.cancelled():
+        raise UnfinishedError(
+            f"The wait for {queued.group}/{queued.name} has ended: another command has shared or unshared it, "
+            "or the peer has signed in anew.",
+            code="unfinished",
+            hint=f"Leave this computer on, and see what it shares: {command_line('ps')}",
+        )
+    if isinstance(outcome := task.result(), Exception):
+        raise outcome
+    return outcome
+
+
 def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> bool:
     """`machine` is the id of this computer. Raises TrimaranError if waiting would not help."""
-    group, name, copies = shared.group, f"{shared.group}/{shared.name}", answer.copies
+    name, copies = f"{shared.group}/{shared.name}", answer.copies
     if not answer.holders:
         raise ConflictError(
             f"{name} has changed before the keepers had version {shared.version}.",
@@ -272,7 +402,7 @@ def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> boo
         raise ConflictError(
             f"{name} is shared, but no keeper on another computer holds it.",
             code="no-keeper",
-            hint=f"Leave this computer on, and see what the group lacks: {command_line('group keepers', group)}",
+            hint=f"Leave this computer on, and see what the group lacks: {command_line('status')}",
         )
     return True
 

@@ -27,7 +27,14 @@ from peer.verbs.host import Host, performs
 from state_machine.names import message_fault
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import DeniedError, IntegrityError, NotFoundError, TrimaranError, usage_error
+from trimaran.errors import (
+    DeniedError,
+    IntegrityError,
+    NotFoundError,
+    TrimaranError,
+    UnavailableError,
+    usage_error,
+)
 from trimaran.hints import command_line, shell_line
 from trimaran.protocol import Lifetime
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
@@ -62,9 +69,10 @@ async def share(
         raise DeniedError(
             f"{path} looks secret, and was not shared.", code="secrets", hint="To share it, add --all."
         )
-    if wait:
-        await copies.require_other_keeper(host, group)
-    is_offline = not wait and await offline.are_trackers_away(host)
+    is_offline = await offline.are_trackers_away(host)
+    if wait and not is_offline:
+        with suppress(UnavailableError):  # then the share waits, and the keepers are counted later
+            await copies.require_other_keeper(host, group)
     if is_group_new := not is_offline and await groups.is_missing(host, group):
         own = [each.name for each in await groups.list_groups(host, own=True) if each.role]
         if own and not creates_group:
@@ -74,8 +82,9 @@ async def share(
     given = Given(exclude=exclude, takes_secrets=takes_secrets, dereference=dereference, watch=watch)
     request = ShareRequest(str(path), group, name, replace or force, force, message, given)
     report = await (await host.engine()).waiting_shares.share(request, on_progress, is_offline=is_offline)
-    keepers = await copies.wait_for_keepers(host, report, timeout_seconds, on_progress) if wait else None
-    return msgspec.structs.replace(report, is_group_new=is_group_new, keepers=keepers)
+    if wait:
+        report = await copies.wait_for_keepers(host, report, timeout_seconds, on_progress)
+    return msgspec.structs.replace(report, is_group_new=is_group_new)
 
 
 def check_message(message: str) -> None:
@@ -84,9 +93,11 @@ def check_message(message: str) -> None:
 
 
 @performs(Files.unshare)
-async def unshare(host: Host, shared: str) -> r.Done:
+async def unshare(host: Host, shared: str, force: bool) -> r.Done:
     engine = await host.engine()
     group, name = parse_shared_name(shared)
+    if not force and engine.catalog.find(group, name):
+        await copies.refuse_last_copy(host, group, name)
     if await engine.waiting_shares.drop(group, name) and not engine.catalog.find(group, name):
         return r.Done(revision=None)
     revision = await engine.publisher.unshare(group, name)

@@ -148,11 +148,13 @@ async def status(host: Host) -> Status:
     try:
         async with host.account() as account:
             quick = account.trackers.within(TRACKER_SECONDS_MAX)
-            nodes = {node.id: node.reachable for node in (await quick.status()).nodes}
+            views = (await quick.status()).nodes
+            nodes = {node.id: node.reachable for node in views}
             names = [group.name for group in (await quick.list_own_groups()).groups if group.role]
             computers = (await quick.list_peers()).peers
         requests = await groups.waiting_requests(host)
-        safety = await copies.safety_of(host, names, nodes)
+        if names:
+            safety = await copies.safety_of(host, names, await copies.trackers_fault(host, views))
     except TrimaranError as error:
         is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
     reached = reached_at(home)

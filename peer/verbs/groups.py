@@ -152,12 +152,23 @@ async def kick(host: Host, group: str, user: str) -> t.LinksEndedAnswer:
 
 @performs(Groups.unaware_peers)
 async def unaware_peers(host: Host, group: str, user: str) -> t.UnawareAnswer:
-    for pause_seconds in CONFIRM_PAUSES_SECONDS:
-        await asyncio.sleep(pause_seconds)
-        answer = await read(host, lambda at: at.list_unaware_peers(group, user))
-        if not any(peer.running for peer in answer.peers):
-            break
-    return answer
+    return await unaware_peers_in(host, [group], user)
+
+
+async def unaware_peers_in(host: Host, groups: list[str], user: str) -> t.UnawareAnswer:
+    """Return the peers of these groups that have not confirmed that the user's tokens have ended."""
+    answers: dict[str, t.UnawareAnswer] = {}
+    async with host.account() as account:
+        for pause_seconds in CONFIRM_PAUSES_SECONDS:
+            await asyncio.sleep(pause_seconds)
+            for group in groups:
+                answers[group] = await account.trackers.list_unaware_peers(group, user)
+            groups = [group for group in groups if any(peer.running for peer in answers[group].peers)]
+            if not groups:
+                break
+    peers = {peer.peer_id: peer for answer in answers.values() for peer in answer.peers}
+    until = max((answer.until for answer in answers.values() if answer.until), default=None)
+    return t.UnawareAnswer(peers=list(peers.values()), until=until)
 
 
 def _changes_member(change: MemberChange) -> Callable[[Host, str, str], Awaitable[t.Done]]:

@@ -74,7 +74,10 @@ async def join(
     async with tracker_for_sign_in(home) if isinstance(parsed, DeviceLink) else nullcontext():
         options, asked = await use_link(host, options, parsed, name, tracker_port, on_note)
     if isinstance(parsed, TrackerLink):
-        return JoinReport(user=stored_sign_in(options).user, tracker=await _run_new_tracker(options))
+        tracker, report = await _run_new_tracker(options), JoinReport(user=stored_sign_in(options).user)
+        with suppress(TrackerError):  # the tracker is there, even if the cluster does not answer just now
+            report = await _report_computer(options, first, on_note)
+        return msgspec.structs.replace(report, tracker=tracker)
     is_own_process = is_for_page and home == host.options.home_folder
     if set(options.tracker_urls) != known and is_kept_running(home) and not is_own_process:
         await stop_peer(home)  # it may know only addresses that the tracker has left

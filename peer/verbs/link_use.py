@@ -63,7 +63,7 @@ async def use_link(
             trying, account, asked = await _use_signed_out(
                 options, trying, link, name, port, waiting, on_note
             )
-            keep_account(home, account)
+            _keep_in_home(home, waiting, account)
         elif isinstance(link, TrackerLink):
             trying = await join_as_tracker(trying, link, None, port)
         else:
@@ -162,6 +162,14 @@ async def _add_computer(
     if await _is_signed_in(options):
         on_note("This home was signed in already, so the link was not used.")
         return None
+    account = await _use_device_link(options, link, waiting)
+    _keep_in_home(home, waiting, account)
+    return account
+
+
+async def _use_device_link(options: HomeOptions, link: DeviceLink, waiting: Path) -> KeptAccount:
+    """Get a password of this computer's own. It waits in `waiting`, with the peer's key if the home has none."""
+    home = options.home_folder
     key_file = home / KEY_FILE if (home / KEY_FILE).exists() else waiting / KEY_FILE
     account = kept_account(waiting)  # an interrupted command may have used the link
     if account is None or account.user != link.user or await _session_of(options, account) is None:
@@ -174,9 +182,28 @@ async def _add_computer(
             if error.outcome == "definite":
                 forget_account(waiting)
             raise
-    key_file.replace(home / KEY_FILE)
-    keep_account(home, account)
     return account
+
+
+def _keep_in_home(home: Path, waiting: Path, account: KeptAccount) -> None:
+    if (waiting / KEY_FILE).exists() and not (home / KEY_FILE).exists():
+        (waiting / KEY_FILE).replace(home / KEY_FILE)
+    keep_account(home, account)
+
+
+async def _sign_in_as_inviter(
+    options: HomeOptions, link: TrackerLink, user: str, waiting: Path
+) -> KeptAccount:
+    """Use the tracker link as a device link. That works only until it has made a tracker."""
+    check_home_is_of(options.home_folder, options.tracker_urls, user)
+    try:
+        return await _use_device_link(options, DeviceLink(link.tracker, user, link.secret, link.pin), waiting)
+    except ApiProblem as error:
+        if error.problem.field != "secret":
+            raise
+        ended = translate_tracker_error(error)
+        ended.hint = f"Make a new one on a computer with a tracker: {command_line('invite', tracker=True)}"
+        raise ended from error
 
 
 async def _is_signed_in(options: HomeOptions) -> bool:
@@ -201,8 +228,8 @@ async def _use_signed_out(
     waiting: Path,
     on_note: OnNote,
 ) -> tuple[HomeOptions, KeptAccount, bool]:
-    """Use the link with the account that the home has in this cluster, or else with a new one. `before` are the
-    options without the link's address."""
+    """Use the link with the account that the home has in this cluster, or else with a new one. Without `name`, a
+    tracker link signs in as its maker. `before` are the options without the link's address."""
     home = options.home_folder
     is_own_cluster = options.ca_file == kept_ca(home)
     account = kept_account(waiting) or (kept_account(home) if is_own_cluster else None)
@@ -218,6 +245,9 @@ async def _use_signed_out(
                 return options, account, True  # the interrupted command has used the link
             answer = await trackers.enter_group(link.group, link.secret)
             return _without_void_address(before, options, answer, on_note), account, answer.asked
+    if name is None and isinstance(link, TrackerLink) and link.user is not None:
+        account = await _sign_in_as_inviter(options, link, link.user, waiting)
+        return await join_as_tracker(options, link, None, port), account, False
     if name is None:
         raise name_needed(f"Add it: {command_line('join', name='NAME')}")
     check_home_is_of(home, options.tracker_urls, name)
@@ -235,6 +265,8 @@ async def _use_signed_out(
         if isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("conflict", "user"):
             taken = translate_tracker_error(error)
             taken.hint = f"Choose another name. If it is yours, you need another link. {NEXT_COMPUTER}"
+            if isinstance(link, TrackerLink) and link.user == name:
+                taken.hint = "Choose another name. If it is yours, leave out --name."
             raise taken from error
         raise
 

@@ -26,6 +26,7 @@ from state_machine.state.state import State
 from trimaran.hints import command_line
 
 from .peers import find_own_peer, put_peer
+from .swarms import lock_out_peers
 from .users import SEE_USERS, end_session, find_user, replace_password
 
 
@@ -36,7 +37,9 @@ def create_device_link(state: State, command: CreateDeviceLink, draft: Draft) ->
     links = state.device_links.rows(user)
     if len(links) >= limits.DEVICE_LINKS_PER_USER_MAX:
         state.device_links.drop(user, min(links, key=lambda each: (links[each].expires_ms, each)))
-    link = DeviceLink(command.expires_ms, peer_id if command.is_for_copy else "")
+    link = DeviceLink(command.expires_ms, peer_id if command.is_for_copy else "", peer_id)
+    if (invite := state.node_invites.get(command.secret_hash)) is not None:  # decision 409
+        link = replace(link, expires_ms=invite.expires_ms, is_tracker_link=True)
     state.device_links.put(user, command.secret_hash, link)
     if command.keeps_account_password:
         state.put_peer(peer_id, replace(peer, keeps_account_password=True))
@@ -62,13 +65,16 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> None:
             f"Enable the user first: {command_line('cluster users enable', command.user)}",
         )
     replace_password(state, draft, command.user, user, NO_PASSWORD, command.token_expiry_ms)
+    lock_out_peers(state, draft, command.user, command.at_ms)
     state.device_links.put(command.user, command.secret_hash, DeviceLink(command.expires_ms))
 
 
 def use_device_link(state: State, command: UseDeviceLink, draft: Draft) -> None:
     user, peer_id = command.user, command.peer_id
     link = state.device_links.get(user, command.secret_hash)
-    if link is None or command.at_ms >= link.expires_ms:
+    invite = state.node_invites.get(command.secret_hash)
+    is_invite_open = invite is not None and invite.used_by is None
+    if link is None or command.at_ms >= link.expires_ms or (link.is_tracker_link and not is_invite_open):
         raise draft.refusal(
             Code.DENIED,
             "that link does not count any more",
@@ -80,10 +86,13 @@ def use_device_link(state: State, command: UseDeviceLink, draft: Draft) -> None:
     if before is not None and before.user == user and before.session_id:
         # The row forgets this session next, and then `peer remove` could not end it.
         end_session(state, draft, user, before.session_id, command.session_expiry_ms)
-    put_peer(state, PutPeer(peer_id, user, command.at_ms, name=command.name), draft)
+    expiries_ms = command.session_expiry_ms, command.token_expiry_ms
+    put_peer(state, PutPeer(peer_id, user, command.at_ms, "", command.name, *expiries_ms), draft)
     peer = find_own_peer(state, draft, peer_id, user)
-    copy_of = link.copy_of if before is None else peer.copy_of
-    state.put_peer(peer_id, replace(peer, password_hash=command.password_hash, copy_of=copy_of))
+    if before is None:  # else a thief could hide where a computer came from
+        link = state.device_links.rows(user)[command.secret_hash]  # its maker may just have been pushed out
+        peer = replace(peer, copy_of=link.copy_of, added_by=link.added_by, added_through=link.added_through)
+    state.put_peer(peer_id, replace(peer, password_hash=command.password_hash))
     state.device_links.drop(user, command.secret_hash)
     draft.touch()
 

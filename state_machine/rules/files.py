@@ -268,10 +268,15 @@ def revoke_unshared(
 
 def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
     """Let admins bring the file back from its keepers. A keeper also holds on to what a full list has lost."""
-    group = command.group
-    removed = RemovedFile(
-        command.name, tuple(state.history(group, command.name)), command.actor, command.at_ms
+    group, name = command.group, command.name
+    versions = tuple(state.history(group, name))
+    swarms = [state.holdings.rows(swarm_key(group, name, each.manifest_id)) for each in versions]
+    holders = tuple(
+        peer_id
+        for peer_id in sorted(state.keepers.rows(group))
+        if any(peer_id in swarm and swarm[peer_id].kept for swarm in swarms)
     )
+    removed = RemovedFile(name, versions, command.actor, command.at_ms, holders=holders)
     state.put_removed_file(group, str(draft.revision), removed)
     while state.removed_version_counts[group] > limits.REMOVED_VERSIONS_PER_GROUP_MAX:
         state.drop_removed_file(group, next(iter(state.removed_files.rows(group))))

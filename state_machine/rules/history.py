@@ -10,6 +10,7 @@ the file's owner and admins also push out expired versions of others.
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import pairwise
 from typing import Final
 
@@ -123,6 +124,18 @@ def _thinned(listed: list[File], new: File) -> list[File]:
             thinned.append(version)
         periods.add(period)
     return thinned
+
+
+def passing(listed: list[File]) -> list[int]:
+    """Return the numbers of a watch's versions that are neither the first nor the last of their hour, and no revert."""
+    uses = Counter(version.manifest_id for version in listed)
+    return [
+        version.number
+        for before, version, after in zip(listed, listed[1:], listed[2:], strict=False)
+        if version.is_watch
+        and uses[version.manifest_id] == 1
+        and before.shared_ms // _HOUR_MS == version.shared_ms // _HOUR_MS == after.shared_ms // _HOUR_MS
+    ]
 
 
 def unlist(state: State, draft: Draft, group: str, name: str, versions: list[File]) -> list[str]:

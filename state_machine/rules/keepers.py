@@ -23,7 +23,8 @@ from trimaran.hints import command_line
 from .groups.members import log_action
 from .history import group_row
 from .permissions import require_admin, require_member
-from .swarms import drop_keeper, emit_keepers_changed
+from .removed_files import note_holder
+from .swarms import drop_keeper, emit_keepers_changed, remove_from_group_swarms
 
 
 def set_copies(state: State, command: SetCopies, draft: Draft) -> None:
@@ -44,7 +45,7 @@ def put_keeper(state: State, command: PutKeeper, draft: Draft) -> None:
     _require_own_peer(state, draft, peer_id, user)
     before = state.keepers.get(group, peer_id)
     if is_admin:
-        _accept(state, draft, command, before or Keeper(user, command.at_ms))
+        _accept(state, draft, command, before or Keeper(user))
     elif before is None:
         waiting = [each.user for each in state.keepers.rows(group).values() if not each.is_accepted]
         if (
@@ -53,7 +54,7 @@ def put_keeper(state: State, command: PutKeeper, draft: Draft) -> None:
         ):
             message = f"too many keepers wait for an admin of {quoted(group)}"
             raise draft.refusal(Code.OVER_LIMIT, message, hint="Ask an admin to accept or remove some.")
-        state.keepers.put(group, peer_id, Keeper(user, command.at_ms))
+        state.keepers.put(group, peer_id, Keeper(user))
         emit_keepers_changed(draft, group)
 
 
@@ -70,6 +71,8 @@ def _accept(state: State, draft: Draft, command: PutKeeper | AcceptKeeper, keepe
         message = f"{quoted(group)} has {limits.KEEPERS_PER_GROUP_MAX} keepers already"
         raise draft.refusal(Code.OVER_LIMIT, message, hint="Remove one first.")
     state.keepers.put(group, command.peer_id, replace(keeper, is_accepted=True))
+    if not (row := group_row(state, group)).kept_since_ms:
+        state.put_group(group, replace(row, kept_since_ms=command.at_ms))
     emit_keepers_changed(draft, group)
     log_action(state, draft, group, command.at_ms, command.actor, "accept keeper", command.peer_id)
 
@@ -82,6 +85,8 @@ def remove_keeper(state: State, command: RemoveKeeper, draft: Draft) -> None:
         require_admin(state, draft, group, command.actor, "remove the keeper of another member")
     drop_keeper(state, draft, group, peer_id)
     if keeper.is_accepted:
+        if peer_id not in state.leases:  # it is given up; if it does return, it announces its copies again
+            remove_from_group_swarms(state, draft, group, peer_id, "removed as a keeper")
         log_action(state, draft, group, command.at_ms, command.actor, "remove keeper", peer_id)
 
 
@@ -112,6 +117,8 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         if state.claims.get(key, name) is not None and census.is_surplus(peer_id, name):
             state.claims.drop(key, name)
             released.append(name)
+    for revision, is_held in command.removed:
+        note_holder(state, draft, command, revision, is_held=is_held)
     if claimed or released:
         draft.touch()
     return {"claimed": claimed, "released": released}

@@ -31,7 +31,7 @@ from .users import end_session, find_user, note_ended_session
 
 
 def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
-    """Bind a peer to a user. At the limit, forget the user's oldest peer that has no lease."""
+    """Bind a peer to a user. At the limit, forget the user's oldest peer that has no lease, and sign it out."""
     peer_id, user = command.peer_id, command.user
     if not is_peer_id(peer_id):
         raise draft.refusal(
@@ -44,7 +44,9 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
     name = (existing and existing.name) or _free_name(state, draft, user, command.name)
     if existing is not None:
         if existing.user == user:
-            changed = replace(existing, session_id=session_id or existing.session_id, name=name)
+            changed = replace(
+                existing, session_id=session_id or existing.session_id, name=name, is_locked_out=False
+            )
             if changed != existing:
                 state.put_peer(peer_id, changed)
                 draft.touch()
@@ -65,12 +67,32 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
                 Code.OVER_LIMIT,
                 f"{quoted(user)} runs {limits.PEERS_PER_USER_MAX} peers already",
                 "peer_id",
-                "Stop a peer first.",
+                f"Remove one that you no longer use: {command_line('peer remove', 'COMPUTER')}",
             )
-        _, replaced = min(unused)
-        forget_peer(state, draft, replaced, "replaced by another peer")
+        _push_out(state, draft, min(unused)[1], command)
     state.put_peer(peer_id, Peer(user, (), False, command.at_ms, draft.revision, session_id, name))
     draft.touch()
+
+
+def _push_out(state: State, draft: Draft, peer_id: str, command: PutPeer) -> None:
+    """Forget a peer for a new one. Its session ends, because nobody could end it by the computer's name later."""
+    peer = find_own_peer(state, draft, peer_id, command.user)
+    if state.level >= COMPUTERS_LEVEL and peer.session_id and command.session_expiry_ms:
+        end_session(state, draft, peer.user, peer.session_id, command.session_expiry_ms)
+        revoke_tokens_of_user(state, draft, peer.user, command.token_expiry_ms, is_logout=True)
+    forget_peer(state, draft, peer_id, "replaced by another peer")
+    _pass_on_origin(state, peer_id, peer)
+
+
+def _pass_on_origin(state: State, peer_id: str, peer: Peer) -> None:
+    """Let what came from a forgotten peer come from its origin, so that a thief cannot cut the trail."""
+    origin = {"added_by": peer.added_by, "added_through": peer.name or peer_id}
+    for other_id, other in state.peers_of(peer.user).items():
+        if other.added_by == peer_id:
+            state.put_peer(other_id, replace(other, **origin))
+    for key, link in list(state.device_links.rows(peer.user).items()):
+        if link.added_by == peer_id:
+            state.device_links.put(peer.user, key, replace(link, **origin))
 
 
 def _free_name(state: State, draft: Draft, user: str, wanted: str) -> str:
@@ -118,6 +140,7 @@ def _forget(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> No
     peer, user = state.peers.get(peer_id), state.users.get(command.actor)
     assert peer is not None and user is not None
     forget_peer(state, draft, peer_id, "removed by its user")
+    _pass_on_origin(state, peer_id, peer)
     if peer.keeps_account_password:
         state.users.put(peer.user, replace(user, password_hash=NO_PASSWORD))
     for copy_id, copy in state.peers_of(peer.user).items():
@@ -140,10 +163,12 @@ def note_heard(state: State, command: NoteHeard, draft: Draft) -> None:
 
 
 def _may_be_forgotten(state: State, peer_id: str) -> bool:
-    """A computer that keeps a password stays listed, or its user could not remove it after a theft."""
+    """A keeper stays. So does a computer that keeps a password, or its user could not remove it after a theft."""
     peer = state.peers.get(peer_id)
     assert peer is not None
-    return peer_id not in state.leases and not peer.password_hash and not peer.keeps_account_password
+    if peer_id in state.leases or peer.password_hash or peer.keeps_account_password:
+        return False
+    return not any(state.keepers.get(group, peer_id) for group in state.groups_by_user.get(peer.user, ()))
 
 
 def _bound_revision(state: State, peer_id: str) -> int:

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from state_machine.commands import PurgeFile, RestoreFile
+from state_machine.commands import ChangeClaims, PurgeFile, RestoreFile
 from state_machine.draft import Draft
 from state_machine.names import quoted
 from state_machine.outcomes import Code
@@ -21,6 +21,29 @@ from . import files, history
 from .groups.members import log_action
 from .permissions import require_admin
 from .swarms import emit_keepers_changed
+
+
+def may_see(state: State, group: str, user: str, key: str, row: RemovedFile) -> bool:
+    """Whether a member may know of a removed file. It may have been removed for its name, so later members may not."""
+    member = state.members.get(group, user)
+    assert member is not None
+    if member.role != "member" or member.epoch <= int(key):
+        return True
+    own_peers = state.peers_by_user.get(user, ())
+    return any(holder in own_peers for holder in row.holders)
+
+
+def note_holder(state: State, draft: Draft, command: ChangeClaims, revision: int, *, is_held: bool) -> None:
+    """Note whether a keeper holds the file that was removed at this revision."""
+    group, key = command.group, str(revision)
+    row = state.removed_files.get(group, key)
+    if row is None or not may_see(state, group, command.actor, key, row):
+        return
+    if is_held != (command.peer_id in row.holders):
+        others = set(state.keepers_of_removed(group, row)) - {command.peer_id}
+        holders = others | {command.peer_id} if is_held else others
+        state.removed_files.put(group, key, replace(row, holders=tuple(sorted(holders))))
+        draft.touch()
 
 
 def _find(
@@ -44,7 +67,15 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
     """Return the file. It has its old id and history; its versions get new numbers if the name was used meanwhile."""
     group, name = command.group, command.name
     require_admin(state, draft, group, command.actor, "restore a removed file")
-    removed = _find(state, draft, group, name, command.file_id)
+    key, row = _find(state, draft, group, name, command.file_id)[-1]
+    if not state.keepers_of_removed(group, row):
+        raise draft.refusal(
+            Code.CONFLICT,
+            f"no keeper of {quoted(group)} holds the removed file {quoted(name)} any more",
+            "name",
+            "A member who has a copy can share it again. If a former keeper still has its folder, there: "
+            f"{command_line('keep', group)}",
+        )
     if state.files.get(group, name) is not None:
         raise draft.refusal(
             Code.CONFLICT,
@@ -54,7 +85,6 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
         )
     files.check_file_count(state, draft, group)
 
-    key, row = removed[-1]
     last = history.last_number(state, group, name)
     step = 0 if last == row.versions[-1].number else max(0, last + 1 - row.versions[0].number)
     *earlier, current = (

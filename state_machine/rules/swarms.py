@@ -64,8 +64,12 @@ def remove_user_from_group_swarms(state: State, draft: Draft, group: str, user: 
     """Remove all peers of the user from all swarms of the group, and from its keepers."""
     for peer_id in sorted(state.peers_by_user.get(user, ())):
         drop_keeper(state, draft, group, peer_id)
-        for key in state.swarms_in_group(peer_id, group):
-            remove_from_swarm(state, draft, key, peer_id, reason)
+        remove_from_group_swarms(state, draft, group, peer_id, reason)
+
+
+def remove_from_group_swarms(state: State, draft: Draft, group: str, peer_id: str, reason: str) -> None:
+    for key in state.swarms_in_group(peer_id, group):
+        remove_from_swarm(state, draft, key, peer_id, reason)
 
 
 def end_lease(state: State, draft: Draft, peer_id: str, reason: str, at_ms: int) -> None:
@@ -84,6 +88,15 @@ def end_lease(state: State, draft: Draft, peer_id: str, reason: str, at_ms: int)
         state.put_peer(peer_id, replace(peer, off_since_ms=at_ms))
     state.leases.drop(peer_id)
     draft.touch()
+
+
+def lock_out_peers(state: State, draft: Draft, user: str, at_ms: int) -> None:
+    """Let the copies of a user's peers stop counting at once. Each counts again when it has signed in."""
+    if state.level >= COPIES_LEVEL:
+        for peer_id, peer in sorted(state.peers_of(user).items()):
+            state.put_peer(peer_id, replace(peer, is_locked_out=True))
+            if peer_id in state.leases:
+                end_lease(state, draft, peer_id, "locked out", at_ms)
 
 
 def forget_copies(state: State, draft: Draft, peer_id: str, reason: str) -> None:

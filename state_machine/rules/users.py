@@ -33,7 +33,7 @@ from trimaran.hints import command_line
 from .groups.join_requests import drop_request
 from .groups.members import take_leave
 from .permissions import check_name, end_group_links, revoke_tokens_of_user
-from .swarms import forget_peer
+from .swarms import forget_peer, lock_out_peers
 from .tracker_owners import forget_user, note_invited
 
 SESSION_ID_CHARS_MAX = 128
@@ -136,6 +136,7 @@ def disable_user(state: State, command: DisableUser, draft: Draft) -> None:
     if user.is_disabled:
         return
     _end_access(state, draft, command.user, replace(user, is_disabled=True), command.token_expiry_ms)
+    lock_out_peers(state, draft, command.user, command.at_ms)
     for group in sorted(state.groups_by_user.get(command.user, ())):
         end_group_links(state, draft, group, made_by=command.user)
 

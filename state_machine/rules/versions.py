@@ -58,6 +58,7 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
         format=command.format,
         message=command.message,
         is_watch=command.is_watch,
+        shared_on=command.machine,
     )
     new = _add_version(state, draft, group, name, new, actor)
     return {"manifest_id": new.manifest_id, "changed": True, "version": new.number}

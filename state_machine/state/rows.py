@@ -48,6 +48,7 @@ class Group(Row, frozen=True, gc=False):
     number_floor: int = 0  # the versions of a new name get higher numbers; see `rules/history.py`
     restored_floor: int = 0  # all new versions get higher numbers; see `new_cluster.py`
     copies: int = 2  # keepers that should hold each version
+    kept_since_ms: int = 0  # when its first keeper was accepted; 0 if none was
 
 
 class OfflineTime(Row, frozen=True, gc=False):
@@ -118,6 +119,7 @@ class File(Row, frozen=True, gc=False):
     is_watch: bool = False
     first_shared_by: str | None = None  # None until a version with a number was replaced
     renamed_revision: int | None = None
+    shared_on: str = ""  # the id of the sharer's computer; "" if it is not known
 
     @property
     def owner(self) -> str:
@@ -151,7 +153,6 @@ class Keeper(Row, frozen=True, gc=False):
     """A peer that holds files of a group with their history; see `copies.py`."""
 
     user: str
-    since_ms: int
     is_accepted: bool = False
     is_full: bool = False  # a file that is short does not fit
 
@@ -171,6 +172,7 @@ class RemovedFile(Row, frozen=True, gc=False):
     removed_by: str
     removed_ms: int
     is_purged: bool = False
+    holders: tuple[str, ...] = ()  # peers that had it as keepers; some may be keepers no more
 
     @property
     def file_id(self) -> int:
@@ -192,13 +194,20 @@ class Peer(Row, frozen=True, gc=False):
     copy_run: int = 0  # the latest run that began while an earlier one went on
     machine: str = ""  # the id of its computer, as the peer announced it; "" if it is not known
     off_since_ms: int = 0  # when its lease ended last; 0 if not since level 5
+    # The peer whose link added it. When that one is forgotten, the one that had added that.
+    added_by: str = ""
+    added_through: str = ""  # the name of the last such peer that was forgotten
+    is_locked_out: bool = False  # by an operator, and it has not signed in since
 
 
 class DeviceLink(Row, frozen=True, gc=False):
     """A link with which one more computer can sign in as a user. Its key is the SHA-256 of its secret."""
 
     expires_ms: int
-    copy_of: str = ""  # for the new peer's row
+    copy_of: str = ""  # all three for the new peer's row
+    added_by: str = ""
+    added_through: str = ""
+    is_tracker_link: bool = False  # it has the secret of one, and counts only while that is open and unused
 
 
 class Quarantine(Row, frozen=True, gc=False):

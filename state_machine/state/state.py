@@ -275,6 +275,11 @@ class State:
     def drop_removed_file(self, group: str, key: str) -> None:
         _decrement(self.removed_version_counts, group, len(self.removed_files.drop(group, key).versions))
 
+    def keepers_of_removed(self, group: str, file: RemovedFile) -> list[str]:
+        """Return the accepted keepers that hold a removed file, also those that are off."""
+        keepers = self.keepers.rows(group)
+        return [each for each in file.holders if each in keepers and keepers[each].is_accepted]
+
     def _manifest_ids(self, group: str, name: str) -> list[str]:
         listed = {version.manifest_id for version in self.history(group, name)}
         return sorted(listed.union(self.old_versions.rows(file_key(group, name))))

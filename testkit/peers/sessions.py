@@ -55,7 +55,7 @@ class Session(LocalSession):
         return await files.get(host_of(self), group, name, to, GetChoices(**choices), on_progress)
 
     async def unshare(self, group: str, name: str) -> int | None:
-        return (await files.unshare(host_of(self), f"{group}/{name}")).revision
+        return (await files.unshare(host_of(self), f"{group}/{name}", force=True)).revision
 
     async def forget_group(self, group: str) -> int:
         return await files.forget(host_of(self), group)

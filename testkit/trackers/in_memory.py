@@ -222,3 +222,20 @@ async def running(
         finally:
             for node in trackers.nodes:
                 await stop_node(node)
+
+
+async def unreachable(trackers: Trackers) -> None:
+    """Make the trackers unreachable: close their connections and accept no new ones. The trackers themselves go on
+    running."""
+    for node in trackers.nodes:
+        for site in list(node.runner.sites):
+            await site.stop()
+        assert node.runner.server is not None
+        for connection in node.runner.server.connections:
+            if connection.transport is not None:
+                connection.transport.abort()
+
+
+async def reachable(trackers: Trackers) -> None:
+    for node in trackers.nodes:
+        await web.TCPSite(node.runner, "127.0.0.1", node.port).start()

@@ -37,6 +37,17 @@ async def session(world: World) -> Probe:
     return lambda: is_accepted(world.laptop.trackers.whoami())
 
 
+async def announcing(world: World) -> Probe:
+    """Only the laptop speaks for the laptop. `tests/cluster/http/test_other_computers.py` tries the other routes."""
+    laptop, body = world.laptop, t.AnnounceBody(addresses=[], facts=[], leaving=True)
+
+    async def probe() -> bool:
+        assert not await is_accepted(world.client_of(world.ben).announce(laptop.peer_id, body))
+        return await is_accepted(laptop.trackers.announce(laptop.peer_id, body))
+
+    return probe
+
+
 async def token(world: World) -> Probe:
     return lambda: is_served(world, world.ana, world.laptop)
 
@@ -215,6 +226,7 @@ async def _new_operator(world: World, name: str) -> TrackerClient:
 
 KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "session": session,
+    "announcing": announcing,
     "token": token,
     "group link": group_link,
     "device link": device_link,

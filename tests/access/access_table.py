@@ -25,6 +25,7 @@ class Row(NamedTuple):
 
 TABLE = {
     "session": Row(ends=(*SIGN_IN, "revoke")),
+    "announcing": Row(ends=(*SIGN_IN, "revoke")),
     "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=("file removed", "signed out")),
     "group link": Row(ends=(*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke")),
     "device link": Row(ends=(*SIGN_IN, "CA rotation", "revoke")),

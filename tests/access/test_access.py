@@ -24,6 +24,7 @@ from fastbencode import bdecode
 
 from peer.home.identity import load_sign_in
 from testkit.peers.piece_requester import PieceRequester
+from testkit.peers.processes import PASSWORD
 from testkit.peers.sessions import share
 from testkit.waiting import until
 from trimaran_cli.client import CommandClient
@@ -162,7 +163,7 @@ async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world
     with CommandClient(options) as client:
         status = await asyncio.to_thread(client.status)
         assert not status.signed_in
-        assert "shares and gets nothing" in " ".join(status_lines(status, client))
+        assert "shares and gets nothing" in " ".join(await asyncio.to_thread(status_lines, status, client))
     await expect(probes, {"serving", "guest link"}, "without trackers", at_once=True)
 
 
@@ -215,3 +216,19 @@ async def test_only_the_peers_that_a_kick_names_serve_the_removed_member_without
     for peer in world.peers:
         await peer.start()
     assert {user: await probe() for user, probe in probes.items()} == {"ana": False, "ben": True}
+
+
+async def test_a_member_who_removes_a_computer_learns_which_peers_have_not_heard_of_it(world: World) -> None:
+    phone = world.stranger.as_session((await world.stranger.login("cho", PASSWORD)).session)
+    await world.ben.stop()
+    await phone.remove_peer(world.cho.peer_id)
+
+    async def named() -> set[str]:
+        return {peer.peer_id for peer in (await phone.list_unaware_peers(GROUP, "cho")).peers}
+
+    async def has_ana_confirmed() -> bool:
+        return world.ana.session.identity.peer_id not in await named()
+
+    await until(has_ana_confirmed, WAIT_SECONDS)
+    assert world.ben.session.identity.peer_id in await named()
+    assert not await is_accepted(phone.list_unaware_peers(GROUP, "ben"))

@@ -140,6 +140,10 @@ class NaiveModel:
             self.end_access(x.user, x.token_expiry_ms)
             for group in self.groups.values():
                 group.links = [link for link in group.links if link.by != x.user]
+            for peer_id, peer in self.peers.items():
+                if peer.user == x.user and self.level >= 5:
+                    peer.locked_out = True
+                    self.off(peer_id)
 
     def first_epoch(self, user: str) -> int:
         return self.next if self.level >= 3 or (user, "deleted") in self.ended_sessions else 1
@@ -740,6 +744,7 @@ class NaiveModel:
             if self.peers[x.peer_id].user != x.user:
                 return "conflict"
             self.peers[x.peer_id].session = session or self.peers[x.peer_id].session
+            self.peers[x.peer_id].locked_out = False
             return None
         own = [p for p in self.peers if self.peers[p].user == x.user]
         if len(own) >= limits.PEERS_PER_USER_MAX:
@@ -751,6 +756,7 @@ class NaiveModel:
         self.peers[x.peer_id] = Record(
             user=x.user, addresses=(), whole=False, counter=None, bound=self.next, session=session, heard=0
         )
+        self.peers[x.peer_id].locked_out = False
         return None
 
     def RemovePeer(self, x: c.RemovePeer) -> str | None:

@@ -10,6 +10,7 @@ from state_worlds import run
 
 from state_machine import commands as c
 from state_machine import limits, queries
+from state_machine.invites import InvitedNode, NodeInvite
 from state_machine.levels import COMPUTERS_LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Code, Refused
@@ -49,7 +50,7 @@ def link(maker: str = A, *, is_for_copy: bool = False, keeps: bool = False) -> c
 
 
 def use(peer_id: str, at_ms: int = 2) -> c.UseDeviceLink:
-    return c.UseDeviceLink("ben", SECRET, peer_id, "pc", PASSWORD, at_ms, LATER_MS)
+    return c.UseDeviceLink("ben", SECRET, peer_id, "pc", PASSWORD, at_ms, LATER_MS, LATER_MS)
 
 
 def session_of(peer_id: str) -> str:
@@ -88,6 +89,38 @@ def test_a_link_works_once_and_until_it_expires(machine: StateMachine) -> None:
     assert refusal(machine, use(C)) == Code.DENIED
 
 
+TRACKER_LINK = c.CreateNodeInvite(SECRET, NodeInvite("ben", None, "n1", "pin", 500, None))
+
+
+def test_a_tracker_link_signs_in_once_and_for_its_own_time(machine: StateMachine) -> None:
+    ok(machine, TRACKER_LINK, link())
+    assert refusal(machine, use(B, at_ms=500)) == Code.DENIED
+    ok(machine, use(B, at_ms=499))
+    assert refusal(machine, use(C)) == Code.DENIED
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        c.EndNodeInvites(None),
+        c.ForgetNode("n1"),
+        c.UseNodeInvite(
+            secret_hash=SECRET,
+            node=InvitedNode("n2", "h:1", "h:2", "key"),
+            ca_pin="pin",
+            at_ms=2,
+            address="",
+            account=None,
+        ),
+    ],
+)
+def test_a_tracker_link_that_has_ended_or_made_a_tracker_signs_nobody_in(
+    machine: StateMachine, end: c.AnyCommand
+) -> None:
+    ok(machine, TRACKER_LINK, link(), end)
+    assert refusal(machine, use(B)) == Code.DENIED
+
+
 def test_a_user_has_few_unused_links(machine: StateMachine) -> None:
     for number in range(2 * limits.DEVICE_LINKS_PER_USER_MAX):
         ok(machine, c.CreateDeviceLink(A, f"{number:064x}", number, False, False, "ben", 1))
@@ -118,6 +151,29 @@ def test_copies_of_copies_are_removed_too_but_not_the_callers(machine: StateMach
     assert [peer for peer in (B, C, D) if is_valid(machine, session_of(peer))] == [D] == list(names(machine))
 
 
+def origin(machine: StateMachine, peer_id: str) -> tuple[str, str]:
+    peer = queries.peer(machine.state, peer_id)
+    assert peer is not None
+    return peer.added_by, peer.added_through
+
+
+def test_neither_a_removal_nor_a_new_link_hides_where_a_computer_came_from(machine: StateMachine) -> None:
+    ok(machine, link(), use(B), link(B), use(C), link(C), use(C), link(C), use(A))
+    assert [origin(machine, each) for each in (A, B, C)] == [("", ""), (A, ""), (B, "")]
+    ok(machine, c.RemovePeer(B, "ben", 3, LATER_MS, LATER_MS), link(C), use(B))
+    assert origin(machine, C) == (A, "pc-2")
+    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS))
+    assert [origin(machine, each) for each in (B, C)] == [(C, ""), ("", "pc")]
+
+
+def test_a_link_outlives_a_maker_that_it_pushes_out(
+    machine: StateMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PEERS_PER_USER_MAX", 1)
+    ok(machine, link(), use(B))
+    assert origin(machine, B) == ("", "pc")
+
+
 def test_sessions_of_a_removed_computer_do_not_return_with_its_key_in_another_account(
     machine: StateMachine,
 ) -> None:
@@ -142,3 +198,15 @@ def test_only_a_run_that_has_heard_of_the_latest_one_takes_the_key_back(machine:
     assert claim(second, third) == first
     peer = machine.state.peers.get(A)
     assert peer is not None and peer.copy_run == third
+
+
+@pytest.mark.parametrize("by_link", [False, True])
+def test_a_computer_that_is_pushed_out_is_signed_out(
+    machine: StateMachine, monkeypatch: pytest.MonkeyPatch, by_link: bool
+) -> None:
+    monkeypatch.setattr(limits, "PEERS_PER_USER_MAX", 2)
+    ok(machine, c.PutPeer(B, "ben", 1, "second"), link(B))
+    ok(machine, use(C) if by_link else c.PutPeer(C, "ben", 2, "third", "", LATER_MS, LATER_MS))
+    assert names(machine).keys() == {B, C}
+    assert (is_valid(machine, "first"), is_valid(machine, "second")) == (False, True)
+    assert machine.state.users.get("ben").tokens_epoch == machine.revision

@@ -130,6 +130,40 @@ def test_a_sleeping_keeper_counts_for_a_day_but_only_for_what_it_has(fleet: Flee
     assert fleet.no(fleet.change("adm")).code == Code.DENIED
 
 
+def test_a_keeper_that_has_just_gone_off_holds_back_no_version_that_it_lacks(fleet: Fleet) -> None:
+    fleet.keep("own", "adm")
+    fleet.replace(M1)
+    assert not fleet.claims("two", 2)
+    fleet.off("adm")
+    assert (fleet.claims("two", 1), fleet.claims("two", 2)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    "lock", [c.DisableUser("adm", 9, 99), c.RecoverUser("adm", M2, 99, 9, 99)], ids=["disabled", "link"]
+)
+def test_a_keeper_that_is_locked_out_does_not_count_until_it_signs_in_again(
+    fleet: Fleet, lock: c.AnyCommand
+) -> None:
+    fleet.keep("own", "adm")
+    fleet.ok(lock)
+    fleet.ok(c.EnableUser("adm", 9))
+    assert (fleet.count().kept, fleet.claims("two")) == (1, True)
+    fleet.ok(c.PutPeer(fleet.peer["adm"], "adm", 9, "s2"))
+    assert fleet.count().kept == 2
+
+
+def test_the_copies_of_a_keeper_that_is_removed_while_it_is_off_are_forgotten_until_it_returns(
+    fleet: Fleet,
+) -> None:
+    fleet.keep("own", "two")
+    fleet.off("two")
+    for user in ("own", "two"):
+        fleet.ok(c.RemoveKeeper("g", fleet.peer[user], "adm", 9))
+    assert fleet.count().all == 2
+    fleet.has("two", M0)
+    assert fleet.count().all == 3
+
+
 def test_of_two_keepers_that_release_at_once_only_one_may_delete(fleet: Fleet) -> None:
     fleet.keep(*KEEPERS)
     assert [fleet.releases(user) for user in KEEPERS] == [True, False, False]
@@ -137,7 +171,8 @@ def test_of_two_keepers_that_release_at_once_only_one_may_delete(fleet: Fleet) -
 
 
 @pytest.mark.parametrize(
-    "other", ["is off", "has a working copy", "lacks a version", "is in quarantine", "is a twin"]
+    "other",
+    ["is off", "has a working copy", "lacks a version", "is in quarantine", "is a twin", "has just returned"],
 )
 def test_only_the_copies_of_running_keepers_permit_a_release(fleet: Fleet, other: str) -> None:
     fleet.keep(*KEEPERS)
@@ -150,6 +185,11 @@ def test_only_the_copies_of_running_keepers_permit_a_release(fleet: Fleet, other
         fleet.has("two", M0, M1, kept=False)
     elif other == "lacks a version":
         fleet.has("two", M1)
+    elif other == "has just returned":  # and has not said yet what it still has
+        fleet.off("two")
+        fleet.ok(
+            c.AnnouncePeers((c.Announcement(fleet.peer["two"], "two", ("a:1",), (), False),), fleet.now_ms)
+        )
     elif other == "is a twin":
         fleet.has("two", M0, M1, machine="adm")
     else:
@@ -237,6 +277,21 @@ def test_what_is_purged_or_old_cannot_be_restored(fleet: Fleet) -> None:
     assert (len(fleet.state.removed_files), fleet.state.removed_version_counts) == (0, {})
 
 
+def test_a_keeper_corrects_whether_it_holds_a_removed_file_but_learns_of_none_that_way(fleet: Fleet) -> None:
+    fleet.keep("own")
+    fleet.ok(c.RemoveFile("g", "f", "mem", 9, 99))
+    (key,) = fleet.state.removed_files.rows("g")
+    fleet.ok(replace(fleet.change("own"), removed=((int(key), False), (0, True))))
+    assert fleet.no(c.RestoreFile("g", "f", None, "adm", 9)).code == Code.CONFLICT
+
+    member = fleet.state.members.get("g", "two")
+    fleet.state.put_member("g", "two", replace(member, epoch=int(key) + 1))  # it has joined later
+    for user in ("two", "adm"):
+        fleet.ok(replace(fleet.change(user), removed=((int(key), True),)))
+    assert fleet.state.removed_files.get("g", key).holders == (fleet.peer["adm"],)
+    fleet.ok(c.RestoreFile("g", "f", None, "adm", 9))
+
+
 def test_junk_with_the_name_of_a_removed_file_does_not_get_that_purged(fleet: Fleet) -> None:
     fleet.keep("own")
     fleet.ok(c.RemoveFile("g", "f", "mem", 9, 99))
@@ -256,6 +311,13 @@ def test_new_peers_do_not_push_out_a_computer_that_keeps_a_password(fleet: Fleet
     for number in range(limits.PEERS_PER_USER_MAX):
         fleet.ok(c.PutPeer(peer_id(str(number)), "out", 9))
     assert stolen in fleet.state.peers
+
+
+def test_new_peers_do_not_push_out_a_keeper_that_is_off(fleet: Fleet) -> None:
+    fleet.off("own")
+    for number in range(limits.PEERS_PER_USER_MAX):
+        fleet.ok(c.PutPeer(peer_id(str(number)), "own", 9))
+    assert fleet.state.keepers.get("g", fleet.peer["own"]) is not None
 
 
 def test_the_copies_of_a_computer_that_never_returns_are_forgotten(fleet: Fleet) -> None:

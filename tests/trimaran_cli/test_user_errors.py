@@ -83,3 +83,18 @@ def test_each_exception_has_its_exit_code(
     monkeypatch.setattr(front, "_run", failing)
     assert front.dispatch(["ps", "--json", "--home", str(tmp_path)]) == exit_code
     assert orjson.loads(capsys.readouterr().err)["error"]["code"] == code
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (["share", __file__, "--wait", "--timeout", "15"], "is not a time for --timeout."),
+        (["invite", "crew", "--for", "15"], "is not a time for --for."),
+        (["cluster", "remove", "n1"], "Type this on a computer with a tracker."),
+    ],
+)
+def test_a_refusal_fits_what_was_typed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], words: list[str], said: str
+) -> None:
+    assert front.dispatch([*words, "--home", str(tmp_path)]) == Exit.USAGE
+    assert said in capsys.readouterr().err

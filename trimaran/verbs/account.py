@@ -49,6 +49,10 @@ class Peers(Subject):
         """
 
     @verb(repeatable=True)
+    def after_removal(self) -> r.AfterRemoval:
+        """Say what the computer that you removed last may still have: peers that serve it, and a tracker."""
+
+    @verb(repeatable=True)
     def list(self) -> list[r.OwnPeer]:
         """List your peers: the homes in which you have signed in, with the names of their computers."""
 

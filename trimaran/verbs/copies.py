@@ -22,11 +22,8 @@ class Copies(Subject):
         """End a keeper (its user, and admins). Others take its place at once. Its files stay on its disk."""
 
     @verb(repeatable=True)
-    def last(self, group: str, *, name: str | None = None, computer: str = "this") -> r.LastCopies:
-        """Count the files that only one `computer` has: "this", a peer's id, or "all" of yours together.
-
-        With `name`, tell whether `files.unshare` would end the last copy of that file.
-        """
+    def last(self, group: str, *, computer: str = "this") -> r.LastCopies:
+        """Count what only one `computer` has: "this", a keeper, a peer's id, or "all" of yours together."""
 
     @verb(repeatable=True)
     def set(self, group: str, copies: int) -> r.Done:

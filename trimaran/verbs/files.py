@@ -19,8 +19,11 @@ class Files(Subject):
         """List the files in a shared folder; with GROUP/NAME/PATH, those below that path."""
 
     @verb(page=True)
-    def unshare(self, shared: str) -> r.Done:
-        """Stop sharing a file from this peer. No copy is deleted."""
+    def unshare(self, shared: str, *, force: bool = False) -> r.Done:
+        """Stop sharing a file from this peer. No copy is deleted.
+
+        Without `force`, it is refused with the code `last-copy` if the trackers know of no other copy.
+        """
 
     @verb(repeatable=True)
     def remove(self, shared: str) -> r.Done:
@@ -29,7 +32,8 @@ class Files(Subject):
 
     @verb(repeatable=True)
     def removed(self, group: str) -> list[r.RemovedFile]:
-        """List the removed files that the keepers of a group still hold, the oldest first."""
+        """List the removed files of a group with the keepers that hold them, the oldest first. A plain member sees
+        only those that were removed since they joined."""
 
     @verb(repeatable=True)
     def restore(self, shared: str, *, file_id: int | None = None, forgotten: bool = False) -> r.SharedFile:

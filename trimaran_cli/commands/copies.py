@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Annotated
 
@@ -14,7 +14,7 @@ from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
-from trimaran.reports import CopyCount, JoinReport, Keeper, KeepReport, LastCopies
+from trimaran.reports import CopyCount, JoinReport, Keeper, KeepReport, LastCopies, RemovedFile
 from trimaran.values import parse_shared_name, parse_size
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -104,7 +104,9 @@ def keeper_lines(report: KeepReport) -> list[str]:
     lines = [f"The keeper of {group} does not work now: {report.reason}"] if report.reason else []
     if report.is_full:
         more = command_line("keep", group, room="SIZE")
-        lines.append(f"The keeper of {group} is full. Make room on its disk, or give it more: {more}")
+        lines.append(
+            f"The keeper of {group} is full. Make room on its disk or in `{command_line('trash')}`, or give it more: {more}"
+        )
     for each in report.forgotten[:SHOWN_MAX]:
         versions = f"version{'s' * (len(each.versions) > 1)} {format_names(list(map(str, each.versions)))}"
         lines.append(
@@ -121,15 +123,18 @@ def offer_to_keep(client: CommandClient, out: Output, report: JoinReport) -> Non
     """After `join`. A computer with a tracker is usually on, so its user is asked. Others only get the command."""
     if out.json or report.asked:
         return
-    groups = [report.group] if report.group else []
+    groups = [report.group] if report.group else report.groups
+    kept = set()
     with suppress(TrimaranError):
         groups = groups or [each.name for each in client.groups.list(own=True) if each.role]
-    may_ask = sys.stdin.isatty() and not report.home and has_tracker(client.home_of(report.group))
+        if not report.home:  # else the name leads to another cluster
+            kept = {each.group for each in client.kept()}
     if not groups:
         out.note(
             f"When you are in a group, this computer can keep its files: {command_line('keep', 'GROUP')}"
         )
-    for group in groups[:SHOWN_MAX]:
+    for group in [each for each in groups if each not in kept][:SHOWN_MAX]:
+        may_ask = sys.stdin.isatty() and not report.home and has_tracker(client.home_of(group))
         if may_ask and agrees(
             f"Shall this computer also keep the files of {group}, so that the group can lose another one?"
         ):
@@ -148,21 +153,30 @@ def copies_text(copies: CopyCount | None) -> str:
 
 
 def warn_of_last_copies(
-    client: Client, out: Output, groups: Iterable[str], *, name: str | None = None, computer: str = "this"
+    client: Client, out: Output, groups: Iterable[str], *, computer: str = "this"
 ) -> bool:
-    """Say which files no other computer has. Return whether there are any; False if the trackers cannot tell."""
+    """Say what no other computer has. Return whether there is any; False if the trackers cannot tell."""
     found: list[LastCopies] = []
     for group in groups:
         with suppress(TrimaranError):
-            found.append(client.copies.last(group, name=name, computer=computer))
+            found.append(client.copies.last(group, computer=computer))
     subject = {"this": "This computer has", "all": "Your computers have"}.get(computer, "That computer has")
-    for each in (found := [each for each in found if each.files]):
-        names = (
-            format_names(each.names) if each.files == len(each.names) else format_count(each.files, "file")
-        )
-        if not out.json:
-            out.note(f"{subject} the last copy of {names} in {each.group}.")
-    return bool(found)
+    warnings = [
+        f"{subject} the last copy of {what} in {each.group}." for each in found for what in _last(each)
+    ]
+    for warning in () if out.json else warnings:
+        out.note(warning)
+    return bool(warnings)
+
+
+def _last(found: LastCopies) -> Iterator[str]:
+    if found.files:
+        are_all_named = found.files == len(found.names)
+        yield format_names(found.names) if are_all_named else format_count(found.files, "file")
+    if found.earlier_versions:
+        yield format_count(found.earlier_versions, "earlier version")
+    if found.removed_files:
+        yield format_count(found.removed_files, "removed file")
 
 
 # --- the keepers of a group; `groups.py` has the names of these commands ------------------------
@@ -197,20 +211,25 @@ def keepers(
     *,
     accept: Annotated[str, Parameter(metavar="KEEPER", help="Let this keeper of a member count.")] = "",
     remove: Annotated[str, Parameter(metavar="KEEPER", help="End this keeper. Its files stay.")] = "",
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """List the keepers of a group, and accept or remove one (admins).
 
     Accept only computers that you trust to hold what they say: other keepers may delete surplus copies on their word. A
-    keeper that is removed, or silent for a day, is replaced by another.
+    keeper that is removed, or silent for a day, is replaced by another. If you remove one that is off, its copies
+    are forgotten until it returns.
     """
+    out = Output.of(common)
     with CommandClient(common) as client:
         if accept:
             client.copies.accept_keeper(group, accept)
         if remove:
+            if warn_of_last_copies(client, out, [group], computer=remove):
+                confirm(f"Remove the keeper {remove}?", yes=yes)
             client.copies.remove_keeper(group, remove)
         listed = client.copies.keepers(group)
-    Output.of(common).answer_table(
+    out.answer_table(
         listed,
         ("KEEPER", "FILES", "STATE"),
         [(f"{each.user}/{each.computer}", each.files, _state(each)) for each in listed.keepers],
@@ -235,18 +254,39 @@ def removed(
     *,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """List the removed files that keepers still hold."""
+    """List the removed files that keepers still hold.
+
+    One that is held by nobody cannot be restored. A plain member sees only those that were removed since they joined.
+    """
     out = Output.of(common)
     with CommandClient(common) as client:
         listed = client.files.removed(group := group or client.only_group())
     rows = [
-        (e.name, e.file_id, format_size(e.size_bytes), e.versions, e.removed_by, format_time(e.kept_until))
+        (
+            e.name,
+            e.file_id,
+            format_size(e.size_bytes),
+            e.versions,
+            e.removed_by,
+            format_time(e.kept_until),
+            _held_by(e),
+        )
         for e in listed
     ]
-    columns = ("NAME", "ID", "SIZE", "VERSIONS", "REMOVED BY", "KEPT UNTIL")
-    out.answer_table(listed, columns, rows, empty=f"The keepers of {group} hold no removed file.")
-    if listed and not out.json:
+    columns = ("NAME", "ID", "SIZE", "VERSIONS", "REMOVED BY", "KEPT UNTIL", "HELD BY")
+    out.answer_table(listed, columns, rows, empty=f"{group} has no removed file that you may see.")
+    if any(each.keepers for each in listed) and not out.json:
         out.note(f"An admin can bring one back: {command_line('restore', f'{group}/NAME')}")
+
+
+def _held_by(file: RemovedFile) -> str:
+    return (
+        ", ".join(
+            f"{each.user}/{each.computer}{f' (off since {format_time(each.off_since)})' if each.off_since else ''}"
+            for each in file.keepers
+        )
+        or "nobody"
+    )
 
 
 def restore(
@@ -265,9 +305,18 @@ def restore(
     Trackers that were restored from a snapshot have forgotten later files and versions. A keeper holds on to them, and its
     `trimaran status` names them. On that keeper, `--forgotten` publishes them again.
     """
+    out, (group, _) = Output.of(common), parse_shared_name(shared)
     with CommandClient(common) as client:
+        listed = [] if forgotten else client.files.removed(group)
         file = client.files.restore(shared, file_id=file_id, forgotten=forgotten)
-    Output.of(common).answer(file, f"{file.group}/{file.name} is back, as version {file.version}.")
+    out.answer(file, f"{file.group}/{file.name} is back, as version {file.version}.")
+    for each in listed:
+        if (
+            (each.name, each.file_id) == (file.name, file.file_id)
+            and all(k.off_since for k in each.keepers)
+            and not out.json
+        ):
+            out.note(f"No keeper that holds it is on. Switch one on: {_held_by(each)}.")
 
 
 def purge(

@@ -29,7 +29,7 @@ from .arguments import (
     check_name,
     check_not_empty,
 )
-from .copies import copies_text, warn_of_last_copies
+from .copies import copies_text
 from .questions import confirm
 
 
@@ -111,11 +111,12 @@ def share(
     `--watch` publishes each file when it has been quiet for 10 seconds. If most of the content is gone, it waits until you
     share the folder again with `--replace`.
 
-    `--wait` needs a keeper on another computer (`trimaran keep`). When it ends, you can switch this computer off.
+    `--wait` needs a keeper on another computer (`trimaran keep`). When it ends, you can switch this computer off. It
+    also waits for trackers that do not answer.
     """
     if timeout and not wait:
         raise usage_error("--timeout is for --wait.", "Add: --wait")
-    timeout_seconds = parse_time(timeout) if timeout else None
+    timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
     if name is not None and len(paths) > 1:
         raise usage_error("--name is for one path.", "Share each path with a command of its own.")
     if len({path.absolute().name for path in paths}) < len(paths):
@@ -219,10 +220,16 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
                 {"removed": count}, f"Removed {format_count(count, 'row')} of {shared}. The files stay."
             )
         else:
-            group, name = parse_shared_name(shared)
-            if warn_of_last_copies(client, out, [group], name=name):
+            try:
+                done = client.files.unshare(shared)
+            except TrimaranError as error:
+                if error.code != "last-copy":
+                    raise
+                if not out.json:
+                    out.note(error.message)
                 confirm("Nobody else can get it afterwards. Stop sharing it?", yes=yes)
-            out.answer(client.files.unshare(shared), f"{shared} is no longer shared from this peer.")
+                done = client.files.unshare(shared, force=True)
+            out.answer(done, f"{shared} is no longer shared from this peer.")
 
 
 def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:

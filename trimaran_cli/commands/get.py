@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -164,10 +164,9 @@ def _get_all(
                 except TrimaranError as error:
                     out.error(error)
                     exit_code = exit_code or error.exit_code
-        finally:  # after Ctrl-C
-            while running := [future for future in futures if not future.cancel() and not future.done()]:
-                client.close()
-                wait(running, timeout=0.1)
+        except BaseException:  # such as Ctrl-C
+            client.close()
+            raise
     return exit_code
 
 

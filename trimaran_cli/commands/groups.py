@@ -11,7 +11,7 @@ from cyclopts import App, Parameter
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.formatting import format_count, format_names, format_period, format_time
 from trimaran.hints import command_line
-from trimaran.reports import Group, GroupInfo
+from trimaran.reports import Group, GroupInfo, UnawarePeers
 from trimaran.values import parse_time
 from trimaran.verbs.groups import Groups
 from trimaran_cli.client import CommandClient, show_each_cluster
@@ -147,6 +147,17 @@ def reject(
         )
 
 
+def note_unaware_peers(out: Output, unaware: UnawarePeers | None, removed: str) -> None:
+    if unaware is None:
+        out.note("The trackers did not say which peers have not heard of it yet.")
+    elif unaware.peers and unaware.until:
+        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unaware.peers], shown=10)
+        out.note(
+            f"These peers have not heard of it: {names}. Until they reach a tracker they may send files to {removed}, "
+            f"at the longest until {format_time(unaware.until)}."
+        )
+
+
 @app.command
 def kick(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Remove a member from a group (admins). The other members' running peers stop sending to that user at once.
@@ -160,14 +171,7 @@ def kick(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULT
         with suppress(TrimaranError):  # the member is removed anyway
             unaware = client.groups.unaware_peers(group, user)
     out.answer({"revision": done.revision, "unaware": unaware}, f"{user} is no longer a member of {group}.")
-    if unaware is None:
-        out.note("The trackers did not say which peers have not heard of it yet.")
-    elif unaware.peers and unaware.until:
-        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unaware.peers], shown=10)
-        out.note(
-            f"These peers have not heard of it: {names}. Until they reach a tracker they may send files to {user}, "
-            f"at the longest until {format_time(unaware.until)}."
-        )
+    note_unaware_peers(out, unaware, user)
     if done.links_ended:
         links = format_count(done.links_ended, "link")
         out.note(

@@ -12,7 +12,9 @@ from cyclopts import App, Parameter
 from peer.settings import PeerOptions
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_rate, format_time
+from trimaran.hints import command_line
 from trimaran.protocol import Lifetime
+from trimaran.reports import OwnPeer
 from trimaran.values import parse_rate
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -21,6 +23,7 @@ from trimaran_cli.output import Output
 from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
 from .copies import warn_of_last_copies
 from .first_steps.status import request_line
+from .groups import note_unaware_peers
 from .links.options import NO_GUEST_OPTIONS, GuestOptions
 from .questions import confirm
 
@@ -95,13 +98,32 @@ def list_peers(*, common: CommonOptions = DEFAULTS) -> None:
             names[peer.peer_id] + (f" (copy of {names[peer.copy_of]})" if peer.copy_of in names else ""),
             format_time(peer.since),
             "this computer" if peer.current else "running" if peer.running else "stopped",
+            _origin(peer, names),
             ", ".join(peer.addresses),
         )
         for peer in peers
     ]
     Output.of(common).answer_table(
-        peers, ("COMPUTER", "SINCE", "STATE", "ADDRESSES"), rows, empty="You have no computers."
+        peers, ("COMPUTER", "SINCE", "STATE", "ADDED BY", "ADDRESSES"), rows, empty="You have no computers."
     )
+
+
+def _origin(peer: OwnPeer, names: dict[str, str]) -> str:
+    through = peer.added_through and f"{peer.added_through} (removed)"
+    return ", from ".join(filter(None, (through, names.get(peer.added_by or "")))) or "-"
+
+
+def _came_from(removed: OwnPeer, peers: list[OwnPeer]) -> list[OwnPeer]:
+    """Return the other computers that a thief of `removed` may have added. One without a link may have used its password."""
+    found = {
+        each.peer_id
+        for each in peers
+        if each.added_through == (removed.name or removed.peer_id)
+        or (not each.added_by and each.since >= removed.since)
+    }
+    while more := {each.peer_id for each in peers if each.added_by in found} - found:
+        found |= more
+    return [each for each in peers if each.peer_id in found and not each.current]
 
 
 @app.command
@@ -115,17 +137,54 @@ def remove(
     """Remove one of your computers, such as a stolen one. Its session, its password and its transfers end at once.
 
     So do the homes that were copied from it, except this one, and your unused links. What it has downloaded stays on its
-    disk.
+    disk. It names the peers that have not confirmed this, and the computers that came from the removed one, which stay. It
+    says what to do if that computer ran a tracker.
     """
     out = Output.of(common)
     with CommandClient(common) as client:
+        removed = added = after = None
         with suppress(TrimaranError):  # the removal says what is wrong
             groups = [each.name for each in client.groups.list(own=True) if each.role]
-            for each in client.peers.list():
-                if peer == each.name or each.peer_id.startswith(peer):
-                    warn_of_last_copies(client, out, groups, computer=each.peer_id)
+            removed = next((each for each in client.peers.list() if peer in (each.name, each.peer_id)), None)
+            if removed:
+                warn_of_last_copies(client, out, groups, computer=removed.peer_id)
         confirm(f"Remove the computer {peer}, and the homes that were copied from it?", yes=yes)
-        out.answer(client.peers.remove(peer), f"The computer {peer} is removed.")
+        done = client.peers.remove(peer)
+        with suppress(TrimaranError):  # the computer is removed anyway
+            added = _came_from(removed, client.peers.list()) if removed else None
+            after = client.peers.after_removal()
+    unaware, trackers = (after.unaware, after.trackers) if after else (None, None)
+    out.answer(
+        {"revision": done.revision, "unaware": unaware, "trackers": trackers, "added": added},
+        f"The computer {peer} is removed.",
+    )
+    note_unaware_peers(out, unaware, peer)
+    if added is None:
+        out.note(f"The computers that came from {peer} stay. See them: {command_line('peer list')}")
+    elif added:
+        out.note(
+            f"These computers may have come from {peer}, and stay. If it was stolen, remove each that is newer than "
+            "the theft, also if you know its name:"
+        )
+        for each in added:
+            name = each.name or each.peer_id
+            out.note(f"  {name}, since {format_time(each.since)}: {command_line('peer remove', name)}")
+    if trackers:
+        for line in _tracker_advice(peer, trackers):
+            out.note(line)
+
+
+def _tracker_advice(computer: str, trackers: dict[str, str]) -> tuple[str, ...]:
+    """The trackers know whose each node is, but not on which of that user's computers it runs."""
+    named = " or ".join(f"{node} ({url})" for node, url in trackers.items())
+    node = next(iter(trackers)) if len(trackers) == 1 else "NODE"
+    return (
+        f"If {computer} ran your tracker {named}, it has the key of the CA, and still controls the whole cluster. "
+        "To end that, type on a computer that has another tracker:",
+        f"  {command_line('cluster remove', node)}",
+        f"  {command_line('cluster ca rotate')}",
+        f"Then look for what a thief has added: {command_line('cluster log')}",
+    )
 
 
 @app.command

@@ -70,6 +70,10 @@ function Details({ file, row, run, isDownload }) {
   const [peers, setPeers] = useState(null);
   const [, error, ask] = useAction();
   const at = { shared: `${(file || row).group}/${(file || row).name}` };
+  const unshare = () => act("files.unshare", at).catch((refusal) => {
+    if (refusal.code !== "last-copy") throw refusal;
+    return confirm(`${refusal.message} Nobody else can get it afterwards. Stop sharing it?`) && act("files.unshare", { ...at, force: true });
+  });
   useEffect(() => { if (file) ask(async () => setPeers((await act("files.info", at)).peers)); }, [file]);
   return html`<div class="details">
     ${error && html`<${Trouble} error=${error}/>`}
@@ -80,7 +84,7 @@ function Details({ file, row, run, isDownload }) {
     ${row && html`<h4>On this computer</h4><p class="path">${row.path}</p>`}
     <div class="buttons">
       ${isDownload && html`<button onClick=${() => run(() => act("downloads.cancel", at))}>Cancel the download</button>`}
-      ${row && !isDownload && html`<button onClick=${() => run(() => act("files.unshare", at))}>Stop sharing from here</button>`}
+      ${row && !isDownload && html`<button onClick=${() => run(unshare)}>Stop sharing from here</button>`}
     </div></div>`;
 }
 

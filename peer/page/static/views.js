@@ -72,7 +72,7 @@ export function NewGroup({ isFirst, me, onDone }) {
   const send = (action) => async (event) => {
     event.preventDefault();
     const group = event.target.group.value.trim();
-    const isLink = group.includes("#");
+    const isLink = /#|trimaran-\w+:/i.test(group);
     const done = await run(() => isLink ? join(group, me) : act(action, { group }));
     if (done) onDone(isLink ? done.group ?? done.groups[0] : group, done.home);
   };
@@ -80,6 +80,6 @@ export function NewGroup({ isFirst, me, onDone }) {
     ${isFirst && html`<p>Files are shared in groups. You are in none yet.</p>`}
     ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
     <form class="card" onSubmit=${send("groups.create")}><h3>Make a group</h3><div class="row"><input name="group" required maxlength="64" placeholder="family" aria-label="Name of the new group"/><button class="main" disabled=${busy}>Make it</button></div></form>
-    <form class="card" onSubmit=${send("groups.join")}><h3>Join a group</h3><div class="row"><input name="group" required placeholder="https://…/join#…" aria-label="Link, or name of the group to join"/><button disabled=${busy}>Join</button></div>
+    <form class="card" onSubmit=${send("groups.join")}><h3>Join a group</h3><div class="row"><input name="group" required placeholder="trimaran-join:…" aria-label="Link, or name of the group to join"/><button disabled=${busy}>Join</button></div>
       <p class="quiet">Paste the link that you were sent. With only the name of a group, you ask to join it, and an admin lets you in.</p></form></main>`;
 }

@@ -15,7 +15,7 @@ function Welcome() {
     <form class="card" onSubmit=${send}>
       <label>Your name<span class="row"><input name="user" required autofocus maxlength="64" autocomplete="off"/></span></label>
       <label>The link that you were sent, if you have one
-        <span class="row"><input name="link" placeholder="https://…/join#…" autocomplete="off"/></span></label>
+        <span class="row"><input name="link" placeholder="trimaran-join:…" autocomplete="off"/></span></label>
       <p class="quiet">Without a link you make the first group, and invite others. Trimaran then runs in the background, until <code>trimaran stop</code></p>
       <button class="main" disabled=${busy}>${busy ? "Starting…" : "Begin"}</button></form>
     ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}</main>`;

@@ -23,6 +23,7 @@ from testkit import earlier_build
 from testkit.ports import free_base_port
 
 pytestmark = pytest.mark.slow
+*OLDER, NEWEST = earlier_build.LAST_OF_LEVEL
 
 
 @pytest.fixture
@@ -41,7 +42,7 @@ def nodes() -> Iterator[dict[str, Process]]:
 
 @pytest.mark.parametrize(
     "level",
-    [LEVEL - 1, *(pytest.param(level, marks=pytest.mark.long) for level in range(FIRST_LEVEL, LEVEL - 1))],
+    [NEWEST, *(pytest.param(level, marks=pytest.mark.long) for level in OLDER)],
 )
 def test_nodes_are_upgraded_one_by_one(
     level: int, earlier: dict[str, str], nodes: dict[str, Process], tmp_path: Path

@@ -2,43 +2,55 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.api.group_links import GroupLink, LinkError, TrackerLink, new_secret, parse_link
+from cluster.api.group_links import DeviceLink, GroupLink, LinkError, TrackerLink, new_secret, parse_link
 from cluster.api.safe_logs import without_secrets
 
 SECRET, PIN = "BF73RF26jDIfkZalT4mCWg", "KDgWbom4clMjfQJExtHFFg"
-LINK = f"https://192.168.1.20:7000/join#1.crew.{SECRET}.{PIN}"
+LINK = f"https://192.168.1.20:7000/join#1.crew.{SECRET}.{PIN}"  # as earlier builds made it
+WHERE = "MTkyLjE2OC4xLjIwOjcwMDA"
+OWN = f"trimaran-join:crew/{WHERE}/{SECRET}/{PIN}"
 
 
 @given(st.text(min_size=1, max_size=64).filter(lambda name: not any(0xD800 <= ord(c) < 0xE000 for c in name)))
 def test_every_group_name_survives(group: str) -> None:
     link = GroupLink("https://[::1]:7000", group, new_secret(), PIN)
     assert parse_link(str(link)) == link
-    assert str(link).isascii()
+    assert re.fullmatch(r"trimaran-join:[\w%~/-]+", str(link), re.ASCII), "nothing looks like a web address"
 
 
 def test_a_link_carries_further_addresses() -> None:
     others = ("https://10.8.0.2:7000", "https://[::1]:7001")
     link = GroupLink("https://192.168.1.20:7000", "a+b", SECRET, PIN, others)
-    assert str(link).endswith(f"/join#2.a%2Bb.{SECRET}.{PIN}+10.8.0.2:7000+[::1]:7001")
-    for each in (link, TrackerLink(link.tracker, SECRET, PIN, others=others)):
+    assert parse_link(f"{link.tracker}/join#2.a%2Bb.{SECRET}.{PIN}+10.8.0.2:7000+[::1]:7001") == link
+    for each in (link, DeviceLink(*link), TrackerLink(link.tracker, SECRET, PIN, others=others)):
+        assert "." not in str(each)
         assert parse_link(str(each)) == each
         assert SECRET not in without_secrets(str(each))
 
 
 def test_a_link_for_a_tracker_is_another_kind() -> None:
     link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN)
-    assert str(link) == f"https://192.168.1.20:7000/tracker#1.{SECRET}.{PIN}"
+    assert str(link) == f"trimaran-tracker:{WHERE}/{SECRET}/{PIN}"
+    assert parse_link(str(link)) == parse_link(f"{link.tracker}/tracker#1.{SECRET}.{PIN}") == link
+
+
+@pytest.mark.parametrize("user", ["ana", "n2@host:1", "a.b/ü"])
+def test_a_tracker_link_may_name_its_user(user: str) -> None:
+    link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN, user=user)
     assert parse_link(str(link)) == link
+    assert SECRET not in without_secrets(str(link))
 
 
 @pytest.mark.parametrize("raft", ["host2:7100", "192.168.1.21:7100", "[::1]:7100"])
 def test_a_tracker_link_may_name_its_node(raft: str) -> None:
     link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN, "n2", raft)
-    assert parse_link(str(link)) == link
+    assert parse_link(str(link)) == parse_link(f"{link.tracker}/tracker#1.n2@{raft}.{SECRET}.{PIN}") == link
     assert SECRET not in without_secrets(str(link))
 
 
@@ -52,10 +64,18 @@ def test_a_tracker_link_may_name_its_node(raft: str) -> None:
         f"{LINK[:60]}   {LINK[60:]}",
         LINK.replace("#", "%23"),
         LINK.replace("https", "HTTPS"),
+        f"“{OWN[:40]}\n{OWN[40:]}”.",
+        OWN.replace("trimaran", "Trimaran"),
     ],
 )
 def test_what_a_chat_adds_does_no_harm(pasted: str) -> None:
-    assert str(parse_link(pasted)) == LINK
+    assert str(parse_link(pasted)) == OWN
+
+
+def test_a_link_that_is_cut_anywhere_is_refused() -> None:
+    for end in range(len("trimaran-join:c"), len(OWN)):
+        with pytest.raises(LinkError, match="not a whole link"):
+            parse_link(OWN[:end])
 
 
 CUT, FOREIGN = "not a whole link", "not a link to a group"
@@ -97,6 +117,12 @@ CUT, FOREIGN = "not a whole link", "not a link to a group"
         (LINK.replace(SECRET, SECRET[1:] + "ü"), CUT),
         (LINK.partition("#1.")[0] + "#1", CUT),
         (LINK + LINK, CUT),
+        (OWN + OWN, CUT),
+        (OWN.replace("crew/", ""), CUT),
+        (OWN.replace(WHERE, "aC9wYXRo"), CUT),  # h/path
+        (OWN.replace(WHERE, "ü"), CUT),
+        (OWN.replace("join", "tracker"), CUT),
+        (OWN.replace("join", "join2"), "newer version"),
         (LINK.replace("/join", "/tracker"), CUT),
     ],
 )

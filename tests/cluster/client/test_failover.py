@@ -323,3 +323,25 @@ async def test_a_user_is_told_once_that_it_may_have_taken_effect(
         await client(await tracker(drop)).remove_node("n3")
     Output.of(DEFAULTS).error(translate_tracker_error(caught.value))
     assert capsys.readouterr().err.count("may have taken effect") == 1
+
+
+async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    async def refuse(_request: web.Request, _body: bytes) -> web.Response:
+        body = {
+            "type": "about:blank",
+            "title": "No leader",
+            "status": 503,
+            "code": "no-leader",
+            "outcome": "definite",
+        }
+        return web.json_response(
+            body | {"detail": "No leader; nothing was done."},
+            status=503,
+            content_type="application/problem+json",
+        )
+
+    with pytest.raises(UnknownOutcome, match="No leader") as caught:
+        await client(await tracker(refuse), await tracker(drop)).remove_node("n3")
+    assert "nothing was done" not in caught.value.message

@@ -15,6 +15,7 @@ from pathlib import Path
 import orjson
 import pytest
 
+from cluster.api.group_links import parse_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.node.config import load_config
@@ -150,7 +151,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
 
     port, raft_port = free_ports(2)
     invite = (await operator.invite_node("n4", f"127.0.0.1:{raft_port}")).invite
-    assert "/tracker#1.n4@" in invite
+    assert parse_link(invite).node_id == "n4"
     link = read_invite(invite).link
     secret = link.secret
     for kept in trackers.folder.rglob("*"):

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from peer.home.machine import VARIABLE
+from cluster.api.computer import VARIABLE
 from peer.keep import holder, keeper
 from peer.storage.trash import TRASH
 from peer.verbs.perform import perform
@@ -93,6 +93,12 @@ class Crew:
                 peer = state.peers.get(peer_id)
                 assert peer is not None and peer.off_since_ms
                 state.put_peer(peer_id, replace(peer, off_since_ms=peer.off_since_ms - off_ms))
+
+    def age_removed_files(self, by_ms: int) -> None:
+        for node in self.peers.trackers.nodes:
+            table = node.machine.state.removed_files
+            for key, row in list(table.rows("boats").items()):
+                table.put("boats", key, replace(row, removed_ms=row.removed_ms - by_ms))
 
     async def age(self, user: str, seconds: float) -> None:
         """Let so much time pass by a keeper's own clock."""
@@ -386,6 +392,49 @@ async def test_an_admin_brings_a_removed_file_back_with_its_history(crew: Crew, 
         assert read(folder / "other") == {"notes": b"other"}
 
 
+async def test_a_removed_file_comes_back_only_while_a_keeper_has_it(crew: Crew) -> None:
+    folder = await crew.keeper("ben")
+    await crew.share(write(crew.folder / "model", notes=b"1"))
+    await crew.do("ana", "files.remove", shared="boats/model")
+    await until(lambda: not (folder / "model").exists())
+
+    async def holders() -> list[str]:
+        (file,) = await crew.do("ana", "files.removed", group="boats")
+        return [each.user for each in file.keepers]
+
+    await crew.do("ben", "client.unkeep", group="boats")
+    with pytest.raises(TrimaranError) as refused:
+        await crew.do("ana", "files.restore", shared="boats/model")
+    assert (refused.value.exit_code, await holders()) == (Exit.CONFLICT, [])
+    await crew.keeper("ben")
+    await crew.rounds("ben")
+    assert await holders() == ["ben"]
+
+    await crew.do("ben", "client.unkeep", group="boats")
+    shutil.rmtree(folder)  # it begins again with a new disk
+    await crew.keeper("ben")
+    await crew.rounds("ben")
+    assert await holders() == []
+
+
+async def test_a_member_sees_only_what_was_removed_since_it_joined(crew: Crew) -> None:
+    await crew.keeper("ben")
+    for name in ("early", "late"):
+        await crew.share(write(crew.folder / name, notes=name.encode()))
+    await crew.do("ana", "files.remove", shared="boats/early")
+    await crew.on("cho")
+    await crew.do("ana", "files.remove", shared="boats/late")
+
+    async def seen(user: str) -> list[str]:
+        return [each.name for each in await crew.do(user, "files.removed", group="boats")]
+
+    assert (await seen("ben"), await seen("cho")) == (["early", "late"], ["late"])
+    crew.peers.trackers.restore(b"".join(crew.peers.trackers[0].machine.freeze().slices()))
+    assert await seen("cho") == ["late"]
+    await crew.peers.trackers.member("boats", "cho", "promote", crew.peers.owner)
+    assert await seen("cho") == ["early", "late"]
+
+
 async def test_a_keeper_gives_nobody_a_removed_file_for_its_hash(crew: Crew) -> None:
     await crew.keeper("ben")
     model = write(crew.folder / "model", secret=BIG)
@@ -410,20 +459,14 @@ async def test_a_removed_file_goes_when_purged_or_when_both_clocks_say_30_days(c
     await crew.rounds("ben")
     assert all_bytes(folder) == [b"old"]
 
-    def age_at_trackers(by_ms: int) -> None:
-        for node in crew.peers.trackers.nodes:
-            table = node.machine.state.removed_files
-            for key, row in list(table.rows("boats").items()):
-                table.put("boats", key, replace(row, removed_ms=row.removed_ms - by_ms))
-
     month_ms = limits.REMOVED_KEPT_MS + 1000
-    age_at_trackers(month_ms)
+    crew.age_removed_files(month_ms)
     await crew.rounds("ben")
-    age_at_trackers(-month_ms)
+    crew.age_removed_files(-month_ms)
     await crew.age("ben", month_ms / 1000)
     await crew.rounds("ben")
     assert all_bytes(folder) == [b"old"]
-    age_at_trackers(month_ms)
+    crew.age_removed_files(month_ms)
     await crew.rounds("ben")
     assert all_bytes(folder) == []
 
@@ -464,7 +507,7 @@ async def test_what_restored_trackers_have_forgotten_stays_and_can_be_published_
     await crew.rounds("ben")
     forgotten = [(each.name, each.versions) for each in (await crew.report("ben")).forgotten]
     assert forgotten == [("later", [1]), ("model", [2, 3])]
-    assert all_bytes(folder) == [b"1", b"2", b"3", b"later"]
+    assert set(all_bytes(folder)) == {b"1", b"2", b"3", b"later"}  # one may be there twice for a moment
 
     await crew.peers.trackers.member("boats", "ben", "promote", crew.peers.owner)
     last = await crew.do("ben", "files.restore", shared="boats/model", forgotten=True)
@@ -474,6 +517,59 @@ async def test_what_restored_trackers_have_forgotten_stays_and_can_be_published_
     assert await fetch(crew, "later") == {"notes": b"later"}
     await until(lambda: (folder / "later/notes").exists())
     assert (await crew.report("ben")).forgotten == []
+
+
+async def forget_what_follows_version_1(crew: Crew, *keepers: str) -> None:
+    """The trackers forget version 2 of `model`, and all of `later`. Only the keepers have them."""
+    model = write(crew.folder / "model", notes=b"1")
+    await crew.share(model, wait=False)
+    snapshot = b"".join(crew.peers.trackers[0].machine.freeze().slices())
+    for user in keepers:
+        await crew.keeper(user)
+    await crew.until_kept("model", len(keepers))
+    await crew.share(write(model, notes=b"2"))
+    await crew.share(write(crew.folder / "later", notes=b"later"))
+    await crew.rounds(*keepers)
+    for user in ("ana", *keepers):
+        await crew.off(user)
+    crew.peers.trackers.restore(snapshot)
+    for user in keepers:
+        await crew.on(user)
+    await crew.rounds(*keepers)
+    for user in keepers:
+        assert await forgotten(crew, user) == [("later", [1]), ("model", [2])]
+
+
+async def forgotten(crew: Crew, user: str) -> list[tuple[str, list[int]]]:
+    return [(each.name, each.versions) for each in (await crew.report(user)).forgotten]
+
+
+async def test_what_one_keeper_has_published_again_is_not_forgotten_at_another(crew: Crew) -> None:
+    await crew.keeper("ben")
+    folder = await crew.keeper("cho")
+    await forget_what_follows_version_1(crew, "ben", "cho")
+    await crew.peers.trackers.member("boats", "ben", "promote", crew.peers.owner)
+    for name in ("model", "later"):
+        await crew.do("ben", "files.restore", shared=f"boats/{name}", forgotten=True)
+
+    async def is_settled() -> bool:
+        await crew.rounds("cho")
+        return not await forgotten(crew, "cho")
+
+    await until(is_settled)
+    await crew.rounds("cho")
+    (old_copy,) = folder.glob(".trimaran-kept-*")
+    await crew.age("cho", 2 * DAY_MS / 1000)
+    await crew.rounds("cho")
+    assert (old_copy.exists(), read(folder / "later")) == (False, {"notes": b"later"})
+
+
+async def test_a_keeper_that_the_trackers_have_forgotten_names_what_else_they_have_forgotten(
+    crew: Crew,
+) -> None:
+    await crew.on("ben")
+    await forget_what_follows_version_1(crew, "ben")
+    assert "trimaran keep boats" in (await crew.report("ben")).reason
 
 
 async def test_a_full_keeper_says_so_and_leaves_the_file_to_another(crew: Crew) -> None:
@@ -546,10 +642,31 @@ async def test_the_last_copies_of_a_computer_are_named(crew: Crew) -> None:
     await until(lambda: state.swarm_count(key).seeders == 2)
     await crew.off("ben")
     assert (await crew.do("ana", "copies.last", group="boats", computer="all")).names == ["alone"]
-    assert (await crew.do("ana", "copies.last", group="boats", name="alone")).files == 1
-    assert (await crew.do("ana", "copies.last", group="boats", name="twice")).files == 0
+    with pytest.raises(TrimaranError) as refused:
+        await crew.do("ana", "files.unshare", shared="boats/alone")
+    assert refused.value.code == "last-copy"
     crew.let_pass("ben", 2 * DAY_MS)
     assert (await crew.do("ana", "copies.last", group="boats")).names == ["alone", "twice"]
+    with pytest.raises(TrimaranError, match="the last copy of twice"):
+        await crew.do("ana", "files.unshare", shared="boats/twice")
+    await crew.do("ana", "files.unshare", shared="boats/alone", force=True)
+    assert (await crew.do("ana", "copies.last", group="boats")).names == ["twice"]
+
+
+async def test_the_last_copies_of_a_keeper_include_earlier_versions_and_removed_files(crew: Crew) -> None:
+    await crew.keeper("ben")
+    await two_versions(crew)
+    await crew.share(write(crew.folder / "gone", notes=b"gone"))
+    await crew.do("ana", "files.remove", shared="boats/gone")
+
+    async def last(user: str, **arguments: str) -> tuple[int, int, int]:
+        found = await crew.do(user, "copies.last", group="boats", **arguments)
+        return found.files, found.earlier_versions, found.removed_files
+
+    listed = await crew.do("ana", "copies.keepers", group="boats")
+    assert await last("ben") == await last("ben", computer="all") == (0, 1, 1)
+    assert await last("ana", computer=f"ben/{listed.keepers[0].computer}") == (0, 1, 1)
+    assert await last("ana") == (0, 0, 0)
 
 
 async def released_by_ben(crew: Crew) -> Path:

@@ -75,6 +75,13 @@ async def test_whoever_asks_to_join_is_let_in_from_a_phone(
     await page.get_by_role("region", name="People").get_by_text("cho").wait_for()
     assert await page.get_by_text("cho asks to join.").count() == 0
 
+    page.on("dialog", lambda dialog: dialog.accept())
+    await page.get_by_role("button", name="route.gpx", exact=True).click()
+    async with page.expect_event("dialog") as asked:
+        await page.get_by_role("button", name="Stop sharing from here").click()
+    assert "the last copy of route.gpx" in (await asked.value).message
+    await page.get_by_role("button", name="Get route.gpx").wait_for()
+
 
 async def test_a_chosen_file_is_shared_and_a_second_one_becomes_its_new_version(
     peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path

@@ -63,6 +63,7 @@ async def test_malformed_requests_leave_nothing_in_the_log(
         "https://host:7000/join#{}",
         "http://127.0.0.1:7080/#{}",
         "trimaran:film/{}",
+        "trimaran-join:crew/where/{}/pin",
         "Bearer {}",
         "eyJhbGciOiJFZERTQSJ9.e30.{}",
         "-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----",

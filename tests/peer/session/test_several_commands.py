@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import os
 import socket
@@ -15,15 +16,17 @@ import pytest
 
 import trimaran
 from peer.process.serving import ServingHost
+from peer.settings import NO_PEER_OPTIONS
 from testkit.peers.sessions import Peers, Session, get, open_session, options_of, serve, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
 from trimaran.connection import peer_lifetime
 from trimaran.errors import Exit, NotFoundError, TrimaranError, UnavailableError, UnfinishedError, UsageError
-from trimaran.protocol import Call, Lifetime, build, encode_message
+from trimaran.protocol import HELLO, Call, Lifetime, build, encode_message
 from trimaran.reports import GetReport, Progress, State
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
+from trimaran_cli.own_peer import HostThread
 
 SIZE = 8 << 20
 SLOW = 1 << 20
@@ -192,7 +195,7 @@ async def test_verbs_have_the_same_results_through_the_socket(
     assert progress[-1].size_bytes == SIZE
     assert (await in_thread(client.downloads.verify, "boats/hull.bin")).state is State.COMPLETE
     assert [row.path for row in await in_thread(client.ps)] == [report.path]
-    assert (await in_thread(client.files.unshare, "boats/hull.bin")).revision > 0
+    assert (await in_thread(client.files.unshare, "boats/hull.bin", force=True)).revision > 0
     with pytest.raises(NotFoundError):
         await in_thread(client.downloads.pause, "boats/hull.bin")
     serving.cancel()
@@ -314,7 +317,7 @@ async def test_only_a_repeatable_verb_is_repeated(peers: Peers, monkeypatch: pyt
     monkeypatch.setattr(ada, "whoami", never_ends)
     with CommandClient(options_of(peers.settings("ada"))) as client:
         unsharing, whoami = (
-            in_thread(client.files.unshare, "boats/hull.bin"),
+            in_thread(client.files.unshare, "boats/hull.bin", force=True),
             in_thread(client.account.whoami),
         )
         await until(lambda: len(calls) == 2)
@@ -402,3 +405,41 @@ async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.Mo
     assert await in_thread(peer_lifetime, home) is Lifetime.COMMAND
     await server.stop()
     assert not (home / "control.sock").exists()
+
+
+@pytest.mark.parametrize(
+    "connect", [trimaran.connect, lambda home: CommandClient(HomeOptions(home=str(home)))]
+)
+def test_a_call_that_begins_after_the_closing_does_not_run(
+    connect: Callable[[Path], trimaran.Client], tmp_path: Path
+) -> None:
+    """Ctrl-C closes a client while another thread is about to call it. Nobody would cancel that call."""
+    client = connect(tmp_path / "home")
+    client.close()
+    with pytest.raises(TrimaranError) as raised:
+        client.ps()
+    assert raised.value.code == "interrupted"
+    assert not (tmp_path / "home").exists()
+
+
+def test_a_call_that_is_still_on_its_way_outlasts_the_garbage_collector(tmp_path: Path) -> None:
+    host = HostThread(HomeOptions(home=str(tmp_path / "home")), NO_PEER_OPTIONS)
+
+    def opened() -> socket.socket:
+        ours, theirs = socket.socketpair()
+        ours.settimeout(30)
+        host.serve(theirs)
+        return ours
+
+    def is_answered(ours: socket.socket) -> bool:
+        with ours:
+            ours.sendall(encode_message(Call(HELLO, {}, build())))
+            return bool(ours.recv(1))
+
+    try:
+        slow = opened()
+        assert is_answered(opened())  # by now the host waits for the first call, too
+        gc.collect()
+        assert is_answered(slow)
+    finally:
+        host.close()

@@ -10,7 +10,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from aiohttp import web
 
 from peer.sharing.choices import Given
 from peer.sharing.waiting_shares import ShareRequest
@@ -18,7 +17,7 @@ from peer.strategy.events import WaitReason
 from peer.verbs import files
 from peer.verbs.perform import perform
 from testkit.peers.sessions import Peers, Session, get, host_of, ignore, share
-from testkit.trackers.in_memory import Trackers
+from testkit.trackers.in_memory import Trackers, reachable, unreachable
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import Limits, Progress, PsRow, ShareReport, State
@@ -116,23 +115,6 @@ async def test_a_file_removed_from_its_group_is_removed_from_the_cache(peers: Pe
     engine = ben.engine
     assert engine is not None
     await until(lambda: engine.agent.cache.file("boats", "hull.bin") is None)
-
-
-async def unreachable(trackers: Trackers) -> None:
-    """Make the trackers unreachable: close their connections and accept no new ones. The trackers themselves go on
-    running."""
-    for node in trackers.nodes:
-        for site in list(node.runner.sites):
-            await site.stop()
-        assert node.runner.server is not None
-        for connection in node.runner.server.connections:
-            if connection.transport is not None:
-                connection.transport.abort()
-
-
-async def reachable(trackers: Trackers) -> None:
-    for node in trackers.nodes:
-        await web.TCPSite(node.runner, "127.0.0.1", node.port).start()
 
 
 @asynccontextmanager

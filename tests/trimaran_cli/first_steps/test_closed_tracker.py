@@ -58,7 +58,7 @@ async def test_a_stranger_gets_no_account(ana: Person, link: str) -> None:
 def test_the_link_of_a_plain_member_makes_no_account(ben: Person, person: Callable[[str], Person]) -> None:
     ben.answer("group", "create", "band")
     made = ben.run("invite", "band")
-    (sent,) = (word for word in made.stdout.split() if "/join#" in word)
+    (sent,) = (word for word in made.stdout.split() if "trimaran-join:" in word)
     assert person("cho").refusal("join", sent, "--name", "cho")[0] == 4
     assert "only for people who have an account" in made.stdout
 
@@ -104,13 +104,24 @@ async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person,
 
 @pytest.mark.usefixtures("link")
 @pytest.mark.parametrize(
-    ("words", "call"),
-    [(["crew"], "register_by_link"), (["crew", "--ask"], "register_by_link"), (["--tracker"], "join_node")],
+    ("words", "call", "name"),
+    [
+        (["crew"], "register_by_link", "member"),
+        (["crew", "--ask"], "register_by_link", "asker"),
+        (["--tracker"], "join_node", "teammate"),
+        (["--tracker"], "use_device_link", None),
+        (["--tracker"], "join_node", None),
+    ],
 )
 async def test_after_a_lost_answer_the_same_link_goes_on(
-    ana: Person, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: list[str], call: str
+    ana: Person,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    words: list[str],
+    call: str,
+    name: str | None,
 ) -> None:
-    sent, name = parse_link(ana.answer("invite", *words)["link"]), f"user{words[-1]}"
+    sent = parse_link(ana.answer("invite", *words)["link"])
     common, send = CommonOptions(home=str(tmp_path)), getattr(TrackerClient, call)
 
     async def lose_answer(*arguments: Any) -> None:
@@ -128,13 +139,16 @@ async def test_after_a_lost_answer_the_same_link_goes_on(
     assert not list(tmp_path.glob("joining-*"))
 
 
-async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person) -> None:
+async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person, tmp_path: Path) -> None:
     made = ana.answer("invite", "--tracker")
     assert datetime.fromisoformat(made["expires_at"]) <= datetime.now(UTC) + timedelta(hours=1)
     assert made["id"] in [each["id"] for each in ana.answer("invite", "--tracker", "--list")]
     assert ana.answer("invite", "--tracker", "--revoke", made["id"])["links_ended"] == 1
     with pytest.raises(TrackerError, match="does not count"):
         await ask_for_the_cas_key(ana, made["link"])
+    refused = Person(tmp_path / "home").run("join", made["link"])
+    assert refused.returncode == 4 and "--device" not in refused.stderr
+    assert [path.name for path in (tmp_path / "home").rglob("*") if path.suffix != ".log"] == []
 
 
 def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     invited = paste(ana, says(ana, "invite", "--list", "--", GROUP))
 
     ben = person("ben")
-    (link,) = re.findall(r"https://\S+", invited)
+    (link,) = re.findall(r"trimaran-join:\S+", invited)
     joined = says(ben, "join", link, "--name", "ben")
     assert FILE[-4:] in paste(ben, says(ben, "get", "--", f"{GROUP}/typo", exit_code=3))
     paste(ana, says(ben, "link", "--", SHARED, exit_code=4))  # the owner allows guest links

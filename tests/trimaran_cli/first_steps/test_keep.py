@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 from collections.abc import Callable
@@ -26,8 +27,8 @@ def follow_hint(person: Person, sentence: str) -> None:
 
 @pytest.mark.slow
 def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_path: Path) -> None:
-    ana, ben, cho = people = [person(name) for name in ("ana", "ben", "cho")]
-    for each, name, port in zip(people, ("ana", "ben", "cho"), free_ports(3), strict=True):
+    ana, ben, cho, dan = people = [person(name) for name in ("ana", "ben", "cho", "dan")]
+    for each, name, port in zip(people, ("ana", "ben", "cho", "cho"), free_ports(4), strict=True):
         each.variables = {"TRIMARAN_MACHINE": f"{name}s", "HOME": str(tmp_path / name)}
         each.home.mkdir()
         (each.home / "config.toml").write_text(
@@ -43,17 +44,16 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     computer = ana.answer("peer", "list")[0]["peer_id"]
     assert "the last copy of film.mkv" in ana.on_terminal("peer", "remove", computer, typed="n\n")
 
-    link = ana.answer("invite", "crew", "--uses", "2", "--no-ask")["link"]
+    link = ana.answer("invite", "crew")["link"]
     assert "trimaran keep crew" in ben.run("join", link, "--name", "ben").stderr
     follow_hint(ben, safety(ana))  # keep
     follow_hint(ana, safety(ana))  # accept
-    wait_until(lambda: "needs three" in safety(ana), 60, "a second copy")
-    ben.answer("join", ana.answer("invite", "--tracker")["link"])
-    cho.answer("join", link, "--name", "cho")
-    ana.answer("group", "promote", "crew", "cho")
-    assert "crew is kept in" in cho.on_terminal(
-        "join", ana.answer("invite", "--tracker")["link"], typed="y\n"
-    )
+    assert "only ben/bens keeps it, and it needs two" in safety(ana)
+    joined = ben.run("join", ana.answer("invite", "--tracker")["link"])
+    assert "signed in as ben" in joined.stdout and "keep crew" not in joined.stderr
+    # Cho's computer is a fresh server. One link and one yes are enough.
+    said = cho.on_terminal("join", ana.answer("invite", "--tracker")["link"], typed="y\n")
+    assert "signed in as ana" in said and "crew is kept in" in said and "must accept" not in said
     assert "You can switch this computer off." in ana.run("share", str(film), "--wait").stdout
     wait_until(lambda: safety(ana) == "crew can lose any one computer.", 60, "three trackers")
 
@@ -65,4 +65,19 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     assert (
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
     )
-    assert "cannot lose a computer" in safety(ben)
+
+    # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's computer.
+    wait_until(lambda: "the tracker anas-1 at" in safety(ben), 60, "the lost tracker is named")
+    removal = safety(ben).split("`")[1]
+    assert "anas-1 is no longer a node" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
+    wait_until(lambda: "2 trackers, and needs three" in safety(ben), 60, "two trackers")
+    assert dan.answer("join", ben.answer("invite", "--tracker")["link"], "--name", "dan")["admitted"]
+    assert dan.answer("status")["user"] == "dan"
+    together = re.compile(r"the trackers chos-\w+, chos-\w+ run on one computer")
+    wait_until(lambda: together.search(safety(ben)), 60, "two trackers on one computer")
+
+    cho.answer("remove", "crew/film.mkv")
+    assert "ben/bens" in cho.run("removed").stdout
+    cho.answer("group", "keepers", "crew", "--remove", "bens")
+    assert "the last copy of 1 removed file" in cho.on_terminal("unkeep", "crew", typed="n\n")
+    assert "is back" in cho.run("restore", "crew/film.mkv").stdout

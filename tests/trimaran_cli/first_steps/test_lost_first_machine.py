@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from cluster.api.group_links import parse_link
 from peer.home.home import learnt_trackers
 from testkit.people import Person
 from testkit.ports import free_base_port
@@ -16,7 +17,7 @@ async def test_the_home_that_is_left_recovers_and_members_go_on(
     ben, cho = person("ben"), person("cho")
     ana.answer("group", "create", "crew")
     link = ana.answer("invite", "crew")["link"]
-    lost = "/".join(link.split("/")[:3])
+    lost = parse_link(link).tracker
     cho.answer("join", link, "--name", "cho")
     link = ana.answer("invite", "--tracker")["link"]
     left = ben.answer("join", link, "--name", "ben", "--base-port", str(free_base_port(1)))["address"]
@@ -25,9 +26,10 @@ async def test_the_home_that_is_left_recovers_and_members_go_on(
     )
     ana.answer("stop")
 
-    await until(
-        lambda: "trimaran tracker recover" in ben.run("status").stdout, 30, "status names the way out"
-    )
+    await until(lambda: "off or asleep" in ben.run("status").stdout, 30, "status misses the majority")
+    said = ben.run("status").stdout
+    assert "recover" not in said and "trimaran cluster status" in said
+    await until(lambda: "trimaran tracker recover" in ben.run("cluster", "status").stdout, 30, "the way out")
     assert ben.run("tracker", "recover").stderr.endswith("trimaran stop\n")
     ben.answer("stop")
     done = ben.run("tracker", "recover")
@@ -37,4 +39,4 @@ async def test_the_home_that_is_left_recovers_and_members_go_on(
 
     for member, group in ((ben, "band"), (cho, "choir")):
         member.answer("group", "create", group)
-        assert member.answer("invite", group)["link"].startswith(f"{left}/")
+        assert parse_link(member.answer("invite", group)["link"]).tracker == left

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from cluster.api.group_links import parse_link
 from cluster.api.tracker_health import health_in_words
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
@@ -28,13 +29,32 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
 
     # Ben's tracker came by a link, too, and can make one as well.
     assert cho.answer("join", ben.answer("invite", "--tracker")["link"], "--name", "cho")["admitted"]
+    desktop, stolen = person("desktop"), ana.answer("status")["computer"]
+    ana.answer("group", "create", "crew")
+    desktop.answer("join", ana.answer("invite", "--device")["link"])
+    dan = person("dan")
+    dan.answer("join", ana.answer("invite", "crew")["link"], "--name", "dan")
+    dan.answer("stop")
     ana.answer("stop")  # the machine on which all began
     assert cho.answer("group", "create", "choir")
     ben.answer("group", "create", "band")
-    assert link.partition("/tracker")[0] not in ben.answer("invite", "band")["link"], "that tracker is off"
-    assert (
-        "n1 does not answer. Everything works, but no other tracker may fail now." in cho.run("status").stdout
+    assert parse_link(link).tracker != parse_link(ben.answer("invite", "band")["link"]).tracker, (
+        "that tracker is off"
     )
+    assert (
+        "-1 does not answer. Everything works, but no other tracker may fail now." in cho.run("status").stdout
+    )
+
+    # It was stolen. What `peer remove` advises works as it is printed.
+    said = desktop.run("peer", "remove", stolen).stderr
+    assert "dan (" in said and "-1 (https" in said, said
+    advised = [line.split()[1:] for line in said.splitlines() if line.startswith("  trimaran ")]
+    old_ca = (ben.home / "tracker/ca.pem").read_bytes()
+    for words in advised:
+        ben.answer(*words)
+    assert (cho.home / "tracker/ca.pem").read_bytes() != old_ca
+    assert len(ben.answer("cluster", "status")["nodes"]) == 2
+    assert desktop.answer("group", "create", "after")
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import aiohttp
 import msgspec
 import pytest
 from aiohttp import web
@@ -94,21 +93,13 @@ async def test_only_a_present_node_announces_a_move(
     assert await tell(ben, node, real) is None, "old news leads nowhere"
 
 
-async def test_a_clicked_link_says_what_to_do(ana: Person, ben: Person) -> None:
-    link = ana.answer("invite", "crew")["link"]
-    browser = ssl.create_default_context(cafile=ana.home / "ca.pem")
-    async with aiohttp.ClientSession() as http, http.get(link, ssl=browser) as page:
-        assert page.status == 200
-        assert "trimaran join" in await page.text()
-
-
 @pytest.mark.parametrize(("rows", "has_code"), [(24, False), (50, True)])
 def test_the_link_stays_on_the_screen(ana: Person, ben: Person, rows: int, has_code: bool) -> None:
     at_terminal = Person(ana.home, variables={"COLUMNS": "80", "LINES": str(rows)})
     shown = at_terminal.on_terminal("invite", "crew")
     assert ("█" in shown) is has_code
     assert sum(len(line) // 80 + 1 for line in shown.splitlines()) < rows
-    assert parse_link(next(word for word in shown.split() if "/join#" in word))
+    assert parse_link(next(word for word in shown.split() if "trimaran-join:" in word))
 
 
 async def test_on_another_computer_the_tracker_waits_for_a_member(ana: Person, ben: Person) -> None:

@@ -108,10 +108,15 @@ def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
     desktop.answer("join", laptop.answer("invite", "--device")["link"])
     password = kept(laptop, "account.json", "password")
     session = ask(ana, lambda at: at.login("cho", password)).session
+    attic = computer("attic")  # the thief's, under a name that the user knows
+    attic.answer("join", laptop.answer("invite", "--device")["link"])
     unused = laptop.answer("invite", "--device")["link"]
 
     assert desktop.refusal("peer", "remove", "lptop")[1] == "You have no computer lptop."
-    desktop.answer("peer", "remove", "laptop")
+    said = desktop.run("peer", "remove", "laptop", "--yes").stderr
+    assert re.findall(r"(\w+), since .*: trimaran peer remove (\w+)", said) == [("attic", "attic")]
+    assert re.search(r"attic .* laptop \(removed\)", desktop.run("peer", "list").stdout)
+    assert desktop.answer("peer", "remove", "attic")["added"] == []
 
     for call in (lambda at: at.login("cho", password), lambda at: at.as_session(session).whoami()):
         with pytest.raises(ApiProblem) as refusal:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.api.group_links import parse_link
 from cluster.node.config import http_address, load_config
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
@@ -119,7 +120,7 @@ async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(
     assert refused.returncode == 6 and "runs only after: trimaran start" in refused.stderr
     assert ana.answer("start")["started"]
     ana.answer("group", "create", "movers")
-    assert "127.0.0.99" not in ana.answer("invite", "movers")["link"]
+    assert "127.0.0.99" not in repr(parse_link(ana.answer("invite", "movers")["link"]))
 
 
 def let_session_expire(home: Path) -> None:
@@ -166,7 +167,9 @@ def test_a_link_with_a_new_address_reaches_the_running_peer(
     fay = person("fay")
     fay.answer("join", ana.answer("invite", "nomads")["link"], "--name", "fay")
     before = fay.answer("start")["pid"]
-    fay.answer("join", re.sub(r"//[^:]+", "//localhost", ana.answer("invite", "nomads")["link"], count=1))
+    link = parse_link(ana.answer("invite", "nomads")["link"])
+    address = re.sub(r"//[^:]+", "//localhost", link.tracker)
+    fay.answer("join", f"{address}/join#1.nomads.{link.secret}.{link.pin}")  # as earlier builds made it
     after = fay.answer("start")
     assert not after["started"]
     assert after["pid"] != before

@@ -72,7 +72,7 @@ def invite(
     With `--device`, the link is for your own next computer, which then signs in as you.
 
     With `--tracker`, the link is for another computer, which then has a tracker too. With three trackers, any one of them
-    may fail.
+    may fail. A computer without an account also signs in as you, so that it can keep your groups.
     """
     if device:
         if group or tracker or list_links or uses != 1 or ask is not None or revoke not in (None, "all"):
@@ -97,7 +97,9 @@ def invite(
             return tracker_links.list_tracker_links(common, operator)
         if revoke is not None:
             return tracker_links.revoke_tracker_link(common, operator, revoke)
-        return tracker_links.invite_tracker(common, operator, None if valid is None else parse_time(valid))
+        return tracker_links.invite_tracker(
+            common, operator, None if valid is None else parse_time(valid, "--for")
+        )
     if not group:
         raise usage_error("Which group?", f"Name it: {command_line('invite', 'GROUP')}")
     out = Output.of(common)
@@ -108,7 +110,7 @@ def invite(
             done = client.group_links.revoke(group, revoke)
             out.answer(done, f"{format_count(done.links_ended, 'link')} to {group} can no longer be used.")
         else:
-            seconds = parse_time("7d" if valid is None else valid)
+            seconds = parse_time("7d" if valid is None else valid, "--for")
             made = client.group_links.create(group, uses=uses, valid_seconds=seconds, ask=ask)
             out.answer(made, lambda: _print_link(out, made))
             if made.warning:
@@ -119,7 +121,7 @@ def invite(
 def _invite_device(common: CommonOptions, valid: str) -> None:
     out = Output.of(common)
     with CommandClient(common) as client:
-        made = client.peers.create_link(valid_seconds=parse_time(valid))
+        made = client.peers.create_link(valid_seconds=parse_time(valid, "--for"))
     out.answer(
         made,
         lambda: out.lines(
@@ -166,7 +168,7 @@ def _print_link(out: Output, made: GroupLink) -> None:
             f"You or another admin then accept each of them: {command_line('group requests', made.group)}"
         )
     out.lines(
-        f"Tell them: it is not for a browser. They install Trimaran and type: {command_line('join')}",
+        f"They install Trimaran, and paste it after typing: {command_line('join')}",
         f"To take it back: {command_line('invite', made.group, revoke=made.id)}",
     )
     if sys.stdout.isatty() and not out.quiet:

@@ -43,7 +43,8 @@ def join(
 
     With a link from `trimaran invite --device`, this computer signs in to the account that you have already.
 
-    With a link from `trimaran invite --tracker`, this computer gets a tracker of the cluster.
+    With a link from `trimaran invite --tracker`, this computer gets a tracker of the cluster. If it has no account, it signs
+    in as the maker of the link, and can keep their groups. With `--name`, it gets an account of its own instead.
     """
     out = Output.of(common)
     text = link or from_environment("--link") or ask_text("Paste the link: ")
@@ -80,11 +81,14 @@ def join(
             {field: getattr(report, field) for field in fields}, lambda: out.lines(*_group_lines(report))
         )
     elif new.admitted:
-        out.answer(new, f"This computer now has a tracker of the cluster. {new.health}")
+        out.answer(
+            new,
+            f"This computer now has a tracker of the cluster, and is signed in as {report.user}. {new.health}",
+        )
     else:
         out.answer(
             new,
-            f"This computer has a tracker, but the others have not reached it yet at {new.raft}. "
+            f"This computer is signed in as {report.user}. It has a tracker, but the others have not reached it yet at {new.raft}. "
             "Allow that port in this computer's firewall; then the tracker joins by itself.",
         )
     with CommandClient(common) as client:

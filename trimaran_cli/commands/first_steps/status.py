@@ -5,7 +5,7 @@ from __future__ import annotations
 from trimaran.client import Client
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.reports import FollowReport, PsRow, Status, WaitingRequest
+from trimaran.reports import FollowReport, PsRow, Safety, Status, WaitingRequest
 from trimaran_cli.client import show_each_cluster
 from trimaran_cli.commands.copies import keeper_lines
 from trimaran_cli.commands.downloads import new_version_line
@@ -38,12 +38,13 @@ def status_lines(status: Status, client: Client) -> list[str]:
             f"The session of {status.user} has ended, so this computer shares and gets nothing. "
             f"Sign in again: {command_line('login', status.user)}"
         )
-        return [peer, ended, status.trackers_health]
+        kept = client.kept()
+        return [peer, ended, status.trackers_health, *(line for each in kept for line in keeper_lines(each))]
     lines = [
         *filter(
             None, (peer, status.copied_home, status.reachability, status.trackers_health, status.own_tracker)
         ),
-        *(each.sentence for each in status.safety),
+        *(line for each in status.safety for line in _safety_lines(each)),
         *map(request_line, status.requests),
     ]
     if status.since is None:
@@ -55,6 +56,15 @@ def status_lines(status: Status, client: Client) -> list[str]:
         *(line for each in client.kept() for line in keeper_lines(each)),
         *(new_version_line(row) for row in rows if row.has_new_version),
     ]
+
+
+def _safety_lines(safety: Safety) -> list[str]:
+    lines = [safety.sentence]
+    for keeper in safety.waiting_keepers[:REASONS_SHOWN_MAX]:
+        accepting = command_line("group keepers", safety.group, accept=keeper)
+        if not safety.sentence.endswith(accepting):
+            lines.append(f"{keeper} offers to keep {safety.group}. An admin can accept that: {accepting}")
+    return lines
 
 
 def request_line(request: WaitingRequest) -> str:

@@ -54,7 +54,7 @@ def link(
         with ProgressDisplay(out) as display:
             made = client.guest_links.create(
                 shared,
-                valid_seconds=parse_time(valid),
+                valid_seconds=parse_time(valid, "--for"),
                 torrent=torrent or None,
                 metalink=metalink or None,
                 seed=seed,

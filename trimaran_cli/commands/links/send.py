@@ -88,7 +88,7 @@ def send(
         with CommandClient(common, PeerOptions(up=up)) as client, ProgressDisplay(out) as display:
             client.send(
                 path,
-                valid_seconds=parse_time(valid) if valid else None,
+                valid_seconds=parse_time(valid, "--for") if valid else None,
                 exclude=exclude,
                 takes_secrets=all_files,
                 dereference=dereference,

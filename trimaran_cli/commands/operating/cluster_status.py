@@ -188,7 +188,10 @@ def _state(node: NodeStatus) -> str:
 
 def _advice(status: ClusterStatus) -> str:
     if not status.has_quorum:
-        return f" Start the other nodes. If most of them are lost for good: {command_line('tracker recover', help=True)}"
+        return (
+            " Start the other nodes. Only if most of them are lost for good, and not just off or asleep, read: "
+            f"{command_line('tracker recover', help=True)}"
+        )
     if len({node.version for node in status.nodes if node.is_reachable}) > 1:
         return " The nodes run different versions. Upgrade the older ones."
     if len(status.voters) == 2:

@@ -19,7 +19,7 @@ from trimaran.hints import command_line
 from trimaran_cli.commands.arguments import DataDir, OperatorFolder, Yes
 from trimaran_cli.commands.questions import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
-from trimaran_cli.operator_access import make_operator, operator_client
+from trimaran_cli.operator_access import given_or_own_node_folder, make_operator, operator_client
 from trimaran_cli.output import Output
 
 tracker_app = App(name="operator", help="Make operators of the cluster, with the data folder of any member.")
@@ -31,7 +31,7 @@ WARNING_MS = 90 * 86_400_000
 @tracker_app.command
 async def new(
     *,
-    data_dir: DataDir,
+    data_dir: DataDir = "",
     name: Annotated[
         str, Parameter(help="The operator's name in lists and in the log (your user name).")
     ] = "",
@@ -47,8 +47,10 @@ async def new(
 
     Without `--output`, the certificate is written to the node's data folder, and removing the node revokes the operator. Copy
     an output folder to the operator's computer, and name it there with `--operator DIR`.
+
+    Without `--data-dir`, it takes the tracker that `trimaran start` or `join` made in this home.
     """
-    node_folder = Path(data_dir).expanduser().absolute()
+    node_folder = given_or_own_node_folder(common, data_dir)
     folder = Path(output).expanduser().absolute() if output else None
     operator = await make_operator(common, node_folder, name or login_name(), folder)
     if folder is None:

@@ -253,7 +253,7 @@ def _node_document(config: NodeConfig) -> dict[str, object]:
 
 def _read_invite(file: str) -> str:
     """The invite in a file that holds the output of `tracker invite`, with or without `--json`. A link is taken as it is."""
-    if file.startswith("https://"):
+    if file.startswith(("trimaran-tracker:", "https://")):
         return file
     try:
         text = sys.stdin.read() if file == "-" else Path(file).expanduser().read_text(encoding="utf-8")

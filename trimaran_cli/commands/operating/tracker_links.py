@@ -8,10 +8,13 @@ from datetime import datetime
 from cluster.api.group_links import TrackerLink, hash_of, new_secret, pin_of
 from cluster.api.types import INVITE_SECONDS, TrackerLinkBody
 from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
 from cluster.client.link_addresses import ONLY_HERE, addresses_for_link, is_only_here
 from cluster.node.data_folder import DataFolder
+from peer.errors import sentence
 from peer.home.account import tracker_client
-from trimaran.errors import usage_error
+from peer.verbs.accounts import add_sign_in_to_tracker_link
+from trimaran.errors import TrimaranError, usage_error
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
@@ -47,8 +50,12 @@ async def invite_tracker(common: CommonOptions, operator: str, valid_seconds: in
         made = await client.create_tracker_link(
             TrackerLinkBody(secret_hash=hash_of(link.secret), valid_seconds=valid_seconds or INVITE_SECONDS)
         )
-    until = datetime.fromisoformat(made.expires_at).astimezone()
     out = Output.of(common)
+    try:
+        link = link._replace(user=await add_sign_in_to_tracker_link(common, link.secret))
+    except (TrackerError, TrimaranError) as error:
+        out.note(f"This link cannot sign the other computer in as you. {sentence(error.message)}")
+    until = datetime.fromisoformat(made.expires_at).astimezone()
     out.answer(
         {"id": made.link_id, "link": str(link), "expires_at": until.isoformat(timespec="seconds")},
         lambda: out.lines(
@@ -57,13 +64,22 @@ async def invite_tracker(common: CommonOptions, operator: str, valid_seconds: in
             f"  {link}",
             "",
             f"Type there: {command_line('join')}",
-            "That command also offers to make the computer a keeper of your files.",
+            *_account_lines(link.user),
             "Send it only to somebody whom you trust with all groups: who has a tracker can change everything.",
             f"To take it back: {command_line('invite', tracker=True, revoke=made.link_id)}",
         ),
     )
     if is_only_here(tracker):
         out.note(ONLY_HERE)
+
+
+def _account_lines(user: str | None) -> list[str]:
+    if user is None:
+        return ["If that computer is in a group, the command also offers to make it a keeper."]
+    return [
+        f"A computer without an account signs in as {user}. The command also offers to make it a keeper of its groups.",
+        f"A teammate who has no account yet gets their own with: {command_line('join', name='NAME')}",
+    ]
 
 
 async def list_tracker_links(common: CommonOptions, operator: str) -> None:

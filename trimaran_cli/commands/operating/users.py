@@ -95,7 +95,7 @@ async def link(
 
     The password of the user ends at once, and all computers of the user are locked out. Groups and files stay.
     """
-    seconds, secret = parse_time(valid), new_secret()
+    seconds, secret = parse_time(valid, "--for"), new_secret()
     check_device_link_seconds(seconds)
     confirm(f"End the password of {user}, and lock out all computers of {user}?", yes=yes)
     async with operator_client(common, operator) as client:

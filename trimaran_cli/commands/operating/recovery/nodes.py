@@ -20,11 +20,11 @@ from trimaran.connection import has_background_peer
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import has_tracker, tracker_folder
+from trimaran.home import tracker_folder
 from trimaran_cli.commands.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran_cli.commands.questions import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import given_flags
+from trimaran_cli.operator_access import given_flags, given_or_own_node_folder
 from trimaran_cli.output import Output
 
 from .snapshots import PASSPHRASE
@@ -78,6 +78,9 @@ async def recover(
 ) -> None:
     """Begin a new cluster with the data of one node, after a majority of the nodes was lost for good.
 
+    Never use it while the others are only off or asleep. When they wake there are two clusters, and what only they know
+    is missing in the new one.
+
     Stop the node first. If several are left, recover the one with the most data: `trimaran tracker inspect DIR`. Users, groups
     and sign-ins stay, and peers go on by themselves. The other nodes of the old cluster cannot return; invite new ones.
 
@@ -86,9 +89,7 @@ async def recover(
     The command refuses while a majority of the old nodes can still work. It can be repeated after an interruption.
     """
     home = common.home_folder
-    if not data_dir and not has_tracker(home):
-        raise usage_error("This home has no tracker.", "Name the node's data folder with --data-dir.")
-    folder = Path(data_dir or tracker_folder(home)).expanduser().absolute()
+    folder = given_or_own_node_folder(common, data_dir)
     if not DataFolder(folder).cluster.exists():
         raise usage_error(f"{folder} is not a node's data folder.", "Check --data-dir.")
     if _is_of_home(common, folder) and has_background_peer(home):

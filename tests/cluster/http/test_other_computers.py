@@ -1,0 +1,76 @@
+"""A session acts only as its own computer. Each route that takes a peer's id is tried, or has a reason why not."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cluster.api.group_links import hash_of, new_secret
+from cluster.api.routes import ROUTES
+from state_machine import commands as c
+from testkit.trackers.in_memory import Reply, Trackers, file_body, manifest_id, peer_id, running
+
+AS_THAT_PEER: dict[str, dict[str, Any] | None] = {
+    "announce": {"addresses": [], "facts": [], "whole": True},
+    "put_seeder": {"manifest_id": manifest_id("a"), "pieces": 1, "complete": False, "addresses": []},
+    "delete_seeder": None,
+    "put_keeper": None,
+    "list_duties": {"names": []},
+    "change_claims": {},
+    "note_heard": {"epoch": 1},
+    "claim_run": {},
+    "create_device_link": {"secret_hash": "0" * 64, "valid_seconds": 60},
+    "check_peer": {"addresses": []},
+    "relay_peer": None,
+}
+ABOUT_THAT_PEER = {"remove_peer", "remove_keeper", "accept_keeper", "lift_quarantine"}
+NEEDS_ITS_KEY = {"put_peer"}
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    async with running(tmp_path) as started:
+        yield started
+
+
+async def computers(trackers: Trackers) -> dict[str, str]:
+    """Return the sessions of ben's computers. `linked` has a password of its own; the others use the account's."""
+    sessions = {"first": await trackers.user("ben"), "second": await trackers.login("ben")}
+    await trackers.peer("first", sessions["first"])
+    password = new_secret()
+    for command in (
+        c.CreateDeviceLink(peer_id("first"), "1" * 64, 1 << 60, False, False, "ben", 1),
+        c.UseDeviceLink("ben", "1" * 64, peer_id("linked"), "linked", hash_of(password), 1, 1 << 60),
+    ):
+        await trackers[0].service.write_idempotent(command)
+    sessions["linked"] = await trackers.login("ben", password)
+    await trackers.group("crew", sessions["first"])
+    await trackers.call("PUT", "/v1/groups/crew/files/hull", body=file_body(), session=sessions["first"])
+    for name, session in sessions.items():
+        await trackers.announce(await trackers.peer(name, session), session)
+        assert (await call(trackers, "put_keeper", name, session)).status == 200
+    return sessions
+
+
+async def call(trackers: Trackers, name: str, computer: str, session: str) -> Reply:
+    route = next(each for each in ROUTES if each.name == name)
+    path = route.path.format(g="crew", name="hull", peer_id=peer_id(computer))
+    return await trackers.call(route.method, path, body=AS_THAT_PEER[name], session=session)
+
+
+def test_no_route_is_forgotten() -> None:
+    named = {route.name for route in ROUTES if "{peer_id}" in route.path}
+    assert named == AS_THAT_PEER.keys() | ABOUT_THAT_PEER | NEEDS_ITS_KEY
+
+
+async def test_a_session_acts_only_as_its_own_computer(trackers: Trackers) -> None:
+    sessions = await computers(trackers)
+    for name in AS_THAT_PEER:
+        for caller, other in (("first", "second"), ("first", "linked"), ("linked", "first")):
+            assert (await call(trackers, name, other, sessions[caller])).status == 403, (name, caller, other)
+        if name != "relay_peer":  # its answer has no end
+            for own, session in sessions.items():
+                assert (await call(trackers, name, own, session)).status == 200, (name, own)
