@@ -108,7 +108,7 @@ class Catalog:
         self._doubted: dict[int, set[str]] = {}  # by the id of a copy: paths that wait for an inspection
         self._different: dict[int, dict[str, Signature]] = {}  # see `inspect`
         self._lacking: set[SwarmKey] = set()
-        # Weak: a lock exists only while somebody holds it or waits for it.
+        # Weak: a lock exists only while a task holds it or waits for it.
         self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
         self._is_stopped = False
 

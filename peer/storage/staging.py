@@ -303,7 +303,7 @@ class Staging:
         """Write checked chunks: their numbers, and buffers that begin with them. Return how many bytes were new."""
         if not chunks:
             return 0
-        # A large file that somebody has deleted must not be made anew, without its other chunks.
+        # A large file that the user has deleted must not be made anew without its other chunks.
         with self._opened(entry, creates=entry.size_bytes <= SMALL_BYTES_MAX) as file:
             for offset, data in _joined(chunks):
                 _write_all(file, data, offset)

@@ -165,9 +165,8 @@ async def refuse_last_copy(host: Host, group: str, name: str) -> None:
     with suppress(TrimaranError):
         async with host.account() as account:
             holders = (await account.trackers.within(RISK_SECONDS_MAX).list_copies(group, name)).holders
-    if [(each.peer_id, each.kept) for each in holders if each.counts or each.peer_id == own] == [
-        (own, False)
-    ]:
+    is_shared_here = any(each.peer_id == own and not each.kept for each in holders)
+    if is_shared_here and not any(each.counts for each in holders if each.peer_id != own):
         raise ConflictError(
             f"This computer has the last copy of {name} in {group}.",
             code="last-copy",
@@ -184,7 +183,8 @@ async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> str:
     together = [node for node, computer in zip(running, computers, strict=True) if computer == most]
     if len(running) - len(together) > len(voters) // 2:
         return ""
-    there = "" if has_tracker(host.options.home_folder) else " on a computer with a tracker"
+    has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
+    there = "" if has_own else " on a computer with a tracker"
     invite = command_line("invite", tracker=True)
     if silent := next((each for each in voters if not each.reachable), None):
         return (

@@ -123,7 +123,7 @@ class File(Row, frozen=True, gc=False):
 
     @property
     def owner(self) -> str:
-        """The member who may remove and rename the file, whoever replaces it."""
+        """The member who may remove and rename the file, also after others have replaced it."""
         return self.first_shared_by or self.shared_by
 
 
