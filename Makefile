@@ -12,12 +12,13 @@ HOURS ?= 1
 YEARS ?= 10
 ROUNDS ?= 3
 SECONDS ?= 60
+PEERS ?=
 SEED ?=
 
 # Tests start thousands of Python processes. With this variable, each would compile the product anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: setup wheel demo test test-slow test-long test-tools pictures lint simulate swarm downloads folders year disasters chaos chaos-nightly chaos-long revocation bench bench-full clean
+.PHONY: setup wheel demo test test-slow test-long test-tools pictures lint simulate swarm downloads folders year disasters kubernetes fleet-rollout chaos chaos-nightly chaos-long revocation fleet bench bench-full clean
 
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
@@ -54,9 +55,9 @@ test-tools: $(VENV)/.test-tools
 pictures: test-tools
 	TRIMARAN_PICTURES=1 $(BIN)/python -m pytest tests/peer/page/test_page_in_browser.py
 
-# Simulated swarms, the long ones too (a flash crowd of 500, more seeds, an outage of an hour): some minutes.
+# Simulated swarms, the long ones too (fleets of 500 and 3,000, more seeds, an outage of an hour): some minutes.
 swarm: setup
-	TRIMARAN_SWARM=long $(BIN)/python -m pytest tests/peer/strategy/test_simulated_swarms.py
+	TRIMARAN_SWARM=long $(BIN)/python -m pytest -rPxf tests/peer/strategy/test_simulated_swarms.py
 
 # The cluster under simulated faults: SEEDS of them, or one again with SEED=n (SECONDS of virtual time each).
 simulate: setup
@@ -78,6 +79,14 @@ year: setup
 disasters: setup
 	$(BIN)/python -m chaos_tests.copies.disasters $(if $(SEED),--seed $(SEED),--seeds $(ROUNDS))
 
+# 16 real followers, or PEERS, in network namespaces get three versions, while one of them and the leader are killed. Needs root.
+fleet-rollout: setup
+	$(BIN)/python -m chaos_tests.fleet_rollout --peers $(or $(PEERS),16)
+
+# All manifests on a real API server. Needs etcd and the programs of Kubernetes on PATH, and says where to get them.
+kubernetes: setup
+	$(BIN)/python -m pytest --no-skips tests/deploy/test_kubernetes.py
+
 lint: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -91,11 +100,17 @@ bench: test-tools
 	$(BIN)/python -m benchmarks.versions
 	$(BIN)/python -m benchmarks.consensus --rounds 2 --trials 5
 	$(BIN)/python -m benchmarks.commands
+	$(BIN)/python -m benchmarks.fleet
 
 bench-full: test-tools
 	$(BIN)/python -m benchmarks.swarm --full
 	$(BIN)/python -m benchmarks.versions
 	$(BIN)/python -m benchmarks.consensus
+	$(BIN)/python -m benchmarks.fleet
+
+# What 100, 1,000 and 3,000 peers cost three trackers. PEERS=100,300 chooses other sizes.
+fleet: setup
+	$(BIN)/python -m benchmarks.fleet $(if $(PEERS),--peers $(PEERS))
 
 chaos: setup
 	$(BIN)/python -m chaos_tests.run smoke $(if $(SEED),--seed $(SEED))

@@ -5,9 +5,8 @@
 Three nodes each as processes, synced to disk, plain HTTP on both, the same compiled load generator (`wrk`)
 against the leader of each in turn. etcd's writes are `put`s through its HTTP gateway; ours are a new version
 of a shared file: session checked, rights checked, request id remembered. Reported: acknowledged writes a
-second, p50 and p99, CPU seconds of all three nodes per 1,000 writes, peak memory; announce calls a second,
-and peers kept alive by heartbeats; the time without a successful write after `kill -9` of the leader; and a
-rolling restart under load.
+second, p50 and p99, CPU seconds of all three nodes per 1,000 writes, peak memory; the time without a successful write
+after `kill -9` of the leader; and a rolling restart under load. `benchmarks.fleet` measures what peers cost.
 """
 
 from __future__ import annotations
@@ -26,14 +25,10 @@ from typing import Any
 
 from benchmarks import results
 from benchmarks.clusters import load_generator, rolling_restart
-from benchmarks.clusters.announcements import Announcers
 from benchmarks.clusters.cluster import Cluster
 from benchmarks.clusters.etcd import Etcd
 from benchmarks.clusters.trimaran import Trimaran
 from testkit.processes import wait_until
-
-ANNOUNCE_SECONDS = 10.0  # how often a peer sends its heartbeat
-ANNOUNCING_CLIENTS = (64, 256)
 
 Samples = dict[str, list[dict[str, float]]]
 
@@ -48,7 +43,7 @@ def main() -> int:
     parser.add_argument("--clients", default="1,16,64,256")
     parser.add_argument("--trials", type=int, default=20, help="kills of the leader")
     parser.add_argument("--only", choices=["trimaran", "etcd"])
-    parser.add_argument("--writes-only", action="store_true", help="no announce calls, no rolling restart")
+    parser.add_argument("--writes-only", action="store_true", help="no rolling restart")
     parser.add_argument("--no-keep", action="store_true", help="print only")
     options = parser.parse_args()
     if not shutil.which("wrk"):
@@ -76,9 +71,6 @@ def main() -> int:
                 cluster.start()
             for clients in map(int, options.clients.split(",")):
                 compare_writes(clusters, clients, options.rounds, options.seconds, keep)
-            for cluster in clusters:
-                if isinstance(cluster, Trimaran) and not options.writes_only:
-                    announce(cluster, options.rounds, options.seconds, keep)
             if options.trials:
                 kill_leaders(clusters, options.trials, keep)
             for cluster in clusters:
@@ -124,47 +116,6 @@ def write_load(cluster: Cluster, clients: int, seconds: int) -> dict[str, float]
         "p99_ms": said["p99_ms"],
         "cpu_seconds_per_1000": cpu / max(said["acknowledged"], 1) * 1000,
     }
-
-
-def announce(cluster: Trimaran, rounds: int, seconds: int, keep: Callable[..., None]) -> None:
-    """Announce calls, in turn with writes of as many clients; then heartbeats."""
-    announcers = Announcers(cluster)
-    for clients in ANNOUNCING_CLIENTS:
-        calls: list[dict[str, float]] = []
-        for _ in range(rounds):
-            writes = write_load(cluster, clients, seconds)["writes_per_second"]
-            announcers.say_all()
-            before = announcers.logged()
-            said, cpu = _measured(cluster, announcers.script(changes=True), clients, seconds)
-            changed = announcers.logged() - before
-            assert changed >= said["acknowledged"], (
-                f"each call must have changed something: {changed}, {said}"
-            )
-            calls.append(
-                {
-                    "announce_calls_per_second": said["per_second"],
-                    "times_writes": said["per_second"] / writes,
-                    "p50_ms": said["p50_ms"],
-                    "p99_ms": said["p99_ms"],
-                    "cpu_seconds_per_1000": cpu / max(said["acknowledged"], 1) * 1000,
-                }
-            )
-        keep(cluster=cluster.name, clients=clients, **medians(calls))
-    beats: list[dict[str, float]] = []
-    for _ in range(rounds):
-        announcers.say_all()
-        before = announcers.logged()
-        said, cpu = _measured(cluster, announcers.script(changes=False), ANNOUNCING_CLIENTS[0], seconds)
-        assert announcers.logged() - before < said["acknowledged"] / 100, "heartbeats change nothing"
-        per_cpu_second = said["acknowledged"] / cpu
-        beats.append(
-            {
-                "heartbeats_per_second": said["per_second"],
-                "heartbeats_per_cpu_second": per_cpu_second,
-                "peers_kept_alive_per_cpu_second": per_cpu_second * ANNOUNCE_SECONDS,
-            }
-        )
-    keep(cluster=cluster.name, clients=ANNOUNCING_CLIENTS[0], **medians(beats))
 
 
 def _measured(cluster: Cluster, script: str, clients: int, seconds: int) -> tuple[dict[str, float], float]:

@@ -30,6 +30,8 @@ class FollowOptions(Struct, frozen=True, kw_only=True):
     max_size_bytes: int = 0  # of a file
     room_bytes: int = 0  # for all files of the group, with their trash
     from_now: bool = False  # only what is shared after the command
+    command: str = ""  # for the shell, after each version
+    mirror: bool = False  # the group's version wins, and local changes go to the trash
 
 
 class GuestAddress(Struct, frozen=True, kw_only=True):

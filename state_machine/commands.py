@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Literal, Union
 
 import msgspec
 
+from .follower_reports import FollowerReport
 from .invites import InvitedNode, NodeInvite
 from .limits import Quota
 
@@ -173,6 +174,17 @@ class DemoteMember(Command, frozen=True, tag="group.demote"):
     user: str
     actor: str
     at_ms: int
+    token_expiry_ms: int = 0  # for the access keys that the admin made
+
+
+class SetRole(Command, frozen=True, tag="group.role"):
+    """Make a plain member a reader, or a reader a plain member."""
+
+    group: str
+    user: str
+    role: Literal["member", "reader"]
+    actor: str
+    at_ms: int
 
 
 class TransferGroup(Command, frozen=True, tag="group.transfer"):
@@ -204,7 +216,7 @@ class SetFallback(Command, frozen=True, tag="group.fallback"):
 class CreateGroupLink(Command, frozen=True, tag="group.link"):
     """Create a link with which `uses` people can enter the group until it expires. Only its secret's hash is known.
 
-    With `ask`, whoever uses it only asks to join.
+    With `ask`, whoever uses it only asks to join. `is_read_only` makes readers, and needs level 6.
     """
 
     group: str
@@ -214,6 +226,7 @@ class CreateGroupLink(Command, frozen=True, tag="group.link"):
     ask: bool
     actor: str
     at_ms: int
+    is_read_only: bool = False
 
 
 class RevokeGroupLinks(Command, frozen=True, tag="group.unlink"):
@@ -226,7 +239,9 @@ class RevokeGroupLinks(Command, frozen=True, tag="group.unlink"):
 
 
 class EndLinksAndInvitations(Command, frozen=True, tag="group.links.end_all"):
-    """End the links of all groups, and all invitations, because the cluster's CA is replaced."""
+    """End the links of all groups, all invitations and access keys, because the cluster's CA is replaced."""
+
+    token_expiry_ms: int = 0
 
 
 class AllowGuestLinks(Command, frozen=True, tag="group.guest_links"):
@@ -281,6 +296,45 @@ class RegisterByLink(Command, frozen=True, tag="user.register_by_link"):
     password_hash: str
     group: str
     secret_hash: str
+    at_ms: int
+
+
+# --- access keys --------------------------------------------------------------------------------
+
+
+class CreateAccessKey(Command, frozen=True, tag="access.create"):
+    """Create a key with which computers sign in to one group. Only its secret's hash is known."""
+
+    group: str
+    name: str
+    secret_hash: str  # hex SHA-256
+    may_write: bool
+    expires_ms: int  # 0: never
+    actor: str
+    at_ms: int
+
+
+class RevokeAccessKey(Command, frozen=True, tag="access.revoke"):
+    group: str
+    name: str
+    actor: str
+    at_ms: int
+    token_expiry_ms: int
+
+
+class PutKeyPeer(Command, frozen=True, tag="access.peer"):
+    """Bind a peer to the access key that acts as `user`. At the limit, those that are off for longest make room."""
+
+    peer_id: str
+    user: str
+    name: str  # of its computer; several may have the same
+    at_ms: int
+
+
+class ForgetKeyPeers(Command, frozen=True, tag="access.forget"):
+    """Forget those of these peers of access keys that are due at `at_ms`. The leader proposes it."""
+
+    peer_ids: tuple[str, ...]
     at_ms: int
 
 
@@ -447,6 +501,19 @@ class ChangeClaims(Command, frozen=True, tag="keeper.claims"):
     removed: tuple[tuple[int, bool], ...] = ()
 
 
+# --- followers ----------------------------------------------------------------------------------
+
+
+class PutFollower(Command, frozen=True, tag="follower.put"):
+    """Note how far a peer of the actor is with a group. Without a report, it does not follow the group any more."""
+
+    group: str
+    peer_id: str
+    report: FollowerReport | None
+    after_revision: int
+    actor: str
+
+
 # --- peers and swarms ---------------------------------------------------------------------------
 
 
@@ -527,7 +594,8 @@ class ClaimRun(Command, frozen=True, tag="peer.run"):
 
 
 class Fact(msgspec.Struct, frozen=True, array_like=True):
-    """The number of pieces that a peer has of one version of a file; with `gone`, the peer no longer offers any."""
+    """A peer has all or a part of one version of a file; with `gone`, it no longer offers any. From level 6 on,
+    `pieces` is ignored."""
 
     group: str
     name: str
@@ -549,6 +617,7 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     whole: bool = False
     leaving: bool = False  # the peer stops and leaves all swarms
     machine: str = ""  # the id of its computer; "" if it is not given
+    ends_list: bool = False  # from level 6 on: earlier commands have made the peer's holdings complete
 
 
 class AnnouncePeers(Command, frozen=True, tag="peers.announce"):
@@ -576,6 +645,14 @@ class ExpirePeers(Command, frozen=True, tag="peers.expire"):
 
     peers: tuple[tuple[str, int], ...]
     at_ms: int = 0  # 0 in the logs of earlier builds
+
+
+class Sweep(Command, frozen=True, tag="sweep"):
+    """Remove some of what counts no more (`rules/sweeps.py`): holdings as (peer id, group, swarm keys), and files of
+    deleted groups as (group, names). Whatever else it names stays."""
+
+    holdings: tuple[tuple[str, str, tuple[str, ...]], ...]
+    files: tuple[tuple[str, tuple[str, ...]], ...]
 
 
 class ReportPeer(Command, frozen=True, tag="peer.report"):

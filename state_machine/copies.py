@@ -1,6 +1,7 @@
 """Counting the copies of a group's files. The rules for keepers and the trackers' answers both use this. It changes nothing.
 
 A *copy* is a complete holding. It stays in the state while its computer is off. Copies on one computer count once.
+Those of readers and access keys do not count, because anybody can claim a copy.
 
 A *keeper* claims a file from one version on, and then holds that version and all later ones. A version is *short* while
 fewer keepers hold or fetch it than the group wants, or only one on the computer of its sharer does. A keeper that is
@@ -9,14 +10,17 @@ silent for a day, or locked out, no longer counts. One that sleeps for a night d
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
 
+from .levels import FLEETS_LEVEL
 from .state.rows import Claim, File, Holding, Peer, keeper_key, swarm_key
 from .state.state import State
 
+_FEW: Final = 64  # holdings, which are simply read
 PATIENCE_MS_MIN: Final = 5_000
 _PATIENCES_PER_SILENCE: Final = 144  # ten minutes in a day
 
@@ -71,19 +75,42 @@ class Census:
     def is_silent(self, peer_id: str) -> bool:
         return self.off_ms(peer_id) >= self._silence_ms or self.peer(peer_id).is_locked_out
 
+    def _is_believed(self, peer_id: str) -> bool:
+        state = self._state
+        return state.level < FLEETS_LEVEL or state.is_writing_person(self._group, self.peer(peer_id).user)
+
     def counts(self, peer_id: str) -> bool:
         """Whether members can expect to get bytes from a peer, now or soon."""
-        return not self.is_silent(peer_id) and self._state.quarantines.get(self._group, peer_id) is None
+        return (
+            self._is_believed(peer_id)
+            and not self.is_silent(peer_id)
+            and self._state.quarantines.get(self._group, peer_id) is None
+        )
 
     # --- copies ---------------------------------------------------------------------------------
 
     def copies(self, name: str, version: File) -> Iterator[tuple[str, Holding]]:
-        """Yield the ids of the peers that have all of a version, with their holdings."""
-        holdings = self._state.holdings.rows(swarm_key(self._group, name, version.manifest_id))
-        for peer_id, holding in holdings.items():
+        """Yield the ids of the peers that are believed to have all of a version, with their holdings."""
+        state, key = self._state, swarm_key(self._group, name, version.manifest_id)
+        peer_ids: Collection[str] = state.holdings.rows(key)
+        # A fleet is much larger than the list of people, so then that list is read.
+        if state.level >= FLEETS_LEVEL and len(peer_ids) > _FEW + len(state.members.rows(self._group)):
+            peer_ids = min(peer_ids, self._peers_of_people, key=len)
+        for peer_id in peer_ids:
             self.rows_read += 1
-            if holding.complete:
+            holding = state.holding(key, peer_id)
+            if holding is not None and holding.complete and self._is_believed(peer_id):
                 yield peer_id, holding
+
+    @cached_property
+    def _peers_of_people(self) -> list[str]:
+        state = self._state
+        users = (
+            user for user in state.members.rows(self._group) if state.is_writing_person(self._group, user)
+        )
+        found = sorted(peer_id for user in users for peer_id in state.peers_by_user.get(user, ()))
+        self.rows_read += len(found)
+        return found
 
     def _each_keeper(self) -> Iterator[tuple[str, Peer]]:
         self.rows_read += len(self.keepers)
@@ -95,8 +122,11 @@ class Census:
         yield from (peer_id for peer_id, _ in self.copies(name, version) if self.counts(peer_id))
 
     def count(self, name: str, version: File) -> CopyCount:
-        machines = {peer_id: self.peer(peer_id).machine for peer_id, _ in self.copies(name, version)}
-        online = {machines[peer_id] for peer_id, holding in self.copies(name, version) if not holding.hidden}
+        copies = dict(self.copies(name, version))
+        machines = {peer_id: self.peer(peer_id).machine for peer_id in copies}
+        online = {
+            machines[peer_id] for peer_id, holding in copies.items() if self._state.is_shown(peer_id, holding)
+        }
         return CopyCount(
             len(set(machines.values())), len(online), self.kept(name, version), self.is_at_risk(name, version)
         )
@@ -123,6 +153,14 @@ class Census:
 
     def is_online(self, name: str, version: File) -> bool:
         """Whether one of the holders offers a version now."""
+        quarantined = self._state.quarantines.rows(self._group)
+        return any(
+            self._state.is_shown(peer_id, holding) and peer_id not in quarantined
+            for peer_id, holding in self.copies(name, version)
+        )
+
+    def is_offered(self, name: str, version: File) -> bool:
+        """Whether any peer says that it offers a version now. A keeper tries also readers and access keys."""
         return self._state.swarm_count(swarm_key(self._group, name, version.manifest_id)).seeders > 0
 
     def is_at_risk(self, name: str, version: File) -> bool:
@@ -133,9 +171,11 @@ class Census:
 
     def is_only_on(self, peer_ids: set[str], name: str, version: File) -> bool:
         """Whether these peers have a version, and no other peer that counts has it."""
-        return all(each in peer_ids for each in self._counting(name, version)) and any(
-            each in peer_ids for each, _ in self.copies(name, version)
-        )
+        key = swarm_key(self._group, name, version.manifest_id)
+        if not all(each in peer_ids for each in self._counting(name, version)):
+            return False
+        self.rows_read += len(peer_ids)
+        return any((holding := self._state.holding(key, each)) and holding.complete for each in peer_ids)
 
     def are_last(self, peer_ids: set[str], holders: set[str]) -> bool:
         return bool(holders & peer_ids) and not any(map(self.counts, holders - peer_ids))
@@ -144,7 +184,7 @@ class Census:
 
     def has(self, peer_id: str, name: str, version: File) -> bool:
         """Whether a peer has all of a version in its keeper's folder."""
-        holding = self._state.holdings.get(swarm_key(self._group, name, version.manifest_id), peer_id)
+        holding = self._state.holding(swarm_key(self._group, name, version.manifest_id), peer_id)
         return holding is not None and holding.kept
 
     def keeps(self, peer_id: str, name: str, version: File) -> bool:
@@ -177,7 +217,7 @@ class Census:
             and (self.keeps(other, name, version) or self._is_coming(other, name, version))
         }
         is_short = not self._are_enough(others, version)
-        return is_short and self.peer(peer_id).machine not in others and self.is_online(name, version)
+        return is_short and self.peer(peer_id).machine not in others and self.is_offered(name, version)
 
     def kept_now_on(self, name: str, version: File, without: str = "") -> set[str]:
         """Return the computers whose keepers hold a version, and run now, and have said so since they began to run."""

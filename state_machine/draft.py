@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from . import limits
 from .events import Event
 from .outcomes import Code, Refused
 from .state.state import State
@@ -22,13 +23,21 @@ class RefusalError(Exception):
 
 
 class Draft:
-    __slots__ = ("changed", "events", "has_subscriber", "revision")
+    __slots__ = ("changed", "events", "has_subscriber", "revision", "rows_left")
 
     def __init__(self, state: State, *, has_subscriber: bool) -> None:
         self.revision = state.revision + 1  # becomes the state's revision if the rule changes anything
         self.changed = False
         self.has_subscriber = has_subscriber  # False: the rule may call `touch` instead of building an event
         self.events: list[Event] = []
+        self.rows_left = limits.HOLDINGS_PER_COMMAND_MAX
+
+    def may_walk(self, rows: int) -> bool:
+        """Whether this command has time for so many more rows. If so, they are counted."""
+        if rows > self.rows_left:
+            return False
+        self.rows_left -= rows
+        return True
 
     def touch(self) -> None:
         """Report a change that has no event."""

@@ -1,7 +1,7 @@
 """Events: what changed with each revision of the state. The rules emit them, and event streams send them to users.
 
 `path` is a resource path without `/v1`, and `value` describes the resource as in the API. Who may see an event
-follows from its path (`cluster/service/watch/hub.py`).
+follows from its path (`cluster/service/watch/views.py`).
 
 | type | path | value |
 |---|---|---|
@@ -19,10 +19,11 @@ follows from its path (`cluster/service/watch/hub.py`).
 | file.renamed | /groups/{g}/files/{new name} | the file plus "old_name" |
 | version.removed | /groups/{g}/files/{n} | {"version","manifest_id","epoch","unlisted_manifest_ids","revoked_manifest_ids"} |
 | file.removed | /groups/{g}/files/{n} | {"manifest_id","epoch","revoked_manifest_ids"} |
-| swarm.changed | /groups/{g}/files/{n}/swarm/{peer_id} | {"peer_id","user","addresses","manifest_id","pieces","complete","quarantined"} |
-| swarm.left | /groups/{g}/files/{n}/swarm/{peer_id} | {"peer_id","reason","manifest_id"} |
+| swarm.changed | /groups/{g}/files/{n}/swarm/{peer_id} | {"peer_id","user","addresses","manifest_id","pieces","complete","first"} |
+| swarms.changed | /groups/{g}/swarms | {"user"}; for a peer that is back or has moved, also "peer_id" and "addresses" |
 | peer.quarantined / peer.lifted | /groups/{g}/quarantine/{peer_id} | {"peer_id"} |
 | user.registered | /users/{u} | {} |
+| peer.unreachable | /users/{u}/peers/{peer_id} | {} |
 | user.sessions_voided / session.revoked | /users/{u}/sessions | {"session_epoch"} / {"session_id"} |
 | key.added / key.retired | /keys/{kid} | {"key_id","node_id","public_key"(base64url),"valid_until"} |
 
@@ -31,6 +32,10 @@ members and files, and `file.removed` the swarms of all its versions. `revoked_m
 the group no longer shares under any name. `unlisted_manifest_ids` are those that this file's history has lost; their
 swarms end. A version that goes to make room is not revoked. `file.renamed` covers the swarms, which move with the file.
 Some revisions have no events, such as that of a renewed lease.
+
+Swarms have few events. `swarm.changed` names only the first eight peers and the first eight seeders of a swarm, and a
+node leaves it out while peers come and go all the time. `first` says that there is no other. `swarms.changed` replaces it for a peer that offers many files at
+once. No event tells of progress, or that a peer has left.
 
 The `epoch` of a removal is its revision. It voids every token with a lower epoch. A token's epoch is the revision at which
 its membership began, or at which the user's tokens were last voided (`tokens.revoked`). Revisions only rise, so a group that is deleted and created again accepts no old tokens.

@@ -19,7 +19,7 @@ from typing import Final
 from . import commands as c
 
 FIRST_LEVEL: Final = 1  # of the builds that did not know of levels
-LEVEL: Final = 5  # of this build
+LEVEL: Final = 6  # of this build
 
 _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.RaiseLevel: 2,
@@ -62,10 +62,17 @@ _LEVEL_OF: Final[dict[type[c.Command], int]] = {
     c.AcceptKeeper: 5,
     c.RemoveKeeper: 5,
     c.ChangeClaims: 5,
+    c.PutFollower: 6,
     c.RestoreFile: 5,
     c.PurgeFile: 5,
     c.SetOfflineTime: 5,
     c.NoteHeard: 5,
+    c.Sweep: 6,
+    c.SetRole: 6,
+    c.CreateAccessKey: 6,
+    c.RevokeAccessKey: 6,
+    c.PutKeyPeer: 6,
+    c.ForgetKeyPeers: 6,
 }
 
 
@@ -130,6 +137,10 @@ HISTORY_LEVEL: Final = 4
 COPIES_LEVEL: Final = 5
 
 
+# From this level on, groups have readers, access keys and followers, and a lease ends in one step.
+FLEETS_LEVEL: Final = 6
+
+
 class NewerLogError(ValueError):
     """The log, or a snapshot, was written by a newer version. This node must stop until it is upgraded."""
 
@@ -142,4 +153,6 @@ class NewerLogError(ValueError):
 
 def level_of(command: c.Command) -> int:
     """Return the level that a cluster needs for this command."""
+    if isinstance(command, c.CreateGroupLink) and command.is_read_only:
+        return FLEETS_LEVEL
     return _LEVEL_OF.get(type(command), FIRST_LEVEL)

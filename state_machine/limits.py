@@ -26,15 +26,33 @@ REJECTED_WAIT_MS: Final = 24 * 3600 * 1000  # until a rejected user may ask to j
 REJECTIONS_PER_GROUP_MAX: Final = 10_000  # that are remembered
 GROUP_LINKS_PER_GROUP_MAX: Final = 100  # that can still be used
 GROUP_LINK_USES_MAX: Final = 1_000  # of one link
+ACCESS_KEYS_PER_GROUP_MAX: Final = 100
+ACCESS_KEY_NAME_CHARS_MAX: Final = 32
+PEERS_PER_KEY_MAX: Final = 10_000
+KEY_PEERS_PER_MAKER_MAX: Final = 12_000  # of all keys that one user has made
+# Of holdings and rates, all keys of one maker get so many percent of what one key gets. So a leaked key leaves some.
+MAKER_QUOTA_PERCENT: Final = 120
+ENDED_KEYS_PER_MAKER_MAX: Final = 500  # whose tokens may still be valid; then that user can make no key
+KEY_PEERS_MAX: Final = 1_000_000  # of all access keys
+KEY_PEER_KEPT_MS: Final = 3600 * 1000  # for which a computer of an access key is shown as off
 FILES_PER_GROUP_MAX: Final = 100_000
 PEERS_PER_USER_MAX: Final = 256
 COMPUTER_NAME_CHARS_MAX: Final = 60  # without the number that makes it unique
 DEVICE_LINKS_PER_USER_MAX: Final = 16  # that are unused
 ADDRESSES_PER_PEER_MAX: Final = 8
 ADDRESS_CHARS_MAX: Final = 256
-SEEDERS_PER_SWARM_MAX: Final = 10_000
+SEEDERS_PER_SWARM_MAX: Final = 10_000  # before level 6
 VERSIONS_PER_FILE_MAX: Final = 8  # before level 4: replaced ones, kept while their swarms have peers
-FACTS_PER_ANNOUNCE_MAX: Final = 20_000
+FACTS_PER_ANNOUNCE_MAX: Final = 20_000  # before level 6 also the swarms of one peer
+
+# A holding is one peer in one swarm. Those of peers that are off count, too.
+# Those of all versions of one file are bounded, because one command renames or removes them.
+HOLDINGS_PER_FILE_FREE: Final = 20_000  # more only for keepers and sharers; half for readers and keys
+HOLDINGS_PER_FILE_MAX: Final = 30_000
+HOLDINGS_PER_PEER_MAX: Final = 500_000  # all versions of a full group, and a quarter more
+HOLDINGS_PER_USER_FREE: Final = 500_000  # further ones are listed only in swarms with few peers
+HOLDINGS_PER_USER_MAX: Final = 2_000_000  # the first seeder of a version's sharer gets in anyway
+HOLDINGS_PER_COMMAND_MAX: Final = 500  # that one command walks; it leaves the rest to `Sweep`
 
 # Listed versions, with the current ones. A member's are those that the member published. See `rules/history.py`.
 HISTORY_PER_FILE_MAX: Final = 1_000
@@ -42,6 +60,7 @@ HISTORY_PER_FILE_AND_MEMBER_MAX: Final = 200
 HISTORY_PER_GROUP_MAX: Final = 400_000
 HISTORY_PER_GROUP_AND_MEMBER_MAX: Final = 150_000
 HISTORY_KEPT_MS: Final = 30 * 24 * 3600 * 1000  # from its replacement until a version may go to make room
+KEY_VERSIONS_PER_DAY_MAX: Final = 10  # of one file; beyond them an access key pushes out no version
 WATCH_VERSIONS_KEPT: Final = 10  # the newest replaced versions of a watch, which are not thinned
 FREE_NAMES_PER_GROUP_MAX: Final = 10_000  # names of removed and renamed files whose last number is kept
 MESSAGE_CHARS_MAX: Final = 200
@@ -53,6 +72,12 @@ CLAIMS_PER_REQUEST_MAX: Final = 200  # files that a keeper asks about, claims or
 REMOVED_KEPT_MS: Final = 30 * 24 * 3600 * 1000  # for which keepers hold a removed file
 REMOVED_VERSIONS_PER_GROUP_MAX: Final = 100_000  # of removed files; then the oldest files leave the list
 COPIES_KEPT_MS: Final = 90 * 24 * 3600 * 1000  # for which the copies of a computer that is off stay known
+
+FOLLOWERS_PER_GROUP_MAX: Final = 30_000  # that are listed; more than two users with their keys can have
+FOLLOWED_PER_PEER_MAX: Final = 100  # groups that list one peer as a follower
+FOLLOWER_NOTES_MAX: Final = 32  # files that a follower names in its report
+FOLLOWER_SPANS_MAX: Final = 64  # ranges of further files with one standing; each takes under 30 bytes
+FOLLOWER_NOTES_BYTES_MAX: Final = 4_096  # of their names and reasons together, in UTF-8
 
 FILE_SIZE_BYTES_MAX: Final = 1 << 50
 PIECES_PER_FILE_MAX: Final = 1 << 22

@@ -33,6 +33,19 @@ _UUID7: Final = re.compile(UUID7_PATTERN)
 # nodes agree also during an upgrade.
 _UNICODE: Final = unicodedata.ucd_3_2_0
 
+ACCESS_KEY_NAME_PATTERN: Final = f"[A-Za-z0-9][A-Za-z0-9._-]{{0,{limits.ACCESS_KEY_NAME_CHARS_MAX - 1}}}"
+_KEY_USER: Final = re.compile(f"key:{ACCESS_KEY_NAME_PATTERN}:[0-9]+")
+ANY_KEY: Final = "key:any:0"  # stands for an access key whose name is not known, or does not matter
+
+
+def key_user(name: str, revision: int) -> str:
+    """Return the name under which an access key acts. No later key has it, and nobody can register it."""
+    return f"key:{name}:{revision}"
+
+
+def is_key_user(user: str) -> bool:
+    return _KEY_USER.fullmatch(user) is not None
+
 
 def quoted(name: str) -> str:
     """Return the name for a message: in quotes, printable, and cut if it is long."""

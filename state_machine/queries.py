@@ -13,11 +13,8 @@ from typing import Literal
 import msgspec
 
 from . import limits
-from .commands import Announcement
 from .copies import Census
 from .levels import OFFLINE_LEVEL
-from .outcomes import AnnounceValue
-from .rules.announcements import plan_announcement
 from .rules.files import FileInfo, file_info
 from .rules.history import passing
 from .state.rows import (
@@ -139,9 +136,10 @@ def session_floor_ms(state: State, user: str) -> int:
 def is_session_valid(state: State, user: str, session_id: str, session_epoch: int, expires_ms: int) -> bool:
     """Whether the session was not ended: alone, with its password, or with all of the user. The caller checks its expiry."""
     row = state.users.get(user)
+    if row is None:
+        return state.key_of(user) is not None  # no other key ever has this name
     return (
-        row is not None
-        and row.session_epoch == session_epoch
+        row.session_epoch == session_epoch
         and state.revoked_sessions.get(user, session_id) is None
         and expires_ms > session_floor_ms(state, user)
         and _has_password_of(state, user, session_id)
@@ -171,8 +169,7 @@ def token_epoch(state: State, group: str, user: str) -> int:
     """Return the epoch for a new token of a member. Revocations with a higher epoch void the token."""
     member, row = state.members.get(group, user), state.users.get(user)
     assert member is not None
-    assert row is not None
-    return max(member.epoch, row.tokens_epoch)
+    return member.epoch if row is None else max(member.epoch, row.tokens_epoch)  # an access key has no row
 
 
 def list_groups(state: State, caller: str, *, after: str = "", count_max: int) -> list[GroupInfo]:
@@ -196,7 +193,8 @@ def show_group(state: State, group: str, caller: str) -> GroupInfo | None:
     members = state.members.rows(group)
     own = members.get(caller)
     requested = own is None and state.join_requests.get(group, caller) is not None
-    return GroupInfo(group, row.owner, len(members), None if own is None else own.role, requested)
+    people = len(members) - len(state.access_keys.rows(group))
+    return GroupInfo(group, row.owner, people, None if own is None else own.role, requested)
 
 
 def allows_guest_links(state: State, group: str) -> bool:
@@ -217,9 +215,13 @@ def guest_grant(state: State, group: str, name: str, user: str, session_id: str)
     row, member, file = state.groups.get(group), state.members.get(group, user), state.files.get(group, name)
     if row is None or member is None or file is None or not row.guest_links:
         return None
+    if not state.is_writing_person(group, user):
+        return None
     beginnings = f"{session_id} {member.epoch} {row.guest_links_revision} {file.first_revision}"
     if file.renamed_revision is not None:
         beginnings += f" {file.renamed_revision}"
+    if member.reader_epoch:
+        beginnings += f" reader {member.reader_epoch}"
     return hashlib.sha256(beginnings.encode()).hexdigest()[:32]
 
 
@@ -230,8 +232,8 @@ def group_id(state: State, group: str) -> int:
 
 
 def list_members(state: State, group: str) -> dict[str, Member]:
-    """Return the owner, the admins, then the other members. Within a role, the longest in that role come first."""
-    rows, roles = state.members.rows(group), ("owner", "admin", "member")
+    """Return the owner, the admins, the plain members, then the readers. Within a role, the longest in it come first."""
+    rows, roles = state.people(group), ("owner", "admin", "member", "reader")
     return dict(sorted(rows.items(), key=lambda item: (roles.index(item[1].role), item[1].role_epoch)))
 
 
@@ -309,8 +311,8 @@ def swarm_peers(state: State, group: str, name: str, manifest_id: str) -> list[S
     quarantined = state.quarantines.rows(group)
     return [
         _swarm_peer(state, peer_id, row, quarantined=peer_id in quarantined)
-        for peer_id, row in sorted(state.holdings.rows(swarm_key(group, name, manifest_id)).items())
-        if not row.hidden
+        for peer_id, row in sorted(state.holders(swarm_key(group, name, manifest_id)))
+        if state.is_shown(peer_id, row)
     ]
 
 
@@ -359,12 +361,6 @@ def peers_of(state: State, user: str) -> list[PeerInfo]:
         info for peer_id in state.peers_by_user.get(user, ()) if (info := peer(state, peer_id)) is not None
     ]
     return sorted(infos, key=lambda info: (-info.bound_ms, info.peer_id))
-
-
-def preview_announcement(state: State, announcement: Announcement) -> tuple[AnnounceValue, bool]:
-    """Return the answer that the announcement would get, and whether it would change the state."""
-    value, plan = plan_announcement(state, announcement)
-    return value, bool(plan)
 
 
 # --- tokens -------------------------------------------------------------------------------------
@@ -439,6 +435,7 @@ def counts(state: State) -> dict[str, int]:
         "holdings": len(state.holdings),
         "keepers": len(state.keepers),
         "claims": len(state.claims),
+        "followers": len(state.followers),
         "removed_files": len(state.removed_files),
         "peers": len(state.peers),
         "living_peers": len(state.leases),

@@ -9,7 +9,7 @@ from pathlib import Path
 from testkit.processes import ROOT
 
 # The last build of each log level. Level 4 has none: it came together with level 5.
-LAST_OF_LEVEL = {1: "759750a", 2: "2a019e3", 3: "f431a65"}
+LAST_OF_LEVEL = {1: "759750a", 2: "2a019e3", 3: "f431a65", 5: "e751b72"}
 MISSING = f"git is missing, or the history of the repository does not reach back to {LAST_OF_LEVEL[1]}"
 
 

@@ -64,9 +64,21 @@ def test_trackers_are_measured_beside_etcd(tmp_path: Path) -> None:
     )
     for figure in (
         "writes_per_second",
-        "announce_calls",
-        "heartbeats",
         "no_write_seconds",
         "'lost_writes': 0",
     ):
         assert figure in output
+
+
+def test_a_small_fleet_meets_the_goals_that_are_counts(tmp_path: Path) -> None:
+    """If each peer heard of each other one, 26 of them would pass the limit of events."""
+    output = output_of(
+        tmp_path, "benchmarks.fleet --peers 26 --faults-at 26 --files 0 --rest-seconds 0.5 --no-keep"
+    )
+    for figure in ("'events_max'", "'lost_facts': 0", "'done': 26"):
+        assert figure in output
+
+
+@pytest.mark.long
+def test_a_peer_with_many_files_wakes_up(tmp_path: Path) -> None:
+    assert "'files': 500" in output_of(tmp_path, "benchmarks.fleet --peers= --files 500 --no-keep")

@@ -17,12 +17,12 @@ from trimaran.clusters import Clusters
 from trimaran.connection import Connection
 from trimaran.errors import TrimaranError as TrimaranError
 from trimaran.errors import usage_error
-from trimaran.settings import default_options
+from trimaran.settings import default_options, key_in_environment
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 from trimaran.verbs.account import Account, Peers
 from trimaran.verbs.copies import Copies
 from trimaran.verbs.files import Downloads, Files, GuestLinks, Trash
-from trimaran.verbs.groups import GroupLinks, Groups
+from trimaran.verbs.groups import GroupLinks, Groups, Keys
 from trimaran.verbs.verb import AnyPath, Asks, Runs, Subject, verb
 
 P = ParamSpec("P")
@@ -47,6 +47,7 @@ class Client(Subject):
         self.groups = Groups(clusters)
         self.group_links = GroupLinks(clusters)
         self.guest_links = GuestLinks(clusters)
+        self.keys = Keys(clusters)
         self.peers = Peers(clusters)
         self.trash = Trash(clusters)
 
@@ -169,11 +170,19 @@ class Client(Subject):
         max_size_bytes: int = 0,
         room_bytes: int = 0,
         from_now: bool = False,
+        command: str = "",
+        mirror: bool = False,
     ) -> r.FollowReport:
         """Let the files of a group arrive by themselves, also their new versions. 0 bytes is unlimited.
 
         Without `to` they arrive where they did before, else in `~/Trimaran/GROUP`. Nothing that you changed there is
         replaced. Following a group again sets all of its options anew.
+
+        The shell runs `command` after each version is complete, at least once, and also for the files that are there already.
+        It gets `TRIMARAN_EVENT_GROUP`, `_NAME`, `_VERSION` and `_PATH`. If it fails, members can read its last line.
+
+        With `mirror` the group's version wins, and what you change in its files and folders goes to the trash. The folder
+        must not have other things at first (`target-exists`).
         """
 
     @verb(page=True)
@@ -183,6 +192,25 @@ class Client(Subject):
     @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def followed(self) -> list[r.FollowReport]:
         """List the followed groups, and which files are held back."""
+
+    @verb(repeatable=True)
+    def rollout(
+        self,
+        shared: str,
+        *,
+        key: str = "",
+        wait: bool = False,
+        timeout_seconds: float | None = None,
+        on_progress: Callable[[r.Rollout], None] | None = None,
+    ) -> r.Rollout:
+        """Show how far the followers are with GROUP/NAME, or with GROUP/NAME@N. A later version counts, too.
+
+        With `key`, only the computers of the access key with that name count.
+
+        With `wait`, return when all are done, but for those that do not want it or have been off for an hour. It raises
+        `ConflictError` (`rollout-failed`) when one has failed and none is fetching, `NotFoundError` (`no-followers`) when
+        there is none, and `UnfinishedError` after `timeout_seconds`. Their `details` name the computers.
+        """
 
     @verb(repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def keep(
@@ -333,18 +361,31 @@ def own_umask() -> int:
 
 
 def connect(
-    home: AnyPath | None = None, *, trackers: Sequence[str] | None = None, ca: AnyPath | None = None
+    home: AnyPath | None = None,
+    *,
+    trackers: Sequence[str] | None = None,
+    ca: AnyPath | None = None,
+    key: str | None = None,
 ) -> Client:
     """Return a client for a home; by default for that of the `trimaran` command. Raises `UsageError` for bad settings.
 
     `trackers` (URLs) and `ca` (a PEM file) name a cluster for a home that has none yet. What is not given comes from the
     environment (`TRIMARAN_HOME`, `TRIMARAN_TRACKERS`, `TRIMARAN_CA`), and then from the home's settings.
+
+    With an access `key` (or `TRIMARAN_KEY`, `TRIMARAN_KEY_FILE`), the home signs in first: see `Account.use_key`.
     """
     urls = trackers if isinstance(trackers, str) else ",".join(trackers or ())
     try:
         options = default_options(home=os.fspath(home or ""), trackers=urls, ca=os.fspath(ca or ""))
     except (RuntimeError, ValueError) as error:  # such as ~nobody
         raise usage_error(f"That is no path of a home or a CA: {error}") from None
+    if key is not None and not key.strip():
+        raise usage_error("`key` is empty. Nothing was done.", "Pass an access key, or None.")
+    if key := key or key_in_environment():
+        Account(Connection(options)).use_key(key)
+        options = default_options(
+            home=options.home, trackers=urls, ca=options.ca
+        )  # the home knows its cluster now
     return Client(Clusters(Connection(options)))
 
 

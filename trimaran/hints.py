@@ -79,3 +79,4 @@ NEXT_COMPUTER: Final = (
     f"have lost that computer. Then type here: {command_line('join')}"
 )
 """The end of a hint that has said that a link signs this computer in."""
+NEW_KEY = "Ask an admin of the group for a new key, and put it into TRIMARAN_KEY."

@@ -12,8 +12,9 @@ from typing import Final, Literal
 from msgspec import Struct, field
 
 from trimaran.errors import UsageError
+from trimaran.hints import command_line
 
-Role = Literal["owner", "admin", "member"]
+Role = Literal["owner", "admin", "member", "reader"]
 Kind = Literal["file", "folder"]
 
 
@@ -57,6 +58,7 @@ class SourceReport(Struct, frozen=True, kw_only=True):
     bytes: int
     pieces: int
     user: str = ""
+    computer: str = ""  # its name, if `user` is an access key and a tracker has told it
 
 
 class Conflict(Struct, frozen=True, kw_only=True):
@@ -223,6 +225,7 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     exclude: tuple[str, ...]
     max_size_bytes: int
     room_bytes: int
+    mirror: bool = False
     here: int = 0
     coming: int = 0
     held_back: list[HeldBack] = []
@@ -231,6 +234,10 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     old_versions: int = 0  # in the trash
     old_versions_bytes: int = 0
     reason: str = ""  # why nothing arrives now
+    command: str = ""  # that runs after each version
+    command_runs_for: str | None = None  # the name of a file
+    command_failures: list[HeldBack] = []  # it is tried again for these files
+    why_unlisted: str = ""  # why `rollout` does not show this computer
 
 
 class KeptFile(Struct, frozen=True, kw_only=True):
@@ -367,6 +374,7 @@ class UnawarePeers(Struct, frozen=True, kw_only=True):
 class JoinRequest(Struct, frozen=True, kw_only=True):
     user: str
     requested_at: str
+    read_only: bool = False  # the user becomes a reader
 
 
 class LogEntry(Struct, frozen=True, kw_only=True):
@@ -386,10 +394,34 @@ class GroupLink(Struct, frozen=True, kw_only=True):
     uses: int
     used: int = 0
     ask: bool  # people who use it only ask to join
+    read_only: bool = False  # they become readers
     made_by: str
     expires_at: str
     makes_accounts: bool | None = None  # False: only people with an account can use it. None in lists
     warning: str | None = None  # if other computers cannot use it
+
+
+class AccessKey(Struct, frozen=True, kw_only=True):
+    """A secret with which any number of computers sign in to one group."""
+
+    key: str | None = None  # None in lists: the trackers know only the hash of its secret
+    name: str
+    group: str
+    user: str  # the name under which it acts, as in `shared_by`
+    write: bool
+    made_by: str
+    made_at: str
+    expires_at: str | None
+    computers: int  # that run with it, or did so within the last hour
+    running: int = 0  # of these, now
+    is_expired: bool = False
+    warning: str | None = None  # if other computers cannot use it
+
+    def __repr__(self) -> str:
+        return f"<access key {self.name} to {self.group}>"
+
+    def __rich_repr__(self) -> list[tuple[str, str]]:
+        return [("name", self.name), ("group", self.group)]
 
 
 class CopyCount(Struct, frozen=True, kw_only=True):
@@ -421,6 +453,67 @@ class Keeper(Computer, frozen=True, kw_only=True):
     counts: bool  # False while it waits for an admin, is silent for a day, locked out, or in quarantine
     full: bool
     files: int  # that it has claimed
+
+
+class FollowerStanding(Computer, frozen=True, kw_only=True):
+    """`why` is text from that computer."""
+
+    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
+    why: str
+
+    @property
+    def label(self) -> str:
+        return f"{self.user}/{self.computer}"
+
+    @property
+    def words(self) -> str:
+        standing = "does not want it" if self.standing == "unwanted" else self.standing
+        return f"{standing}: {self.why}" if self.why else standing
+
+
+class Rollout(Struct, frozen=True, kw_only=True):
+    """How many followers are how far with a version. `followers` has at most 100: first those that need attention."""
+
+    group: str
+    name: str
+    version: int
+    current_version: int
+    done: int  # they have it or a later one, and their command has succeeded
+    fetching: int  # or their command has not ended
+    failed: int  # or they hold it back
+    off: int
+    long_off: int  # of these, for an hour or more
+    unwanted: int  # their options leave it out
+    is_list_full: bool = False  # so there may be followers that are not counted
+    followers: list[FollowerStanding]
+    key: str = ""  # the name of the access key whose computers were counted; "": all followers were
+
+    @property
+    def key_words(self) -> str:
+        return f" with the key {self.key}" if self.key else ""
+
+    @property
+    def how_to_follow(self) -> str:
+        check = "Check the name of the key. " if self.key else ""
+        return f"{check}On each computer that should have it: {command_line('follow', self.group)}"
+
+    @property
+    def sentence(self) -> str:
+        counts = {"fetching": self.fetching, "failed": self.failed, "off": self.off}
+        total = self.done + sum(counts.values())
+        parts = [
+            f"{self.done} of {total}{self.key_words} done"
+            if total
+            else f"no follower{self.key_words}{' needs it' * bool(self.unwanted)}"
+        ]
+        parts += [
+            f"{count} {words}"
+            for words, count in (counts | {"not wanting it": self.unwanted}).items()
+            if count
+        ]
+        newer = f" The current version is {self.current_version}." * (self.current_version != self.version)
+        full = " There may be more followers: the trackers have no room for them." * self.is_list_full
+        return f"{self.group}/{self.name}@{self.version}: {', '.join(parts)}.{newer}{full}"
 
 
 class Keepers(Struct, frozen=True, kw_only=True):
@@ -490,13 +583,20 @@ class SwarmPeer(Struct, frozen=True, kw_only=True):
     peer_id: str
     user: str
     addresses: list[str]
-    pieces: int
+    pieces: int  # 0 until it is complete: the trackers do not hear of progress
     complete: bool
     quarantined: bool
+    computer: str = ""  # its name, in `FileInfo`, if `user` is an access key
 
 
 class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
     witnesses: list[str]  # the members who reported it; only admins see them
+
+
+class RenamedFile(SharedFile, frozen=True, kw_only=True):
+    """A number never comes back to a name. So versions get new numbers if the new name has had theirs."""
+
+    renumbered: list[tuple[int, int]] = []  # the old and the new number of each such version
 
 
 class FileInfo(SharedFile, frozen=True, kw_only=True):
@@ -592,9 +692,11 @@ class Status(Struct, frozen=True, kw_only=True):
     trackers: TrackerCount | None
     trackers_health: str  # in words: what works, and what another failure would do
     requests: list[WaitingRequest]
-    safety: list[Safety] = []  # of your first 50 groups
+    safety: list[Safety] = []  # of your first 50 groups in which you are neither a reader nor a key
+    key_warnings: list[str] = []  # in words: the access keys that expire soon, or have expired
     tracker_reached_at: str | None = None  # when another member last reached the tracker of this home
     own_tracker: str = ""  # the same in words, and what keeps members from it
+    followed: list[FollowReport] = []  # with failed commands, and what is held back
 
 
 class StartReport(Status, frozen=True, kw_only=True):

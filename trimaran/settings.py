@@ -25,8 +25,8 @@ FILE_KEYS = frozenset(
     down exclude file for from_now group guest_cert guest_key guest_url guests home http http_listen
     if_needed insecure interval_seconds invitation join json keep key_fingerprint kill lan lift limit list
     listen log_level map_port max_size metalink name node_id new_ca new_link nodes only operator output
-    password_stdin peers picture port print quiet raft raft_listen replace revoke room seed torrent
-    tracker trackers up uses valid_seconds watch with_keys
+    password_stdin peers picture port print quiet raft raft_listen read_only replace revoke room seed
+    torrent tracker trackers up uses valid_seconds watch with_keys
     """.split()  # noqa: SIM905 - easier to read than a word on each line
 )
 # Options that count only on the command line. A forgotten setting must not answer a question for the user.
@@ -34,15 +34,20 @@ COMMAND_LINE_ONLY = frozenset(
     {
         "accept",
         "device",
+        "exec",
         "file_id",
         "force",
+        "foreground",
         "forgotten",
+        "key",
         "message",
+        "mirror",
         "on_demand",
         "remove",
         "shell",
         "timeout",
         "wait",
+        "write",
         "yes",
     }
 )
@@ -50,6 +55,8 @@ COMMAND_LINE_ONLY = frozenset(
 _FORMER_KEYS = frozenset({"algorithm", "without_trackers"})
 # Paths of keys, certificates and further settings. A relative one begins at the settings file, not at the current folder.
 PATH_KEYS = frozenset({"ca", "ca_key", "data_dir", "guest_cert", "guest_key", "home", "operator"})
+KEY_VARIABLES = ("TRIMARAN_KEY", "TRIMARAN_KEY_FILE")
+_KEY_CHARS_MAX = 8192
 _TRUE = frozenset({"1", "true", "yes", "on", "y", "t"})
 
 
@@ -141,6 +148,30 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
 def from_environment(option: str) -> str:
     """The value of an option in the environment, or an empty text."""
     return os.environ.get(variable_of(option), "")
+
+
+def key_in_environment() -> str:
+    """The access key in `TRIMARAN_KEY`, or in the file that `TRIMARAN_KEY_FILE` names; else "". Raises TrimaranError."""
+    for variable in KEY_VARIABLES:
+        if variable in os.environ and not os.environ[variable].strip():
+            raise usage_error(
+                f"{variable} is set, but empty. Nothing was done.",
+                "In CI, check the name of the secret, and that this job may read it. To act as a person, unset it.",
+            )
+    key, path = (os.environ.get(variable, "").strip() for variable in KEY_VARIABLES)
+    if key or not path:
+        return key
+    try:
+        with Path(path).expanduser().open(encoding="utf-8", errors="replace") as file:
+            key = file.read(_KEY_CHARS_MAX).strip()
+    except OSError as error:  # the name is not repeated, because it may be the key itself
+        raise usage_error(
+            f"The file in TRIMARAN_KEY_FILE cannot be read: {error.strerror}.",
+            "Name a file that holds the key.",
+        ) from None
+    if not key:
+        raise usage_error("The file in TRIMARAN_KEY_FILE is empty.", "Write the key into it.")
+    return key
 
 
 def is_true(text: str) -> bool:

@@ -1,4 +1,4 @@
-"""The log of a command: `HOME/peer.log`, with a limited size. Nothing of it reaches the terminal.
+"""The log of a command: `HOME/peer.log`, with a limited size. Only `follow --foreground` shows a part of it.
 
 A command opens it before it runs a peer or a tracker. Trackers have a log of their own, on stderr (`cluster/node/node.py`).
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 import logging
 import logging.handlers
 import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from io import TextIOWrapper
 from pathlib import Path
 
@@ -25,6 +27,26 @@ class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
         stream = super()._open()
         os.fchmod(stream.fileno(), 0o600)
         return stream
+
+
+@contextmanager
+def showing_log(name: str, show: Callable[[str], None]) -> Iterator[None]:
+    """Pass on the lines of one logger, also those about what has gone well."""
+
+    class Shown(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            with suppress(OSError):  # nobody reads any more, and the peer goes on
+                show(self.format(record))
+
+    logger, handler = logging.getLogger(name), Shown()
+    handler.setFormatter(SafeFormatter("%(asctime)s %(message)s"))
+    logger.setLevel(logging.INFO)
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.setLevel(logging.NOTSET)
 
 
 def log_to_home(home: Path) -> None:

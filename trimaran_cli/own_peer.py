@@ -5,18 +5,22 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 
+from cluster.api.tasks import cancel_and_wait
 from peer.background.at_login import mend_login_files
 from peer.page.welcome import welcome as welcome
 from peer.process.control_server import ControlServer
-from peer.process.serving import ServingHost
+from peer.process.serving import RETRY_SECONDS, ServingHost
 from peer.process.serving import run_peer as run_peer
 from peer.settings import PeerOptions
 from trimaran.connection import CANCEL_SECONDS_MAX
+from trimaran.errors import UnavailableError
+from trimaran.protocol import Lifetime
 from trimaran.settings import HomeOptions
 
-from .log import log_to_home
+from .log import log_to_home, showing_log
 
 
 class HostThread:
@@ -52,6 +56,43 @@ class HostThread:
         await self._host.close()
         if self._serving:  # a call that has not been read yet would wait for its answer for ever
             await asyncio.wait(self._serving, timeout=CANCEL_SECONDS_MAX)
+
+
+async def run_peer_for(
+    options: HomeOptions, peer_options: PeerOptions, begin: Callable[[], None], on_note: Callable[[str], None]
+) -> None:
+    """Run the peer until cancelled, and call `begin` when it serves. An error of that call ends the peer, unless no
+    tracker answers: then the peer serves what it has, and the call is repeated."""
+    ready = asyncio.Event()
+    peer = asyncio.create_task(
+        run_peer(
+            options,
+            peer_options,
+            lifetime=Lifetime.LASTING,
+            on_ready=lambda *_: ready.set(),
+            on_request=lambda _: None,
+        )
+    )
+
+    async def call() -> None:
+        await ready.wait()
+        while True:
+            try:
+                return await asyncio.to_thread(begin)
+            except UnavailableError as error:
+                on_note(f"{error.message} This is tried again in {RETRY_SECONDS:.0f} seconds.")
+            await asyncio.sleep(RETRY_SECONDS)
+
+    calling = asyncio.create_task(call())
+    try:
+        # Ctrl-C and SIGTERM are the usual end.
+        with suppress(asyncio.CancelledError), showing_log("trimaran.peer.follow", on_note):
+            await asyncio.wait({peer, calling}, return_when=asyncio.FIRST_COMPLETED)
+            if calling.done():
+                calling.result()
+            await peer
+    finally:
+        await cancel_and_wait(calling, peer)
 
 
 async def answer_one_call(options: HomeOptions) -> None:

@@ -5,6 +5,7 @@
     trimaran-tracker:NODE/WHERE/SECRET/PIN    the same, but only with this id and Raft address
     trimaran-tracker:AS/WHERE/SECRET/PIN      the same for any id; a computer without an account also signs in as a user
     trimaran-device:USER/WHERE/SECRET/PIN     lets one more computer sign in as that user
+    trimaran-key:GROUP/WHERE/SECRET/PIN       an access key: lets any number of computers sign in to that group
 
 `WHERE` is the base64 of `HOST:PORT+HOST:PORT…`, `NODE` that of `ID@HOST:PORT`, and `AS` that of `user:USER`. So a chat
 finds nothing in a link that could be clicked (decision 408).
@@ -24,6 +25,7 @@ import base64
 import hashlib
 import re
 import secrets
+from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
@@ -88,6 +90,20 @@ class DeviceLink(NamedTuple):
         return _text(self, "device", _quoted(self.user))
 
 
+class AccessKey(NamedTuple):
+    tracker: str  # the URL of a node
+    group: str
+    secret: str
+    pin: str
+    others: tuple[str, ...] = ()  # further URLs of the cluster
+
+    def __str__(self) -> str:
+        return _text(self, "key", _quoted(self.group))
+
+    def __repr__(self) -> str:
+        return f"<access key to {self.group}>"
+
+
 Link: TypeAlias = GroupLink | TrackerLink | DeviceLink
 
 
@@ -105,7 +121,7 @@ def _decoded(code: str) -> str:
     return base64.b64decode(code + "=" * (-len(code) % 4), altchars=b"-_", validate=True).decode()
 
 
-def _text(link: Link, kind: str, *name: str) -> str:
+def _text(link: Link | AccessKey, kind: str, *name: str) -> str:
     where = _coded("+".join(url.removeprefix("https://") for url in (link.tracker, *link.others)))
     return f"trimaran-{kind}:{'/'.join([*name, where, link.secret, link.pin])}"
 
@@ -141,7 +157,20 @@ def parse_link(text: str) -> Link:
         raise LinkError("That is not a whole link.", "Copy all of it, up to its end.") from None
 
 
+def parse_access_key(text: str) -> AccessKey:
+    """Raises `LinkError`, which repeats nothing of the text."""
+    own = _OWN_FORM.fullmatch(text.strip())
+    with suppress(ValueError):
+        if own and own["kind"] == "key" and isinstance(link := _read("join", own["fields"]), GroupLink):
+            return AccessKey(*link)
+    raise LinkError(
+        "That is not a whole access key.", "Copy all of it. It looks like this: trimaran-key:GROUP/…"
+    )
+
+
 def _read(kind: str, fields: str) -> Link:
+    if kind == "key":
+        raise LinkError("That is an access key, and no link.", "Put it into the variable TRIMARAN_KEY.")
     if kind not in _KINDS:
         raise _newer()
     *names, where, secret, pin = fields.split("/")

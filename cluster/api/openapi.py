@@ -127,6 +127,7 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
                 _WHOLE_NUMBER,
                 "Send the events after this revision; default: the present one",
             ),
+            ("heartbeat_ms", _WHOLE_NUMBER, "Heartbeats may be so far apart, up to 10 seconds"),
         ]
     parameters: list[tuple[str, dict[str, Any], str]] = []
     if route.method == "GET" and route.access is Access.SESSION:
@@ -155,6 +156,7 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
         parameters.append(
             ("format", _WHOLE_NUMBER, "The newest format of manifests that the caller reads; default: 1")
         )
+        parameters.append(("stuck", {"type": "string"}, "With `true`, a sample has the sharer and keepers"))
     if route.name == "show_file":
         parameters.append(("version", _WHOLE_NUMBER, "The number of a version; default: the current one"))
     return parameters

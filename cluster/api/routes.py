@@ -131,7 +131,7 @@ ROUTES: tuple[Route, ...] = (
     Route("list_members", "GET", "/v1/groups/{g}/members", SESSION,
           "List the members of a group", answer=t.GroupAnswer, in_group=True),
     Route("put_member", "PUT", "/v1/groups/{g}/members/{user}", SESSION,
-          "Accept, promote or demote a user, or transfer the group",
+          "Accept a user, change a member's role, or transfer the group",
           body=t.MemberBody, answer=t.Done, writes=True, in_group=True),
     Route("remove_member", "DELETE", "/v1/groups/{g}/members/{user}", SESSION,
           "Leave a group, or remove another member", answer=t.LinksEndedAnswer, writes=True, in_group=True),
@@ -166,6 +166,16 @@ ROUTES: tuple[Route, ...] = (
           body=t.RegisterByLinkBody, answer=t.EntryAnswer, writes=True),
     Route("group_log", "GET", "/v1/groups/{g}/log", SESSION,
           "Show the log of changes to members and their rights", answer=t.LogAnswer, in_group=True),
+    # access keys
+    Route("list_access_keys", "GET", "/v1/groups/{g}/access-keys", SESSION,
+          "List the keys with which computers sign in to the group", answer=t.AccessKeysAnswer, in_group=True),
+    Route("create_access_key", "POST", "/v1/groups/{g}/access-keys", SESSION,
+          "Create an access key", body=t.AccessKeyBody, answer=t.AccessKeyAnswer, writes=True, in_group=True),
+    Route("revoke_access_key", "DELETE", "/v1/groups/{g}/access-keys/{name}", SESSION,
+          "End an access key, with its sessions and tokens", answer=t.Done, writes=True, in_group=True),
+    Route("login_with_key", "POST", "/v1/groups/{g}/sessions", OPEN,
+          "Sign in with an access key, bind a peer to it, and issue the peer's certificate",
+          body=t.KeySessionBody, answer=t.KeySessionAnswer),
     # files
     Route("list_files", "GET", "/v1/groups/{g}/files", SESSION,
           "List the files of a group", answer=t.FilesAnswer, in_group=True),
@@ -184,6 +194,11 @@ ROUTES: tuple[Route, ...] = (
           body=t.RevertBody, answer=t.FileAnswer, writes=True, in_group=True),
     Route("remove_version", "DELETE", "/v1/groups/{g}/files/{name}/versions/{version}", SESSION,
           "Withdraw an earlier version of a file", answer=t.Done, writes=True, in_group=True),
+    # followers
+    Route("put_follower", "PUT", "/v1/groups/{g}/followers/{peer_id}", SESSION,
+          "Report how far a follower is with the files of a group", body=t.FollowerBody, answer=t.FollowerAnswer, in_group=True),
+    Route("show_rollout", "GET", "/v1/groups/{g}/files/{name}/rollout", SESSION,
+          "Show how far the followers are with a file; the query `version` chooses an earlier one, and `key` the computers of one access key", answer=t.RolloutAnswer, in_group=True),
     # keepers and copies
     Route("list_copies", "GET", "/v1/groups/{g}/files/{name}/copies", SESSION,
           "List the computers that have a file, or the `version` in the query", answer=t.CopiesAnswer, in_group=True),
@@ -214,11 +229,7 @@ ROUTES: tuple[Route, ...] = (
           "Let the keepers delete a removed file; the query `file_id` chooses among several", answer=t.Done, writes=True, in_group=True),
     # peers
     Route("show_swarm", "GET", "/v1/groups/{g}/files/{name}/swarm", SESSION,
-          "Show the peers that have pieces of a file", answer=t.SwarmAnswer, in_group=True),
-    Route("put_seeder", "PUT", "/v1/groups/{g}/files/{name}/seeders/{peer_id}", SESSION,
-          "Announce how many pieces of a file a peer has", body=t.SeederBody, answer=t.Done, in_group=True),
-    Route("delete_seeder", "DELETE", "/v1/groups/{g}/files/{name}/seeders/{peer_id}", SESSION,
-          "Announce that a peer no longer offers a file", answer=t.Done, in_group=True),
+          "Show up to 30 peers that have pieces of a file", answer=t.SwarmAnswer, in_group=True),
     Route("report_peer", "POST", "/v1/groups/{g}/reports", SESSION,
           "Report a peer that sent a wrong piece or is unreachable",
           body=t.ReportBody, answer=t.Done, writes=True, in_group=True),
@@ -236,7 +247,7 @@ ROUTES: tuple[Route, ...] = (
           "List the peers that have not confirmed the user's removal", answer=t.UnawareAnswer, in_group=True),
     Route("note_heard", "PUT", "/v1/peers/{peer_id}/heard", SESSION,
           "Confirm that a peer has saved the revocations", body=t.HeardBody, answer=t.Done),
-    Route("list_keys", "GET", "/v1/keys", SESSION,
+    Route("list_signing_keys", "GET", "/v1/keys", SESSION,
           "List the public keys that verify sessions and tokens", answer=t.KeysAnswer),
     # peers
     Route("list_peers", "GET", "/v1/peers", SESSION,
@@ -278,3 +289,16 @@ ROUTES: tuple[Route, ...] = (
 # fmt: on
 
 BY_NAME: dict[str, Route] = {route.name: route for route in ROUTES}
+
+# The session of an access key may use only these routes. The key's role decides whether it may publish and revert.
+# fmt: off
+KEY_ROUTES: frozenset[str] = frozenset({
+    "whoami", "list_groups", "show_group", "list_members", "watch",
+    "list_files", "show_file", "list_versions", "publish_file", "revert_file",
+    "list_copies", "show_risk", "count_last_copies", "list_keepers", "list_removed",
+    "show_swarm", "report_peer", "list_quarantine",
+    "issue_token", "list_revocations", "note_heard", "list_signing_keys",
+    "list_peers", "put_peer", "claim_run", "announce", "check_peer", "relay_peer",
+    "put_follower", "show_rollout",
+})
+# fmt: on

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from state_machine import limits
-from state_machine.names import MESSAGE_SCHEMA, NAME_SCHEMA
+from state_machine.names import ACCESS_KEY_NAME_PATTERN, MESSAGE_SCHEMA, NAME_SCHEMA
 
 UserName = Annotated[
     str, Meta(min_length=1, max_length=limits.USER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
@@ -37,7 +37,7 @@ Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
 
 EDITORS = Literal["all", "sharers"]
-ROLE = Literal["owner", "admin", "member"]
+ROLE = Literal["owner", "admin", "member", "reader"]
 KIND = Literal["file", "folder"]
 ALGORITHM = Literal["sha256", "blake3"]
 
@@ -306,6 +306,8 @@ class GroupBody(Body, frozen=True, kw_only=True):
 
 
 class GroupView(Struct, frozen=True, kw_only=True):
+    """Without the query `readers=true`, the role of a reader is `member`, as earlier builds expect."""
+
     name: str
     owner: str
     members: int
@@ -325,7 +327,8 @@ class MemberView(Struct, frozen=True, kw_only=True):
 
 
 class GroupAnswer(Answer, frozen=True, kw_only=True):
-    """`members` is empty when the caller is not a member of the group. `member_count` is always set."""
+    """`members` is empty when the caller is not a member of the group. `member_count` is always set. Access keys are
+    in neither. Roles are as in `GroupView`."""
 
     name: str
     owner: str
@@ -335,9 +338,10 @@ class GroupAnswer(Answer, frozen=True, kw_only=True):
 
 
 class MemberBody(Body, frozen=True, kw_only=True):
-    """`accept` accepts the user's request to join, and `transfer` makes the user the owner."""
+    """`accept` accepts the user's request to join, and `transfer` makes the user the owner. `reader`
+    makes a plain member a reader, and `member` undoes that."""
 
-    change: Literal["accept", "promote", "demote", "transfer"]
+    change: Literal["accept", "promote", "demote", "transfer", "reader", "member"]
 
 
 class GuestLinksBody(Body, frozen=True, kw_only=True):
@@ -365,6 +369,7 @@ class OwnerBody(Body, frozen=True, kw_only=True):
 class JoinRequestView(Struct, frozen=True, kw_only=True):
     user: str
     requested_at: str
+    read_only: bool = False  # the user becomes a reader
 
 
 class JoinRequestsAnswer(Answer, frozen=True, kw_only=True):
@@ -377,13 +382,14 @@ class LinksEndedAnswer(Done, frozen=True, kw_only=True):
     links_ended: int = 0
 
 
-class GroupLinkBody(Body, frozen=True, kw_only=True):
-    """With `ask`, whoever uses the link only asks to join."""
+class GroupLinkBody(Body, frozen=True, kw_only=True, omit_defaults=True):
+    """With `ask`, whoever uses the link only asks to join. With `read_only`, they become readers."""
 
     secret_hash: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]  # hex SHA-256 of the link's secret
     uses: Annotated[int, Meta(ge=1, le=limits.GROUP_LINK_USES_MAX)] = 1
     valid_seconds: ValidSeconds = 7 * 86_400
     ask: bool = False
+    read_only: bool = False
 
 
 class GroupLinkAnswer(Answer, frozen=True, kw_only=True):
@@ -400,6 +406,7 @@ class GroupLinkView(Struct, frozen=True, kw_only=True):
     uses_left: int
     used: int
     ask: bool
+    read_only: bool = False
 
 
 class GroupLinksAnswer(Answer, frozen=True, kw_only=True):
@@ -536,6 +543,77 @@ class ComputerView(Struct, frozen=True, kw_only=True):
     off_since: str | None
 
 
+STANDING = Literal["done", "fetching", "failed", "unwanted"]
+Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+
+
+class FollowerNote(Body, frozen=True, kw_only=True):
+    name: FileName
+    standing: STANDING
+    why: Message = ""
+
+
+class FollowerSpan(Body, frozen=True, kw_only=True):
+    """The files without a note whose `file_id` is in a range."""
+
+    first_file_id: Revision
+    last_file_id: Revision
+    standing: STANDING
+
+
+class FollowerReport(Body, frozen=True, kw_only=True):
+    """How far a follower is with the files that its group had at `seen_revision`. `others` and `why` are for the files
+    without a note or span; there `unwanted` means: unless the peer has announced them. With `has_patterns` it may take only a part
+    of a folder."""
+
+    seen_revision: Revision
+    notes: Annotated[list[FollowerNote], Meta(max_length=limits.FOLLOWER_NOTES_MAX)] = []
+    others: STANDING = "done"
+    why: Message = ""
+    has_patterns: bool = False
+    spans: Annotated[list[FollowerSpan], Meta(max_length=limits.FOLLOWER_SPANS_MAX)] = []
+
+
+class FollowerBody(Body, frozen=True, kw_only=True):
+    """Without a `report`, the peer does not follow the group any more. It is not accepted if another one came after
+    `after_revision`. With `is_repeated`, no earlier request is on its way, so an equal report need not be written."""
+
+    report: FollowerReport | None
+    after_revision: Revision
+    is_repeated: bool = False
+
+
+class FollowerAnswer(Answer, frozen=True, kw_only=True):
+    """A report that is not `accepted` can be sent again, after the `revision` of this answer."""
+
+    accepted: bool
+
+
+class FollowerView(ComputerView, frozen=True, kw_only=True):
+    """`why` is the follower's own text."""
+
+    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
+    why: str
+
+
+class RolloutAnswer(Answer, frozen=True, kw_only=True):
+    """Counts all followers, and lists 100 of them: first those that need attention. `long_off` of those that are `off`
+    have been so for an hour. With `is_list_full` there may be followers that the trackers had no room for."""
+
+    group: str
+    name: str
+    version: int
+    current_version: int
+    done: int
+    fetching: int
+    failed: int
+    off: int
+    long_off: int
+    unwanted: int
+    is_list_full: bool
+    followers: list[FollowerView]
+
+
 class HolderView(ComputerView, frozen=True, kw_only=True):
     """A peer that has all of a version."""
 
@@ -579,6 +657,7 @@ class WeakVersion(Struct, frozen=True, kw_only=True):
     holder: HolderView | None
     last_held: int = 0  # the newest version of the file that a running peer has, or 0
     off: list[HolderView] = []  # some peers that have it and are off, the keepers first
+    is_claimed: bool = False  # there is no holder, but a reader or an access key offers it
 
 
 class RiskAnswer(KeepersAnswer, frozen=True, kw_only=True):
@@ -704,17 +783,21 @@ class RestoreBody(Body, frozen=True, kw_only=True):
     file_id: Annotated[int, Meta(ge=0, le=VERSION_MAX)] | None = None
 
 
+SWARM_SAMPLE_PEERS = 30
+
+
 class SwarmPeer(Struct, frozen=True, kw_only=True):
     peer_id: str
     user: str
     addresses: list[str]
-    pieces: int
+    pieces: int  # 0 until it is complete; earlier peers require the field
     complete: bool
     quarantined: bool = False
+    computer: str = ""  # its name, in a sample, if `user` is an access key
 
 
 class SwarmAnswer(Answer, frozen=True, kw_only=True):
-    """The peers of one version of a file."""
+    """The peers of one version of a file. Of more than 30, a random sample of 30; the file has their numbers."""
 
     group: str
     name: str
@@ -790,6 +873,8 @@ class RunAnswer(Answer, frozen=True, kw_only=True):
 class OwnPeersAnswer(Answer, frozen=True, kw_only=True):
     peers: list[OwnPeerView]
     trackers: dict[str, str] = {}  # the URL of each node that runs in a home of the user, by its id
+    key_made_at: str | None = None  # both are set if the caller is an access key that expires
+    key_expires_at: str | None = None
 
 
 class UserExportAnswer(Answer, frozen=True, kw_only=True):
@@ -811,8 +896,8 @@ class PeerAnswer(Answer, frozen=True, kw_only=True):
 
 
 class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The number of pieces that a peer has of one version of a file. With `gone`, the peer no longer offers any. With
-    `kept`, a keeper has all of it in its own folder."""
+    """A peer has all or a part of one version of a file. With `gone`, it no longer offers any. With `kept`, a keeper
+    has all of it in its own folder. Peers send 0 for `pieces`, which earlier trackers require."""
 
     group: GroupName
     name: FileName
@@ -828,6 +913,9 @@ class AnnounceBody(Body, frozen=True, kw_only=True):
 
     With `leaving`, the peer stops, and leaves all swarms. Its complete files stay known as copies. The query `machine`
     is the id of its computer, in 32 hex digits.
+
+    A longer list is sorted by `GROUP/NAME/MANIFEST_ID`, and sent in parts. Each is complete for the keys above the query
+    `after`, up to the query `until`. The first has `whole` and no `after`; the last has no `until`.
     """
 
     addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
@@ -884,13 +972,6 @@ class RelayMessage(Struct, frozen=True, kw_only=True):
     caller: str = ""  # IP address of the other side
 
 
-class SeederBody(Body, frozen=True, kw_only=True):
-    manifest_id: ManifestId
-    pieces: Annotated[int, Meta(ge=0, le=limits.PIECES_PER_FILE_MAX)]
-    complete: bool
-    addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
-
-
 class ReportBody(Body, frozen=True, kw_only=True):
     name: FileName
     manifest_id: ManifestId
@@ -906,6 +987,54 @@ class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
 
 class QuarantineAnswer(Answer, frozen=True, kw_only=True):
     peers: list[QuarantinedPeer]
+
+
+# --- access keys --------------------------------------------------------------------------------
+
+
+class AccessKeyBody(Body, frozen=True, kw_only=True):
+    """Without `write`, the key's computers are readers. Without `valid_seconds`, it does not expire."""
+
+    name: Annotated[str, Meta(pattern=f"^{ACCESS_KEY_NAME_PATTERN}$")]
+    secret_hash: Sha256
+    write: bool = False
+    valid_seconds: Annotated[int, Meta(ge=1, le=3650 * 86_400)] | None = None
+
+
+class AccessKeyView(Struct, frozen=True, kw_only=True):
+    """The key acts under the name `user`. `computers` run with it, or did so within the last hour; `running` run now."""
+
+    name: str
+    group: str
+    user: str
+    write: bool
+    made_by: str
+    made_at: str
+    expires_at: str | None
+    computers: int
+    running: int = 0
+    is_expired: bool = False
+
+
+class AccessKeyAnswer(Answer, frozen=True, kw_only=True):
+    key: AccessKeyView
+
+
+class AccessKeysAnswer(Answer, frozen=True, kw_only=True):
+    keys: list[AccessKeyView]
+
+
+class KeySessionBody(Body, frozen=True, kw_only=True):
+    secret: LinkSecret
+    peer_id: PeerId
+    csr_pem: Annotated[str, Meta(max_length=8192)]  # shows that the caller has the peer's key
+    name: ComputerName
+
+
+class KeySessionAnswer(SessionAnswer, frozen=True, kw_only=True):
+    """The session is only for this peer, which is bound to the key now."""
+
+    certificate_pem: str  # as in `PeerAnswer`
 
 
 # --- tokens -------------------------------------------------------------------------------------
@@ -982,10 +1111,14 @@ class WatchEvent(Struct, frozen=True, kw_only=True):
 
 
 class WatchMessage(Struct, frozen=True, kw_only=True):
-    """The data of one server-sent event: the events of one revision that the caller may see."""
+    """The data of one server-sent event: the events of one revision that the caller may see.
+
+    A caller that is behind also gets messages with the revision 0. Their `ahead` has revocations, which come again in
+    their order."""
 
     revision: int
     events: list[WatchEvent]
+    ahead: list[WatchEvent] = []
 
 
 # --- errors -------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ The trackers that the user gave come first, in the user's order, then those lear
 failed is asked last for a while: for `OPEN_SECONDS` after the first failure, and for twice as long after each further
 failure, up to `OPEN_SECONDS_MAX` (a circuit breaker). Random jitter keeps clients from returning all at once. No
 tracker is ever left out. But an address that keeps failing, and that the cluster does not name, stays behind the others: its
-tracker has probably moved.
+tracker has probably moved. The computers of a fleet all have the same list, so each takes an order of its own (`spread`).
 
 This module does no I/O: the caller gives the time, in seconds of a monotonic clock, and the random generator.
 """
@@ -37,10 +37,11 @@ class Candidate:
     failures: int = 0  # in a row
     open_until: float = float("-inf")
     is_named: bool = True  # by the cluster, as far as that is known
+    place: float = 0.0  # random after `spread`
 
-    def rank(self, now: float) -> tuple[float, bool]:
+    def rank(self, now: float) -> tuple[float, bool, float]:
         is_left = not self.is_named and self.failures >= LEFT_AFTER_FAILURES
-        return self.open_until if self.is_open(now) else 0.0, is_left
+        return self.open_until if self.is_open(now) else 0.0, is_left, self.place
 
     def is_open(self, now: float) -> bool:
         """Whether the circuit is open: the tracker failed a short time ago."""
@@ -51,8 +52,15 @@ class Candidates:
     def __init__(self, urls: Iterable[str], jitter: random.Random) -> None:
         self._jitter = jitter
         self._by_url = {url: Candidate(url, is_given=True) for url in urls}
+        self._is_spread = False
         self.node_count: int | None = None  # of the cluster; None until a tracker has told it
         self._recent_seconds = deque([0.0, 0.0], maxlen=2)  # the durations of the latest attempts
+
+    def spread(self) -> None:
+        """Ask the trackers in a random order from now on. It stays the same, so that connections are used again."""
+        self._is_spread = True
+        for candidate in self._by_url.values():
+            candidate.place = candidate.place or self._jitter.random()
 
     def attempt_took(self, seconds: float) -> None:
         """Record how long an attempt lasted, whether the tracker answered or not."""
@@ -79,6 +87,8 @@ class Candidates:
             self._by_url.setdefault(url, Candidate(url, is_given=False))
         for candidate in self._by_url.values():
             candidate.is_named = not learnt or candidate.url in learnt
+        if self._is_spread:
+            self.spread()
 
     def ranked(self, now: float) -> list[str]:
         """Return all trackers in the order in which to ask them."""

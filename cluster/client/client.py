@@ -45,8 +45,10 @@ _NEVER_REPEATED = frozenset(
     {"add_node", "remove_node", "transfer_leadership", "create_invitation", "check_peer"}
 )
 
+_READERS = ("readers", "true")  # without it, trackers call a reader a member
+
 A = TypeVar("A")
-MemberChange = Literal["accept", "promote", "demote", "transfer"]
+MemberChange = Literal["accept", "promote", "demote", "transfer", "reader", "member"]
 
 
 class TrackerClient:
@@ -111,6 +113,10 @@ class TrackerClient:
         client = copy.copy(self)
         client._read_deadline_seconds = client._write_deadline_seconds = seconds
         return client
+
+    def spread(self) -> None:
+        """Ask the trackers in a random order, so that many clients with the same list do not all ask the first."""
+        self._pool.spread()
 
     @property
     def trackers(self) -> list[str]:
@@ -255,28 +261,28 @@ class TrackerClient:
         return await self._all_pages_of_groups("list_all_groups")
 
     async def _all_pages_of_groups(self, route: str) -> t.GroupsAnswer:
-        answer = await self._ask(route, t.GroupsAnswer)
+        answer = await self._ask(route, t.GroupsAnswer, query=[_READERS])
         groups, after = answer.groups, answer.after
         while after:
-            page = await self._ask(route, t.GroupsAnswer, query=[("after", after)])
+            page = await self._ask(route, t.GroupsAnswer, query=[("after", after), _READERS])
             groups, after = groups + page.groups, page.after
         return msgspec.structs.replace(answer, groups=groups, after="")
 
     async def list_own_groups(self) -> t.GroupsAnswer:
         """List the groups in which the user is a member or asks to join."""
-        return await self._ask("list_groups", t.GroupsAnswer, query=[("own", "true")])
+        return await self._ask("list_groups", t.GroupsAnswer, query=[("own", "true"), _READERS])
 
     async def create_group(self, name: str, *, key: str | None = None) -> t.Done:
         return await self._ask("create_group", t.Done, body=t.GroupBody(name=name), key=key)
 
     async def show_group(self, group: str) -> t.GroupAnswer:
-        return await self._ask("show_group", t.GroupAnswer, {"g": group})
+        return await self._ask("show_group", t.GroupAnswer, {"g": group}, query=[_READERS])
 
     async def delete_group(self, group: str, *, key: str | None = None) -> t.Done:
         return await self._ask("delete_group", t.Done, {"g": group}, key=key)
 
     async def list_members(self, group: str) -> t.GroupAnswer:
-        return await self._ask("list_members", t.GroupAnswer, {"g": group})
+        return await self._ask("list_members", t.GroupAnswer, {"g": group}, query=[_READERS])
 
     async def put_member(
         self, group: str, user: str, change: MemberChange, *, key: str | None = None
@@ -336,6 +342,20 @@ class TrackerClient:
         body = t.RegisterByLinkBody(user=user, password=password, secret=secret)
         return await self._ask("register_by_link", t.EntryAnswer, {"g": group}, body=body, key=key)
 
+    async def list_access_keys(self, group: str) -> t.AccessKeysAnswer:
+        return await self._ask("list_access_keys", t.AccessKeysAnswer, {"g": group})
+
+    async def create_access_key(
+        self, group: str, body: t.AccessKeyBody, *, key: str | None = None
+    ) -> t.AccessKeyAnswer:
+        return await self._ask("create_access_key", t.AccessKeyAnswer, {"g": group}, body=body, key=key)
+
+    async def revoke_access_key(self, group: str, name: str, *, key: str | None = None) -> t.Done:
+        return await self._ask("revoke_access_key", t.Done, {"g": group, "name": name}, key=key)
+
+    async def login_with_key(self, group: str, body: t.KeySessionBody) -> t.KeySessionAnswer:
+        return await self._ask("login_with_key", t.KeySessionAnswer, {"g": group}, body=body)
+
     async def group_log(self, group: str) -> t.LogAnswer:
         return await self._ask("group_log", t.LogAnswer, {"g": group})
 
@@ -391,6 +411,16 @@ class TrackerClient:
     async def set_copies(self, group: str, copies: int, *, key: str | None = None) -> t.Done:
         return await self._ask("set_copies", t.Done, {"g": group}, body=t.CopiesBody(copies=copies), key=key)
 
+    async def put_follower(self, group: str, peer_id: str, body: t.FollowerBody) -> t.FollowerAnswer:
+        return await self._ask("put_follower", t.FollowerAnswer, {"g": group, "peer_id": peer_id}, body=body)
+
+    async def show_rollout(
+        self, group: str, name: str, *, version: int | None = None, key_name: str = ""
+    ) -> t.RolloutAnswer:
+        query = [] if version is None else [("version", str(version))]
+        query += [("key", key_name)] if key_name else []
+        return await self._ask("show_rollout", t.RolloutAnswer, {"g": group, "name": name}, query=query)
+
     async def list_keepers(self, group: str) -> t.KeepersAnswer:
         return await self._ask("list_keepers", t.KeepersAnswer, {"g": group})
 
@@ -426,20 +456,20 @@ class TrackerClient:
         return await self._ask("purge_file", t.Done, {"g": group, "name": name}, query=query, key=key)
 
     async def show_swarm(
-        self, group: str, name: str, *, manifest_id: str | None = None, format: int = MANIFEST_FORMAT_MAX
+        self,
+        group: str,
+        name: str,
+        *,
+        manifest_id: str | None = None,
+        format: int = MANIFEST_FORMAT_MAX,
+        is_stuck: bool = False,
     ) -> t.SwarmAnswer:
-        """`format` is the newest format of manifests that the caller reads. A version with a newer one is refused."""
+        """`format` is the newest format of manifests that the caller reads. A version with a newer one is refused.
+        `is_stuck`: an earlier sample has not helped."""
         query = [("manifest_id", manifest_id)] if manifest_id else []
+        query += [("stuck", "true")] * is_stuck
         query.append(("format", str(format)))
         return await self._ask("show_swarm", t.SwarmAnswer, {"g": group, "name": name}, query=query)
-
-    async def put_seeder(self, group: str, name: str, peer_id: str, body: t.SeederBody) -> t.Done:
-        return await self._ask(
-            "put_seeder", t.Done, {"g": group, "name": name, "peer_id": peer_id}, body=body
-        )
-
-    async def delete_seeder(self, group: str, name: str, peer_id: str) -> t.Done:
-        return await self._ask("delete_seeder", t.Done, {"g": group, "name": name, "peer_id": peer_id})
 
     async def put_peer(self, peer_id: str, csr_pem: str, name: str = "") -> t.PeerAnswer:
         query = [("name", name)] if name else []  # trackers of earlier builds would refuse it in the body
@@ -467,8 +497,10 @@ class TrackerClient:
     async def remove_peer(self, peer_id: str, *, key: str | None = None) -> t.Done:
         return await self._ask("remove_peer", t.Done, {"peer_id": peer_id}, key=key)
 
-    async def announce(self, peer_id: str, body: t.AnnounceBody, machine: str = "") -> t.AnnounceAnswer:
-        query = [("machine", machine)] if machine else []
+    async def announce(
+        self, peer_id: str, body: t.AnnounceBody, machine: str = "", *, after: str = "", until: str = ""
+    ) -> t.AnnounceAnswer:
+        query = [each for each in (("machine", machine), ("after", after), ("until", until)) if each[1]]
         return await self._ask("announce", t.AnnounceAnswer, {"peer_id": peer_id}, body=body, query=query)
 
     async def check_peer(self, peer_id: str, addresses: Sequence[str]) -> t.PeerCheckAnswer:
@@ -506,8 +538,8 @@ class TrackerClient:
     async def note_heard(self, peer_id: str, epoch: int) -> t.Done:
         return await self._ask("note_heard", t.Done, {"peer_id": peer_id}, body=t.HeardBody(epoch=epoch))
 
-    async def list_keys(self) -> t.KeysAnswer:
-        return await self._ask("list_keys", t.KeysAnswer)
+    async def list_signing_keys(self) -> t.KeysAnswer:
+        return await self._ask("list_signing_keys", t.KeysAnswer)
 
     # --- health, metrics and events -------------------------------------------------------------
 
@@ -535,6 +567,7 @@ class TrackerClient:
 
         def request(revision: int) -> Request:
             query = [("prefix", prefix) for prefix in prefixes] + [("since", str(revision))]
+            query.append(("heartbeat_ms", str(round(silence_seconds * 1000 / 2))))
             return self._request("watch", {}, query, None, None)
 
         async for item in self._pool.follow(request, since, silence_seconds):

@@ -12,7 +12,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -34,7 +34,7 @@ from cluster.client.http_exchange import (
     rests_on_one_node,
 )
 from cluster.client.trusted_ca import TrustedCa
-from cluster.client.watch_stream import Follower, Heartbeat
+from cluster.client.watch_stream import Heartbeat, WatchStream
 
 LEARN_SECONDS = 300.0
 """The pool asks for the cluster's nodes this often, and when the event stream hints at a change."""
@@ -58,6 +58,20 @@ def tracker_url(text: str, *, insecure: bool) -> str:
             f"{text} is not encrypted", code="insecure-tracker", hint="use https, or allow it with --insecure"
         )
     return f"{parts.scheme}://{parts.netloc}"
+
+
+class LatestFirstConnector(aiohttp.TCPConnector):
+    """Uses the connection that was idle for the shortest time, so that spare ones close. aiohttp would use all by turns,
+    and a peer's announcements would keep three open at its tracker.
+
+    aiohttp has no public way to choose. If its private parts change, its own order applies, and `test_tracker_pool.py` fails.
+    """
+
+    def _get(self, *arguments: Any, **options: Any) -> Any:
+        with suppress(AttributeError, LookupError, TypeError):
+            if idle := self._conns.get(arguments[0]):
+                idle.rotate()
+        return super()._get(*arguments, **options)
 
 
 class TrackerPool:
@@ -92,7 +106,7 @@ class TrackerPool:
         is_encrypted = any(url.startswith("https:") for url in urls)
         self._trusted_ca = TrustedCa(ca, client_certificate) if is_encrypted else None
         self._http = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(
+            connector=LatestFirstConnector(
                 ssl=self._trusted_ca or True,
                 limit=0,
                 keepalive_timeout=30.0,
@@ -114,6 +128,9 @@ class TrackerPool:
     def urls(self) -> list[str]:
         """All known trackers. Those that the user named come first."""
         return self._candidates.urls()
+
+    def spread(self) -> None:
+        self._candidates.spread()
 
     async def close(self) -> None:
         self._learn_at = float("inf")
@@ -206,14 +223,14 @@ class TrackerPool:
         self, request: Callable[[int], Request], since: int, silence_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Follow the event stream after revision `since` (`watch_stream.py`)."""
-        follower = Follower(
+        watch = WatchStream(
             self._exchange,
             self._candidates,
             clock=self._clock,
             jitter=self._jitter,
             silence_seconds=silence_seconds,
         )
-        async with aclosing(follower.follow(request, since)) as stream:
+        async with aclosing(watch.follow(request, since)) as stream:
             async for item in stream:
                 # A new node adds its signing key first of all. Soon it may be the only node that is left.
                 # The keys of a removed node are retired, and it must not announce a move any more.

@@ -2,7 +2,7 @@
 
 `TrackerClient.watch` returns it, and a peer's group watch (`peer/tracker/group_watch.py`) reads it.
 
-`Follower.follow` yields each `WatchMessage` once and in order, also when it must continue at another tracker. Between
+`WatchStream.follow` yields each `WatchMessage` once and in order, also when it must continue at another tracker. Between
 the messages it yields the tracker's heartbeats. A tracker sends them only while it has a quorum. After
 `silence_seconds` without a heartbeat the follower connects to the next tracker. It tries for ever: a caller that
 wants to know whether the trackers can be reached measures the time since the latest heartbeat.
@@ -35,7 +35,8 @@ from cluster.client.http_exchange import (
 
 _log = logging.getLogger("trimaran.trackers")
 
-SILENCE_SECONDS = 1.0
+# The client asks for two heartbeats in this time. One more second is left to reach another tracker (decision 411).
+SILENCE_SECONDS = 2.0
 EVENT_BYTES_MAX = 16 << 20
 
 
@@ -43,6 +44,7 @@ EVENT_BYTES_MAX = 16 << 20
 class Heartbeat:
     tracker: str  # URL of the node that sent it
     arrived_at: float  # the client's clock, monotonic seconds
+    revision: int = 0  # up to which all messages were yielded
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +103,7 @@ class _StreamEndedError(Exception):
     """The stream of one tracker ended. The message says why."""
 
 
-class Follower:
+class WatchStream:
     def __init__(
         self,
         exchange: Exchange,
@@ -192,7 +194,9 @@ class Follower:
                 async with asyncio.timeout(remaining):
                     chunk = await response.content.readany()
             except TimeoutError as error:
-                raise _StreamEndedError(f"no heartbeat for {self._silence_seconds:g} s") from error
+                # If this process stood still, the deadline has come together with the heartbeats.
+                if not (chunk := response.content.read_nowait()):
+                    raise _StreamEndedError(f"no heartbeat for {self._silence_seconds:g} s") from error
             if not chunk:
                 raise _StreamEndedError("the tracker ended it")
             for event in parser.feed(chunk):
@@ -202,11 +206,15 @@ class Follower:
                     if not self._has_heartbeat:
                         self._has_heartbeat = True
                         self._candidates.answered(url)
-                    yield Heartbeat(url, now)
+                    yield Heartbeat(url, now, self._revision)
                 elif event.data is not None:
                     message = _message(event.data)
                     if message.revision > self._revision:
                         self._revision = message.revision
+                        # On a slow line, the heartbeat waits behind the events.
+                        deadline = self._clock() + self._silence_seconds
+                        yield message
+                    elif message.ahead:
                         yield message
                 elif event.event_id.isascii() and event.event_id.isdigit():
                     # The tracker has no further events up to this revision, so the next stream can start there.

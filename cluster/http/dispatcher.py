@@ -23,12 +23,14 @@ from aiohttp import web
 from aiohttp.web_exceptions import HTTPException
 
 from cluster.api import problems as kinds
-from cluster.api.routes import BY_NAME, ROUTES, Access, Route
+from cluster.api.routes import BY_NAME, KEY_ROUTES, ROUTES, Access, Route
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Answer
 from cluster.http import (
+    access_keys,
     computers,
     files,
+    followers,
     group_links,
     groups,
     health,
@@ -40,12 +42,14 @@ from cluster.http import (
     watch,
 )
 from cluster.http.operating import ca_rotation, invites, operators, people
-from cluster.service.budget import SLICE_BYTES, Budget, RateLimit
+from cluster.service.budget import CHANGES_SAVED_SECONDS, SLICE_BYTES, Budget, RateLimit
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
 from cluster.service.sessions import MaybeStaleError
 from state_machine import limits
+from state_machine.names import is_key_user
+from state_machine.state.rows import peer_of_session
 from trimaran.formatting import format_count
 
 Handler = Callable[[Service, Request], Awaitable[Answer | web.StreamResponse]]
@@ -53,9 +57,11 @@ Handler = Callable[[Service, Request], Awaitable[Answer | web.StreamResponse]]
 HANDLERS: dict[str, Handler] = {
     name: function
     for module in (
+        access_keys,
         ca_rotation,
         computers,
         files,
+        followers,
         keepers,
         group_links,
         groups,
@@ -79,9 +85,8 @@ JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _ANSWER_HEADERS = _HEADERS | {"Content-Type": JSON}
-_SIGNING = frozenset({"register", "login"})  # these routes need no session, and sign one
-_CHANGES_SAVED_SECONDS = 40  # a user who changed nothing for so long may make all these changes at once
-_ANNOUNCING = frozenset({"announce", "put_seeder", "delete_seeder", "change_claims", "note_heard"})
+_SIGNING = frozenset({"register", "login", "login_with_key"})  # these routes need no session, and sign one
+_ANNOUNCING = frozenset({"announce", "change_claims", "note_heard", "put_follower"})
 _REGISTERING = frozenset({"register", "register_by_link", "use_device_link"})
 _EMPTY_BODY_BYTES_MAX = 64
 _STRANGERS_BODY_BYTES_MAX = 32 * 1024  # of a caller who has proved nothing yet; certificate requests fit
@@ -131,7 +136,7 @@ class Dispatcher:
         self._requests = Budget(settings.requests_max, settings.caller_requests_max)
         self._changes = RateLimit(
             "changes by this user",
-            _CHANGES_SAVED_SECONDS * settings.user_changes_per_second,
+            CHANGES_SAVED_SECONDS * settings.user_changes_per_second,
             settings.user_changes_per_second,
             service.monotonic,
         )
@@ -154,7 +159,7 @@ class Dispatcher:
             route_name = route.name
             request = Request(http_request, route, params)
             await self._check(request)
-            response = await self._run(request)
+            response = await (self._run_for_key if request.is_of_key else self._run)(request)
         except ProblemError as problem:
             response = self._problem(problem)
         except HTTPException as error:
@@ -174,6 +179,17 @@ class Dispatcher:
         service.metrics.request(route_name, response.status, service.monotonic() - started)
         return response
 
+    async def _run_for_key(self, request: Request) -> web.StreamResponse:
+        """As `_run`, within the quotas of an access key. A peer that was forgotten while it was off is bound again."""
+        key_peers, session = self._service.key_peers, request.session
+        if (peer_of_session(session.session_id) or "") not in self._service.machine.state.peers:
+            with key_peers.running(session, is_stream=False):
+                await key_peers.bind(session.user, session.session_id)
+        if request.route.name == "relay_peer":  # the relay has quotas, and one such request for each peer
+            return await self._run(request)
+        with key_peers.running(session, is_stream=request.route.answer is None):
+            return await self._run(request)
+
     async def _run(self, request: Request) -> web.StreamResponse:
         """Call the handler, and send its answer. Raises `ProblemError` when too many requests are running.
 
@@ -188,7 +204,7 @@ class Dispatcher:
             answer = await handler(self._service, request)
             assert isinstance(answer, web.StreamResponse)
             return answer
-        caller = request.caller
+        caller = request.computer
         if not self._requests.take(caller, 1):
             raise _overloaded()
         try:
@@ -254,8 +270,13 @@ class Dispatcher:
             self._identified(http_request.protocol, request.user)
             if service.claim is not None and request.user != service.claim.user:
                 service.reached_ms = service.wall_ms()
+            request.is_of_key = is_key_user(request.user) and request.user not in service.machine.state.users
+            if request.is_of_key:
+                _check_route_of_key(request)
             if route.writes or route.name in _ANNOUNCING:
-                self._changes.take(request.user)
+                self._changes.take(request.computer)
+                if request.is_of_key:
+                    service.key_peers.count_change(request.user)
         elif route.access is Access.OPERATOR:
             request.operator = await operators.check_operator(service, request)
         elif route.name in _REGISTERING:
@@ -334,6 +355,19 @@ class Dispatcher:
             content_type=PROBLEM_JSON,
             headers=headers,
         )
+
+
+def _check_route_of_key(request: Request) -> None:
+    """Raise `ProblemError` unless access keys may use the route. A computer speaks only for its own peer."""
+    own = peer_of_session(request.session.session_id)
+    if request.route.name not in KEY_ROUTES:
+        raise ProblemError(
+            kinds.DENIED,
+            "An access key may not do this.",
+            hint="Use the home of a person, without TRIMARAN_KEY.",
+        )
+    if request.params.get("peer_id", own) != own:
+        raise swarms.not_your_peer(swarms.peer_id_of(request))
 
 
 async def _send_short(request: Request, body: bytes) -> web.StreamResponse:

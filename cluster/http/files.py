@@ -26,7 +26,7 @@ from state_machine.commands import (
 from state_machine.copies import Census
 from state_machine.levels import COPIES_LEVEL, HISTORY_LEVEL
 from state_machine.rules.files import FileInfo
-from state_machine.state.rows import File, swarm_key
+from state_machine.state.rows import File, file_key, swarm_key
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
@@ -124,7 +124,7 @@ async def show_file(service: Service, request: Request) -> t.FileAnswer:
 async def publish_file(service: Service, request: Request) -> t.FileAnswer:
     body: t.FileBody = request.body
     group, name, now_ms = request.group, request.params["name"], service.wall_ms()
-    plain = PublishFile(
+    fields = (
         group,
         name,
         body.kind,
@@ -139,7 +139,7 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
         service.token_expiry_ms(),
     )
     numbered = PublishVersion(
-        **asdict(plain),
+        *fields,
         format=body.format,
         replaces=body.replaces or None,
         message=body.message,
@@ -149,7 +149,7 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
     # While the cluster is being upgraded, it takes what loses nothing as the earlier command.
     is_plain = body.format == 1 and not body.replaces and not body.message
     has_history = service.machine.log_level >= HISTORY_LEVEL
-    outcome = await service.write(request, plain if is_plain and not has_history else numbered)
+    outcome = await service.write(request, PublishFile(*fields) if is_plain and not has_history else numbered)
     info = queries.show_file(service.machine.state, group, name)
     if info is None or info.manifest_id != body.manifest_id:
         # The file was replaced or removed since. The answer still describes what this request published.
@@ -183,6 +183,12 @@ async def remove_file(service: Service, request: Request) -> t.Done:
 
 async def rename_file(service: Service, request: Request) -> t.FileAnswer:
     body: t.RenameBody = request.body
+    state = service.machine.state
+    if state.is_writing_person(
+        request.group, request.user
+    ):  # a rename moves all holdings, and can be repeated
+        moved = state.holdings_by_file.get(file_key(request.group, request.params["name"]), 0)
+        service.row_rate.take(request.user, moved)
     command = RenameFile(
         request.group, request.params["name"], body.new_name, request.user, service.wall_ms()
     )

@@ -40,6 +40,7 @@ async def list_links(service: Service, request: Request) -> t.GroupLinksAnswer:
             uses_left=link.uses_left,
             used=link.used,
             ask=link.ask,
+            read_only=link.is_read_only,
         )
         for link_id, link in queries.list_group_links(service.machine.state, request.group)
     ]
@@ -51,7 +52,14 @@ async def create_link(service: Service, request: Request) -> t.GroupLinkAnswer:
     now_ms = service.wall_ms()
     expires_ms = now_ms + body.valid_seconds * 1000
     command = CreateGroupLink(
-        request.group, body.secret_hash, body.uses, expires_ms, body.ask, request.user, now_ms
+        request.group,
+        body.secret_hash,
+        body.uses,
+        expires_ms,
+        body.ask,
+        request.user,
+        now_ms,
+        body.read_only,
     )
     outcome = await service.write(request, command)
     return t.GroupLinkAnswer(

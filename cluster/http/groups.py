@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
@@ -13,7 +14,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import limits, queries
-from state_machine.rules.tracker_owners import is_stranger, may_see_group
+from state_machine.rules.tracker_owners import may_see_group, sees_all_groups
 from state_machine.state.rows import LogEntry, Member
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
@@ -49,7 +50,7 @@ async def require_member(service: Service, request: Request) -> Member:
 async def require_admin(service: Service, request: Request, action: str) -> None:
     """Raise `ProblemError` unless the caller is admin or owner. `action` completes "... may"."""
     membership = await require_member(service, request)
-    if membership.role == "member":
+    if not membership.is_admin:
         raise ProblemError(
             kinds.DENIED,
             f"Only an admin or the owner of group {request.group!r} may {action}.",
@@ -72,14 +73,17 @@ async def groups_page(service: Service, request: Request, user: str) -> t.Groups
     """Return the groups that the query asks for, with the roles of `user`."""
     await service.wait_until_fresh(request)
     state, count_max = service.machine.state, limits.GROUPS_PER_PAGE_MAX
-    # A stranger's own groups are all that `may_see_group` allows.
-    is_own = request.query("own") == "true" or (bool(user) and is_stranger(state, user))
+    # For a stranger and for an access key, the own groups are all that `may_see_group` allows.
+    is_own = request.query("own") == "true" or (bool(user) and not sees_all_groups(state, user))
     found = (
         queries.own_groups(state, user)
         if is_own
         else queries.list_groups(state, user, after=request.query("after"), count_max=count_max)
     )
-    groups = as_view(found, list[t.GroupView])
+    groups = [
+        replace(each, role=each.role and _role(request, each.role))
+        for each in as_view(found, list[t.GroupView])
+    ]
     has_more = not is_own and len(groups) == count_max
     return t.GroupsAnswer(groups=groups, after=groups[-1].name if has_more else "")
 
@@ -102,9 +106,13 @@ async def show_group(service: Service, request: Request) -> t.GroupAnswer:
             field="group",
             hint=f"See all groups: {command_line('group list')}",
         )
-    members = [] if group.role is None else _members(service, request.group)
+    members = [] if group.role is None else _members(service, request)
     return t.GroupAnswer(
-        name=group.name, owner=group.owner, role=group.role, member_count=group.members, members=members
+        name=group.name,
+        owner=group.owner,
+        role=group.role and _role(request, group.role),
+        member_count=group.members,
+        members=members,
     )
 
 
@@ -112,16 +120,25 @@ async def list_members(service: Service, request: Request) -> t.GroupAnswer:
     membership = await require_member(service, request)
     group = queries.show_group(service.machine.state, request.group, request.user)
     assert group is not None, "a group with a member exists"
-    members = _members(service, request.group)
+    members = _members(service, request)
     return t.GroupAnswer(
-        name=group.name, owner=group.owner, role=membership.role, member_count=len(members), members=members
+        name=group.name,
+        owner=group.owner,
+        role=_role(request, membership.role),
+        member_count=len(members),
+        members=members,
     )
 
 
-def _members(service: Service, group: str) -> list[t.MemberView]:
+def _role(request: Request, role: t.ROLE) -> t.ROLE:
+    """Peers of earlier builds could not read an answer that names a reader."""
+    return "member" if role == "reader" and request.query("readers") != "true" else role
+
+
+def _members(service: Service, request: Request) -> list[t.MemberView]:
     return [
-        t.MemberView(user=user, role=member.role, since=rfc3339(member.since_ms))
-        for user, member in queries.list_members(service.machine.state, group).items()
+        t.MemberView(user=user, role=_role(request, member.role), since=rfc3339(member.since_ms))
+        for user, member in queries.list_members(service.machine.state, request.group).items()
     ]
 
 
@@ -140,7 +157,9 @@ async def put_member(service: Service, request: Request) -> t.Done:
         case "promote":
             command = c.PromoteMember(group, user, actor, now_ms)
         case "demote":
-            command = c.DemoteMember(group, user, actor, now_ms)
+            command = c.DemoteMember(group, user, actor, now_ms, service.token_expiry_ms())
+        case "reader" | "member":
+            command = c.SetRole(group, user, body.change, actor, now_ms)
         case "transfer":
             command = c.TransferGroup(group, user, actor, now_ms)
     return await carry_out(service, request, command)
@@ -177,7 +196,7 @@ async def set_offline_time(service: Service, request: Request) -> t.Done:
 async def list_join_requests(service: Service, request: Request) -> t.JoinRequestsAnswer:
     await require_admin(service, request, "list the requests to join")
     requests = [
-        t.JoinRequestView(user=user, requested_at=rfc3339(row.requested_ms))
+        t.JoinRequestView(user=user, requested_at=rfc3339(row.requested_ms), read_only=row.is_read_only)
         for user, row in queries.list_join_requests(service.machine.state, request.group).items()
     ]
     return t.JoinRequestsAnswer(requests=requests)

@@ -42,12 +42,12 @@ async def _census(service: Service, request: Request) -> Census:
     return service.census(request.group)
 
 
-def _off_since(service: Service, census: Census, peer_id: str) -> str | None:
+def off_since(service: Service, census: Census, peer_id: str) -> str | None:
     off_ms = census.off_ms(peer_id)
     return rfc3339(service.wall_ms() - off_ms) if off_ms else None
 
 
-def _computer(census: Census, peer_id: str) -> dict[str, str]:
+def computer_fields(census: Census, peer_id: str) -> dict[str, str]:
     peer = census.peer(peer_id)
     return {
         "peer_id": peer_id,
@@ -59,8 +59,8 @@ def _computer(census: Census, peer_id: str) -> dict[str, str]:
 
 def _holder(service: Service, census: Census, peer_id: str, name: str, version: File) -> t.HolderView:
     return t.HolderView(
-        **_computer(census, peer_id),
-        off_since=_off_since(service, census, peer_id),
+        **computer_fields(census, peer_id),
+        off_since=off_since(service, census, peer_id),
         counts=census.counts(peer_id),
         kept=peer_id in census.keepers and census.keeps(peer_id, name, version),
     )
@@ -147,7 +147,12 @@ def _weak_view(
     last_held = max((each.number for each in held if census.is_online(name, each)), default=0)
     if badness.is_gone:
         return t.WeakVersion(
-            name=name, version=version.number, is_current=True, holder=None, last_held=last_held
+            name=name,
+            version=version.number,
+            is_current=True,
+            holder=None,
+            last_held=last_held,
+            is_claimed=census.is_offered(name, version),
         )
     holders = sorted(census.holders(name, version), key=census.off_ms)
     off = sorted(filter(census.off_ms, holders), key=lambda each: each not in census.keepers)
@@ -218,11 +223,11 @@ async def list_keepers(service: Service, request: Request) -> t.KeepersAnswer:
     census, state = await _census(service, request), service.machine.state
     keepers = [
         t.KeeperView(
-            **_computer(census, peer_id),
+            **computer_fields(census, peer_id),
             accepted=keeper.is_accepted,
             counts=peer_id in census.keepers,
             full=keeper.is_full,
-            off_since=_off_since(service, census, peer_id),
+            off_since=off_since(service, census, peer_id),
             files=len(state.claims.rows(keeper_key(request.group, peer_id))),
         )
         for peer_id, keeper in state.keepers.rows(request.group).items()
@@ -315,7 +320,9 @@ async def list_removed(service: Service, request: Request) -> t.RemovedAnswer:
     await require_member(service, request)
     state, group, census = service.machine.state, request.group, service.census(request.group)
     keepers = {
-        peer_id: t.ComputerView(**_computer(census, peer_id), off_since=_off_since(service, census, peer_id))
+        peer_id: t.ComputerView(
+            **computer_fields(census, peer_id), off_since=off_since(service, census, peer_id)
+        )
         for peer_id in state.keepers.rows(group)
     }
     files = [

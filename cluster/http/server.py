@@ -34,7 +34,7 @@ log = logging.getLogger("cluster.http")
 
 _CHECKED_MAX: Final = 256  # connections that one call of `close_silent` looks at
 _OTHER_DESCRIPTORS: Final = 256  # that a node keeps free for Raft, its log and its snapshots
-_HANDSHAKES_MAX: Final = 128
+_HANDSHAKES_MAX: Final = 1024  # with those that wait for their turn, which take only a descriptor
 _HANDSHAKES_PER_SECOND: Final = 200
 _HANDSHAKE_SECONDS: Final = 3.0
 _STRANGERS_MAX: Final = 1024
@@ -53,7 +53,7 @@ def make_runner(service: Service) -> web.ServerRunner:
         lingering_time=2.0,
         auto_decompress=False,  # the dispatcher refuses compressed bodies, which could become very large
     )
-    service.on_sweep(server.close_silent)
+    service.on_tidy(server.close_silent)
     return web.ServerRunner(server, handle_signals=False, shutdown_timeout=5.0)
 
 
@@ -63,6 +63,10 @@ def connections_max(settings: ServiceSettings) -> int:
     if descriptors == resource.RLIM_INFINITY:
         return settings.connections_max
     return min(settings.connections_max, max(descriptors - _OTHER_DESCRIPTORS, descriptors // 4))
+
+
+def _handshakes_max(settings: ServiceSettings) -> int:
+    return min(_HANDSHAKES_MAX, max(1, connections_max(settings) // 8))
 
 
 class LimitedSite(web.BaseSite):
@@ -82,8 +86,7 @@ class LimitedSite(web.BaseSite):
         self._pace = HandshakePace(_HANDSHAKES_PER_SECOND)
         self._tls = tls
         self._patience_ms = round(settings.unread_seconds * 1000)
-        handshakes_max = min(_HANDSHAKES_MAX, max(1, connections_max(settings) // 8))
-        self._acceptor = Acceptor(self._receive, pending_max=handshakes_max, log=log)
+        self._acceptor = Acceptor(self._receive, pending_max=_handshakes_max(settings), log=log)
 
     @property
     def name(self) -> str:
@@ -105,7 +108,7 @@ class LimitedSite(web.BaseSite):
             return
         server = self._runner.server
         assert server is not None
-        turn = partial(self._pace.wait_for_turn, network_of(address))
+        turn = partial(self._pace.wait_for_turn, opened, network_of(address))
         await shake_hands(server, opened, self._tls, _HANDSHAKE_SECONDS, turn)
 
 
@@ -119,7 +122,8 @@ class _Server(web.Server):
         slots = connections_max(service.settings)
         strangers_max = min(_STRANGERS_MAX, max(1, slots // 4))
         self._strangers: ConnectionSlots[web.RequestHandler] = ConnectionSlots(strangers_max)
-        self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(max(1, slots - strangers_max))
+        users_max = max(1, slots - strangers_max - _handshakes_max(service.settings))
+        self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(users_max)
         # Connections without a request yet: when they were opened.
         self._silent: dict[web.RequestHandler, float] = {}
 

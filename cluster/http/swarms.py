@@ -12,6 +12,7 @@ from functools import partial
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
@@ -21,15 +22,15 @@ from cluster.http.files import COPIES_PER_ROW, file_not_found
 from cluster.http.groups import as_view, carry_out, require_member
 from cluster.http.users import last_session_expiry_ms, signed_session
 from cluster.service.authority import AuthorityError
+from cluster.service.peers.announcements import Span
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import names, queries
 from state_machine.commands import Announcement, Fact, LiftQuarantine, PutPeer, RemovePeer, ReportPeer
 from state_machine.levels import COMPUTERS_LEVEL
-from state_machine.outcomes import AnnounceValue
 from state_machine.rules.tracker_owners import is_stranger
-from state_machine.state.rows import peer_of_session, swarm_key
+from state_machine.state.rows import peer_of_session
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
@@ -88,10 +89,7 @@ async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
         if file is None:
             raise file_not_found(request)
         manifest_id = file.manifest_id
-    swarm = state.holdings.rows(swarm_key(group, name, manifest_id))
-    service.row_rate.take(request.user, len(swarm) // COPIES_PER_ROW)
-    peers = queries.swarm_peers(state, group, name, manifest_id)
-    if peers is None:
+    if state.piece_count(group, name, manifest_id) is None:
         raise ProblemError(
             kinds.NOT_FOUND, f"Group {group!r} shares no such version of {name!r}.", field="manifest_id"
         )
@@ -103,9 +101,31 @@ async def show_swarm(service: Service, request: Request) -> t.SwarmAnswer:
             field="format",
             hint=f"After the upgrade, run: {command_line('start')}",
         )
-    return t.SwarmAnswer(
-        group=group, name=name, manifest_id=manifest_id, peers=as_view(peers, list[t.SwarmPeer])
+    peers = service.samples.sample(
+        state,
+        group,
+        name,
+        manifest_id,
+        lambda rows: service.row_rate.take(request.user, rows // COPIES_PER_ROW),
+        is_stuck=request.query("stuck") == "true",
     )
+    views = [
+        replace(view, computer=peer.name)
+        if view.peer_id in state.key_peers and (peer := state.peers.get(view.peer_id))
+        else view
+        for view in as_view(peers, list[t.SwarmPeer])
+    ]
+    return t.SwarmAnswer(group=group, name=name, manifest_id=manifest_id, peers=views)
+
+
+async def certify(service: Service, peer_id: str, csr_pem: str) -> tuple[str, int]:
+    """Return a peer's certificate and its expiry, if the caller has the peer's key. Raises `ProblemError`."""
+    if service.authority is None:
+        return "", service.wall_ms() + _INSECURE_SECONDS * 1000
+    try:
+        return await service.authority.certify_peer(peer_id, csr_pem)
+    except AuthorityError as error:
+        raise problem_of_authority(error) from None
 
 
 async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
@@ -120,18 +140,15 @@ async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
         )
     await service.barrier()
     service.check_session(request)  # again, after the barrier: a certificate cannot be revoked
-    certificate_pem, expires_at_ms = "", service.wall_ms() + _INSECURE_SECONDS * 1000
-    if service.authority is not None:
-        try:
-            certificate_pem, expires_at_ms = await service.authority.certify_peer(peer_id, body.csr_pem)
-        except AuthorityError as error:
-            raise problem_of_authority(error) from None
+    certificate_pem, expires_at_ms = await certify(service, peer_id, body.csr_pem)
     known = queries.peer(service.machine.state, peer_id)
     revision = 0
     session_id = request.session.session_id
     name = request.query("name") if service.machine.log_level >= COMPUTERS_LEVEL else ""
     is_bound = known is not None and (known.user, known.session_id) == (request.user, session_id)
-    if not is_bound or (name and known and not known.name):
+    if request.is_of_key:
+        await service.key_peers.bind(request.user, session_id)
+    elif not is_bound or (name and known and not known.name):
         expiries_ms = last_session_expiry_ms(service, request.user), service.token_expiry_ms()
         outcome = await service.write_idempotent(
             PutPeer(peer_id, request.user, service.wall_ms(), session_id, name, *expiries_ms)
@@ -151,8 +168,14 @@ async def put_peer(service: Service, request: Request) -> t.PeerAnswer:
 
 async def list_peers(service: Service, request: Request) -> t.OwnPeersAnswer:
     await service.wait_until_fresh(request)
-    owners = service.machine.state.tracker_owners
+    state, made_at, expires_at = service.machine.state, None, None
+    owners = state.tracker_owners
+    if (found := state.key_of(request.user)) and found[1].expires_ms:
+        made_at = rfc3339(state.members.rows(found[0])[request.user].since_ms)
+        expires_at = rfc3339(found[1].expires_ms)
     return t.OwnPeersAnswer(
+        key_made_at=made_at,
+        key_expires_at=expires_at,
         peers=peer_views(service, request.user, request.session.session_id),
         trackers={
             node.info.node_id: node.info.http
@@ -163,19 +186,22 @@ async def list_peers(service: Service, request: Request) -> t.OwnPeersAnswer:
 
 
 def peer_views(service: Service, user: str, current_session_id: str | None) -> list[t.OwnPeerView]:
+    """A computer of an access key sees only itself."""
+    state = service.machine.state
+    own = peer_of_session(current_session_id or "") if state.key_of(user) else None
     return [
         t.OwnPeerView(
             peer_id=peer.peer_id,
             since=rfc3339(peer.bound_ms),
             running=peer.counter is not None,
-            current=peer.session_id == current_session_id,
+            current=peer.session_id == current_session_id or peer.peer_id == own,
             addresses=list(peer.addresses),
             name=peer.name or None,
             copy_of=peer.copy_of or None,
             added_by=peer.added_by or None,
             added_through=peer.added_through or None,
         )
-        for peer in queries.peers_of(service.machine.state, user)
+        for peer in (filter(None, [queries.peer(state, own)]) if own else queries.peers_of(state, user))
     ]
 
 
@@ -235,7 +261,8 @@ async def announce(service: Service, request: Request) -> t.AnnounceAnswer:
     if machine and not _MACHINE.fullmatch(machine):
         raise ProblemError(kinds.INVALID, "The id of a computer has 32 hex digits.", field="machine")
     announcement = Announcement(peer_id, request.user, addresses, facts, body.whole, body.leaving, machine)
-    value = await service.announcer.announce(announcement)
+    span = Span(request.query("after", ""), request.query("until", ""))
+    value = await service.announcer.announce(announcement, span if any(span) else None)
     peer = service.machine.state.peers.get(peer_id)
     if not value.known or peer is None:
         raise not_your_peer(peer_id)
@@ -303,42 +330,11 @@ async def relay_peer(service: Service, request: Request) -> web.StreamResponse:
     return response
 
 
-async def put_seeder(service: Service, request: Request) -> t.Done:
-    body: t.SeederBody = request.body
-    await require_member(service, request)
-    fact = Fact(request.group, request.params["name"], body.manifest_id, body.pieces, body.complete)
-    value = await _announce_fact(service, request, fact, checked_addresses(service, body.addresses))
-    if value.dropped:
-        reason = value.dropped[0].reason
-        raise ProblemError(
-            kinds.NOT_FOUND, f"The announcement was not accepted: {reason}.", field="manifest_id"
-        )
-    return t.Done()
-
-
-async def delete_seeder(service: Service, request: Request) -> t.Done:
-    """Announce that a peer no longer offers the current version. Does nothing when the peer never offered it."""
-    await require_member(service, request)
-    group, name = request.group, request.params["name"]
-    file = queries.show_file(service.machine.state, group, name)
-    if file is None:
-        raise file_not_found(request)
-    await _announce_fact(service, request, Fact(group, name, file.manifest_id, 0, False, gone=True), ())
-    return t.Done()
-
-
-async def _announce_fact(
-    service: Service, request: Request, fact: Fact, addresses: tuple[str, ...]
-) -> AnnounceValue:
-    peer_id = await own_peer_id_of(service, request)
-    value = await service.announcer.announce(Announcement(peer_id, request.user, addresses, (fact,)))
-    if not value.known:
-        raise not_your_peer(peer_id)
-    return value
-
-
 async def report_peer(service: Service, request: Request) -> t.Done:
     body: t.ReportBody = request.body
+    if request.is_of_key:  # its reports do not count, and thousands of them must not go through the log
+        await require_member(service, request)
+        return t.Done()
     command = ReportPeer(
         request.group, body.name, body.manifest_id, body.peer_id, body.fault, request.user, service.wall_ms()
     )
@@ -348,7 +344,7 @@ async def report_peer(service: Service, request: Request) -> t.Done:
 async def list_quarantine(service: Service, request: Request) -> t.QuarantineAnswer:
     membership = await require_member(service, request)
     peers = queries.list_quarantine(service.machine.state, request.group)
-    if membership.role == "member":
+    if not membership.is_admin:
         peers = [msgspec.structs.replace(peer, witnesses=()) for peer in peers]
     return t.QuarantineAnswer(peers=as_view(peers, list[t.QuarantinedPeer]))
 

@@ -8,13 +8,13 @@ from cluster.api import types as t
 from cluster.api.tokens import Claims
 from cluster.http.groups import require_admin, require_member
 from cluster.http.swarms import not_your_peer, own_peer_id_of
-from cluster.http.users import require_signing
+from cluster.http.users import require_signing, within_key
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import NoteHeard
 from state_machine.rules.offline_time import offline_seconds
-from state_machine.state.rows import revocation_key
+from state_machine.state.rows import peer_of_session, revocation_key
 from state_machine.timestamps import rfc3339
 
 
@@ -28,9 +28,13 @@ async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
     peer = queries.peer(service.machine.state, body.peer_id)
     if peer is None or peer.user != request.user:
         raise not_your_peer(body.peer_id)
+    if request.is_of_key and peer_of_session(request.session.session_id) != body.peer_id:
+        raise not_your_peer(body.peer_id)
     require_signing(service)
     issued_at_ms = service.wall_ms() // 1000 * 1000
-    expires_at_ms = issued_at_ms + _token_seconds(service, request.group) * 1000
+    expires_at_ms = within_key(
+        service, request.user, issued_at_ms + _token_seconds(service, request.group) * 1000
+    )
     epoch = queries.token_epoch(service.machine.state, request.group, request.user)
     group_id = queries.group_id(service.machine.state, request.group)
     claims = Claims(
@@ -89,7 +93,7 @@ async def note_heard(service: Service, request: Request) -> t.Done:
     return t.Done()
 
 
-async def list_keys(service: Service, request: Request) -> t.KeysAnswer:
+async def list_signing_keys(service: Service, request: Request) -> t.KeysAnswer:
     await service.wait_until_fresh(request)
     keys = [
         t.SigningKeyView(

@@ -82,13 +82,19 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
         session_id=session_id,
         epoch=epoch,
         issued_at_ms=service.wall_ms(),
-        expires_at_ms=session_expiry_ms(service, user),
+        expires_at_ms=within_key(service, user, session_expiry_ms(service, user)),
     )
     return t.SessionAnswer(
         user=user,
         session=service.keys.sign_session(claims),
         expires_at=rfc3339(claims.expires_at_ms),
     )
+
+
+def within_key(service: Service, user: str, expires_ms: int) -> int:
+    """Return the expiry for a session or token. Those of an access key end with it."""
+    found = service.machine.state.key_of(user)
+    return min(expires_ms, found[1].expires_ms or expires_ms) if found else expires_ms
 
 
 def session_expiry_ms(service: Service, user: str) -> int:
@@ -167,7 +173,7 @@ async def change_password(service: Service, request: Request) -> t.Done:
     is_repeated = state.requests.find(request_key(request.user, request.request_id)) is not None
     if not is_repeated:
         if not service.sessions.is_valid(request.session):
-            raise session_ended()
+            raise session_ended(request.user)
         if not await _may_change_password(service, request, body.password):
             raise ProblemError(
                 kinds.BAD_CREDENTIALS,

@@ -7,6 +7,8 @@ the events to a `StreamSink`.
 from __future__ import annotations
 
 import asyncio
+import socket
+from contextlib import suppress
 from typing import Final
 
 from aiohttp import web
@@ -21,6 +23,7 @@ from cluster.service.watch.history import HistoryGoneError
 from cluster.service.watch.hub import normal_prefix
 
 PREFIXES_MAX: Final = 256
+_HEARTBEAT_SECONDS_MAX: Final = 10.0  # only a write shows that a caller has vanished
 _LINGER_SECONDS: Final = 5.0  # for a slow caller to read the last event, which says why the stream ends
 
 
@@ -37,6 +40,10 @@ class StreamSink:
         self._queue = bytearray(b"retry: 500\n\n")
         self._is_due = asyncio.Event()
         self._has_ended = False
+        # Otherwise the system takes megabytes for a slow caller, and a revocation waits behind them.
+        with suppress(AttributeError, OSError):
+            line = transport.get_extra_info("socket")
+            line.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, SLICE_BYTES)
 
     async def send_until_end(self, response: web.StreamResponse) -> None:
         """Send the queue until the hub ends the stream. Raises ConnectionError."""
@@ -79,6 +86,7 @@ class StreamSink:
 async def watch(service: Service, request: Request) -> web.StreamResponse:
     prefixes = _prefixes(request)
     since = _since(request)
+    heartbeat_rounds = _heartbeat_rounds(service, request)
     _check_number(service, request)
     await service.barrier()
     if since is not None:
@@ -89,29 +97,27 @@ async def watch(service: Service, request: Request) -> web.StreamResponse:
     sink = StreamSink(request.http_request.transport)
     try:
         service.check_session(request)
-        if since is not None:
-            _count_history(service, request.user, since)
         watcher = service.hub.add(request.session, prefixes, sink, since)
     except HistoryGoneError:
         raise _history_gone(service, since or 0) from None
+    watcher.heartbeat_rounds = heartbeat_rounds
     try:
         return await _stream(request, sink)
     finally:
         service.hub.remove(watcher)
 
 
-def _count_history(service: Service, user: str, since: int) -> None:
-    """Count the history against the user's rate. Raises `HistoryGoneError`: a peer must not wait for revocations."""
-    try:
-        service.row_rate.take(user, service.hub.count_events_after(since))
-    except ProblemError:
-        raise HistoryGoneError from None
+def _heartbeat_rounds(service: Service, request: Request) -> int:
+    """Return in one of how many rounds the caller gets a heartbeat. Peers of earlier builds need one in each."""
+    seconds = min((request.query_int("heartbeat_ms") or 0) / 1000, _HEARTBEAT_SECONDS_MAX)
+    return max(1, int(seconds / service.settings.heartbeat_seconds))
 
 
 def _check_number(service: Service, request: Request) -> None:
     """Raise `ProblemError` when this node, or the user, has too many event streams."""
     settings, hub = service.settings, service.hub
-    if len(hub) >= settings.watchers_max or hub.watchers_of(request.user) >= settings.user_watchers_max:
+    is_user_full = not request.is_of_key and hub.watchers_of(request.user) >= settings.user_watchers_max
+    if len(hub) >= settings.watchers_max or is_user_full:
         raise ProblemError(
             kinds.OVERLOADED,
             "This node, or your account at this node, already has the largest number of event streams.",
@@ -173,6 +179,6 @@ def _history_gone(service: Service, since: int) -> ProblemError:
     return ProblemError(
         kinds.HISTORY_GONE,
         f"A stream cannot begin after revision {since}. This node keeps the events from {service.hub.floor + 1} to "
-        f"{service.machine.revision}, and sends only a limited number of them at once.",
+        f"{service.machine.revision}.",
         field="since",
     )

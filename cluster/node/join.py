@@ -61,11 +61,13 @@ class NodeAuthority:
         self._cluster_id = cluster_id
         self.consensus = consensus
         self._peer_authority: PeerAuthority | None = None
+        self._peer_client_context: ssl.SSLContext | None = None
         self._ca_pem = folder.ca.read_text()
         self._authorities = self._read_authorities()
 
     def reload(self) -> None:
         """Read the certificates again, after they were renewed."""
+        self._peer_client_context = None
         self._ca_pem = self._folder.ca.read_text()
         self._authorities = self._read_authorities()
         self._peer_authority = PeerAuthority.load(
@@ -111,7 +113,10 @@ class NodeAuthority:
         return pem, key, round(certificate.not_valid_after_utc.timestamp() * 1000)
 
     def peer_client_context(self) -> ssl.SSLContext:
-        return certificates.peer_client_context(self._folder.ca, self._folder.certificate, self._folder.key)
+        if (context := self._peer_client_context) is None:
+            files = self._folder.ca, self._folder.certificate, self._folder.key
+            context = self._peer_client_context = certificates.peer_client_context(*files)
+        return context
 
     async def certify_peer(self, peer_id: str, csr_pem: str) -> tuple[str, int]:
         if self._peer_authority is None:

@@ -27,6 +27,7 @@ from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
+from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.api.tasks import cancel_and_wait
 from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
 from cluster.http.server import LimitedSite, make_runner
@@ -63,6 +64,7 @@ TRANSFER_SECONDS = 2.0
 MOVE_SECONDS = 10.0
 NOTE_SECONDS = 2.0
 BACKLOG = 1024
+DESCRIPTORS = 65_536  # each running peer takes two
 
 
 def run_node(
@@ -74,6 +76,7 @@ def run_node(
     """
     configure_log(config.log_level)
     use_small_tls_buffers()
+    raise_descriptor_limit(DESCRIPTORS)
     with lock_folder(config.folder), rare_collections():
         asyncio.run(_run(config, ready, stop_with_stdin=stop_with_stdin))
 

@@ -12,10 +12,13 @@ from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
+from state_machine.limits import MAKER_QUOTA_PERCENT
+from state_machine.names import is_key_user
 
 # The largest write to a caller's connection. Over TLS, asyncio encrypts a write of any size at once, keeps several
 # copies of it, and reports an empty buffer. So no budget would notice a large write that the caller never reads.
 SLICE_BYTES: Final = 64 << 10
+CHANGES_SAVED_SECONDS: Final = 40  # who changed nothing for so long may make all these changes at once
 _CALLERS_MAX: Final = 100_000
 _FREE_ROWS_MAX: Final = 200  # in one request; they take no longer than the rest of it
 _ROWS_SAVED_SECONDS: Final = 10
@@ -65,29 +68,76 @@ class RateLimit:
             self._used_until.popitem(last=False)
 
 
+def for_maker(of_key: int) -> int:
+    """Return the quota of all access keys of one maker, given that of one key."""
+    return of_key * MAKER_QUOTA_PERCENT // 100
+
+
+class KeyRate:
+    """A `RateLimit` for each access key, and a larger one for all keys of one maker, who can make keys at will."""
+
+    def __init__(
+        self,
+        what: str,
+        burst_max: int,
+        per_second: int,
+        maker_of: Callable[[str], str],
+        monotonic: Callable[[], float],
+    ) -> None:
+        self._burst_max = burst_max
+        self._maker_of = maker_of
+        self._of_keys = RateLimit(f"{what} by this access key", burst_max, per_second, monotonic)
+        self._of_makers = RateLimit(
+            f"{what} by the access keys of this key's maker",
+            for_maker(burst_max),
+            for_maker(per_second),
+            monotonic,
+        )
+
+    def take(self, user: str, times: int, kind: kinds.Kind) -> None:
+        self._of_keys.take(user, times, kind)
+        self._of_makers.take(self._maker_of(user), min(times, self._burst_max), kind)
+
+    def owe(self, user: str, times: int) -> float:
+        of_maker = self._of_makers.owe(self._maker_of(user), min(times, self._burst_max))
+        return max(of_maker, self._of_keys.owe(user, times))
+
+
 class RowRate:
-    """The rate of a user's large requests, counted in rows: files that are listed or announced, and events of a history.
+    """The rate of a user's large requests, counted in rows: files that are listed or announced.
 
     Each row takes some microseconds, in which the node does nothing else.
     """
 
-    def __init__(self, per_second: int, monotonic: Callable[[], float]) -> None:
-        self._limit = RateLimit(
+    def __init__(
+        self,
+        per_second: int,
+        key_per_second: int,
+        maker_of: Callable[[str], str],
+        monotonic: Callable[[], float],
+    ) -> None:
+        self._of_users = RateLimit(
             "large requests by this user", _ROWS_SAVED_SECONDS * per_second, per_second, monotonic
         )
+        self._of_keys = KeyRate(
+            "large requests", _ROWS_SAVED_SECONDS * key_per_second, key_per_second, maker_of, monotonic
+        )
+
+    def _limit(self, user: str) -> RateLimit | KeyRate:
+        return self._of_keys if is_key_user(user) else self._of_users
 
     def take(self, user: str, rows: int) -> None:
         """Count a request. Raises the `ProblemError` `overloaded`, after which clients wait and try again."""
         if rows > _FREE_ROWS_MAX:
-            self._limit.take(user, rows, kinds.OVERLOADED)
+            self._limit(user).take(user, rows, kinds.OVERLOADED)
 
     def admit(self, user: str) -> None:
         """Begin a request whose rows are known only after they are read. Raises as `take` while the user owes any."""
-        self._limit.take(user, 0, kinds.OVERLOADED)
+        self._limit(user).take(user, 0, kinds.OVERLOADED)
 
     def owe(self, user: str, rows: int) -> float:
         """Count rows that such a request has read. Return the seconds that it must wait before it reads more."""
-        return self._limit.owe(user, rows) if rows > _FREE_ROWS_MAX else 0.0
+        return self._limit(user).owe(user, rows) if rows > _FREE_ROWS_MAX else 0.0
 
 
 class Budget:

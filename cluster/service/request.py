@@ -19,6 +19,7 @@ from cluster.api.tokens import SessionClaims
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
 from state_machine.names import uuid7_ms
+from state_machine.state.rows import peer_of_session
 
 NO_OPERATOR = Operator("", "")
 NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expires_at_ms=0)
@@ -36,6 +37,7 @@ class Request:
     params: dict[str, str]
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
+    is_of_key: bool = False  # the session is that of an access key
     request_id: str = ""
     body: Any = None
     raw_body: Any = None
@@ -58,6 +60,11 @@ class Request:
     def caller(self) -> str:
         """The user of the session; without one, the caller's network after a "/", which no user name contains."""
         return self.user or f"/{self.network}"
+
+    @property
+    def computer(self) -> str:
+        """As `caller`, but each peer of an access key counts alone. Its key has quotas of its own (`key_peers.py`)."""
+        return f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_of_key else self.caller
 
     def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
         """Return the SHA-256 of route, path and body, by which the state machine recognises a repeated request.

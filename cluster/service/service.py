@@ -18,6 +18,7 @@ import logging
 import time
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -29,19 +30,21 @@ from cluster.consensus import Applied, BarrierError, Consensus, Rejected, Role
 from cluster.service import problems
 from cluster.service.authority import Authority, CaRotation
 from cluster.service.budget import RowRate
+from cluster.service.key_peers import FORGET_SECONDS, KeyPeers
 from cluster.service.log_level import RAISE_SECONDS, common_level, require_level
 from cluster.service.metrics import Metrics
 from cluster.service.peers.announcements import Announcer
 from cluster.service.peers.dial_back import DialBack
 from cluster.service.peers.leases import ROUNDS_PER_LEASE, Expiry, LeaseTimer, Renewals
 from cluster.service.peers.relay import Relay
+from cluster.service.peers.samples import SwarmSamples
 from cluster.service.periodic_tasks import PeriodicTasks
 from cluster.service.problems import ProblemError
 from cluster.service.request import NO_SESSION, Request
 from cluster.service.sessions import Attempts, Passwords, Sessions, session_ended
 from cluster.service.settings import ServiceSettings
 from cluster.service.signing_keys import KeyRing, NodeKeys
-from cluster.service.watch.hub import WatchHub
+from cluster.service.watch.hub import CATCH_UP_SECONDS, WatchHub
 from state_machine import codec, outcomes, queries
 from state_machine.commands import (
     AnnouncePeers,
@@ -59,6 +62,7 @@ from state_machine.machine import StateMachine
 from state_machine.outcomes import AnnounceValue
 from state_machine.rules.node_invites import nodes_with_rights
 from state_machine.rules.offline_time import longest_offline_seconds
+from state_machine.rules.sweeps import next_sweep
 from trimaran.formatting import format_count
 
 log = logging.getLogger("cluster.service")
@@ -69,6 +73,7 @@ _COMPARISON_SECONDS: Final = 2.0
 _SESSION_ROUND_SECONDS: Final = 30.0
 _CA_SECONDS: Final = 1.0
 _CLOCK_SECONDS: Final = 5.0
+_VOID_ROWS_SECONDS: Final = 0.5
 _BEHIND_ENTRIES_MAX: Final = 10_000
 
 
@@ -111,8 +116,15 @@ class Service:
         self.dial_back = DialBack(authority.peer_client_context if authority is not None else None)
         self.relay = Relay(settings, self._own_url)
         self.attempts = Attempts(settings, monotonic)
-        self.row_rate = RowRate(settings.user_rows_per_second, monotonic)
-        self.hub = WatchHub(machine, settings)
+        self.row_rate = RowRate(
+            settings.user_rows_per_second,
+            settings.key_rows_per_second,
+            lambda user: machine.state.maker_of(user),
+            monotonic,
+        )
+        self.key_peers = KeyPeers(machine, settings, self.write_idempotent, wall_ms, monotonic)
+        self.hub = WatchHub(machine, settings, monotonic)
+        self.samples = SwarmSamples(self.hub.swarm_rate.news, monotonic)
         self.renewals = Renewals(self.try_write)
         self.announcer = Announcer(
             machine, self._propose_announcements, self.renewals.add, self.barrier, wall_ms
@@ -128,7 +140,7 @@ class Service:
         self._clock_set_at = monotonic()  # it may have been set while the node was off
         self._waiters: list[_Waiter] = []  # sorted
         self._waiter_number = 0
-        self._sweeps: list[Callable[[], None]] = []
+        self._tidiers: list[Callable[[], None]] = []
         machine.subscribe(self.hub.publish, self.hub.restored)
         self.hub.on_revision_change(self._on_revision_change)
         consensus.on_leadership(self._on_leadership)
@@ -142,14 +154,17 @@ class Service:
         settings = self.settings
         lease_round = settings.lease_seconds / ROUNDS_PER_LEASE
         self._tasks.add("heartbeat", self._heartbeat_round, settings.heartbeat_seconds)
-        self._tasks.add("sweep", self._sweep_round, settings.heartbeat_seconds)
+        self._tasks.add("tidy", self._tidy_round, settings.heartbeat_seconds)
+        self._tasks.add("catch up", self._catch_up_round, CATCH_UP_SECONDS)
         self._tasks.add("renewal", self.renewals.renew, settings.renew_seconds)
         self._tasks.add("expiry", self._expiry_round, lease_round)
+        self._tasks.add("void rows", self._void_rows_round, _VOID_ROWS_SECONDS)
         self._tasks.add("log level", self._log_level_round, RAISE_SECONDS)
         self._tasks.add("rights of nodes", self._node_rights_round, RAISE_SECONDS)
         self._tasks.add("clock", self._clock_round, _CLOCK_SECONDS)
         self._tasks.add("CA", self._ca_round, _CA_SECONDS)
         self._tasks.add("prune", self._prune_round, settings.prune_seconds)
+        self._tasks.add("peers of keys", self._key_peers_round, FORGET_SECONDS)
         self._tasks.add("comparison", self._comparison_round, _COMPARISON_SECONDS)
         self._tasks.add("sessions", self._session_round, _SESSION_ROUND_SECONDS)
         self._tasks.add(
@@ -170,19 +185,37 @@ class Service:
         if self.consensus.quorum_age_seconds() < self.settings.heartbeat_quorum_seconds:
             self.hub.heartbeat()
 
-    async def _sweep_round(self) -> None:
-        self.hub.remove_closed()
-        self.relay.sweep()
-        for sweep in self._sweeps:
-            sweep()
+    async def _catch_up_round(self) -> None:
+        while self.hub.catch_up():  # noqa: ASYNC110 - lets other tasks run
+            await asyncio.sleep(CATCH_UP_SECONDS / 10)
 
-    def on_sweep(self, sweep: Callable[[], None]) -> None:
-        """Call `sweep` several times a second. It frees resources that are no longer used."""
-        self._sweeps.append(sweep)
+    async def _tidy_round(self) -> None:
+        self.hub.remove_closed()
+        self.relay.tidy()
+        for tidy in self._tidiers:
+            tidy()
+
+    def on_tidy(self, tidy: Callable[[], None]) -> None:
+        """Call `tidy` several times a second. It frees resources that are no longer used."""
+        self._tidiers.append(tidy)
 
     async def _expiry_round(self) -> None:
         if self.consensus.is_leader():
             await self._expiry.round(self.machine.state.leases.items_by_shard(), self.monotonic())
+            with suppress(ProblemError):
+                await self.key_peers.end_leases()
+
+    async def _key_peers_round(self) -> None:
+        if self.consensus.is_leader():
+            with suppress(ProblemError):
+                await self.key_peers.forget_round()
+
+    async def _void_rows_round(self) -> None:
+        """Remove what kicks and deletions have left, one small command after the other."""
+        while self.consensus.is_leader() and (command := next_sweep(self.machine.state)) is not None:
+            if not await self.try_write(command):
+                return
+            await asyncio.sleep(0)
 
     async def _prune_round(self) -> None:
         # What is pruned cannot come back, so a clock that was set since the last round is not believed yet.
@@ -379,7 +412,7 @@ class Service:
     def check_session(self, request: Request) -> None:
         """Raise `ProblemError` when the session of the request has ended."""
         if request.session is not NO_SESSION and not self.sessions.is_valid(request.session):
-            raise session_ended()
+            raise session_ended(request.user)
 
     async def wait_for_revision(self, revision: int, seconds: float) -> bool:
         """Wait until this node has reached the revision. Return whether it has."""

@@ -26,7 +26,9 @@ from cluster.service.settings import ServiceSettings
 from cluster.service.signing_keys import KeyRing
 from state_machine import queries
 from state_machine.machine import StateMachine
+from state_machine.names import is_key_user
 from state_machine.state.rows import peer_of_session
+from trimaran.hints import NEW_KEY
 
 _R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
@@ -189,8 +191,9 @@ class Sessions:
         if not self.is_valid(claims):
             user = self._machine.state.users.get(claims.user)
             if user is None or user.session_epoch < claims.epoch or peer_of_session(claims.session_id):
-                raise MaybeStaleError(kinds.UNAUTHENTICATED, _ENDED)
-            raise session_ended()
+                ended = session_ended(claims.user)
+                raise MaybeStaleError(ended.kind, ended.detail, hint=ended.hint)
+            raise session_ended(claims.user)
         return claims
 
     def read(self, authorization: str | None, *, check_times: bool = True) -> SessionClaims:
@@ -231,8 +234,16 @@ _DETAILS: Final[dict[Any, str]] = {
 _ENDED: Final = "The session was ended: by signing out, by a change of password, or by an operator."
 
 
-def session_ended() -> ProblemError:
-    return _unauthenticated(_ENDED)
+def session_ended(user: str) -> ProblemError:
+    return key_ended() if is_key_user(user) else _unauthenticated(_ENDED)
+
+
+def key_ended() -> ProblemError:
+    return ProblemError(
+        kinds.UNAUTHENTICATED,
+        "This access key does not count: it was revoked, or has expired.",
+        hint=NEW_KEY,
+    )
 
 
 def _unauthenticated(detail: str) -> ProblemError:

@@ -29,15 +29,21 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     connections_max: int = 30_000  # open connections of users and peers
     silent_seconds: float = 15.0  # how long a new connection may wait with its first request
     idle_seconds: float = 75.0  # how long a connection may stay open without a request
-    unread_seconds: float = 30.0  # how long a caller may read nothing of an answer
+    unread_seconds: float = 30.0  # how long a caller may read nothing of an answer or a watch
     requests_max: int = 4_096  # requests at the same time; more are refused for now
     caller_requests_max: int = 256  # the same for one user, or for one address without a session
     user_changes_per_second: int = 50  # changes of one user; at first 40 times as many at once
     body_bytes_max: int = 256 * 1024  # size of a request
     bodies_bytes_max: int = 64 << 20  # size of all requests that are arriving; one caller may use a quarter
     answers_bytes_max: int = 256 << 20  # size of all long answers being read; one caller may use a quarter
-    user_rows_per_second: int = 20_000  # files or events in large requests of one user; at first tenfold
+    user_rows_per_second: int = 20_000  # files in large requests of one user; at first tenfold
     announce_body_bytes_max: int = 8 << 20  # size of an announcement
+
+    # Access keys. Each is for thousands of computers. All keys of one maker get a fifth more than one.
+    key_requests_max: int = 2_048  # requests of one key at the same time
+    key_changes_per_second: int = 3_000  # changes and announcements of one key; at first 40 times as many
+    key_rows_per_second: int = 100_000  # files in large requests of one key; at first tenfold
+    key_watchers_max: int = 12_000  # open watches of one key
 
     # Relay, for peers behind routers.
     relay_connections_max: int = 1_000  # connections that are passed on to peers at the same time; 0: none
@@ -67,13 +73,13 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     prune_seconds: float = 600.0  # how often expired revocations, sessions and keys are deleted
 
     # Watch.
-    heartbeat_seconds: float = 0.25  # how often a watching peer gets a heartbeat
+    heartbeat_seconds: float = 0.25  # between the heartbeats of a watch that does not ask for fewer
     heartbeat_quorum_seconds: float = 0.5  # heartbeats stop when the last contact with a majority is older
     watchers_max: int = 20_000  # open watches
     user_watchers_max: int = 512  # open watches of one user; each running peer has one
-    watch_queue_bytes_max: int = 1 << 20  # unsent data of one watch; then the watch is closed
+    watch_queue_bytes_max: int = 32 << 10  # unsent data of one watch; then only revocations are added
     watch_unsent_bytes_max: int = 128 << 20  # unsent data of all watches; then the slowest ones are closed
-    watch_kept_changes_max: int = 10_000  # changes that are kept for watches that reconnect
+    watch_kept_changes_max: int = 100_000  # changes that are kept for watches that are behind
     watch_kept_bytes_max: int = 64 << 20  # size of these changes
     watch_ahead_seconds: float = 3.0  # how long a watch that reconnects may wait for this node
 
@@ -86,6 +92,8 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
             raise ValueError("answers_bytes_max and user_rows_per_second must be positive")
         if min(self.relay_user_connections_max, self.relay_user_bytes_per_second) <= 0:
             raise ValueError("relay_user_connections_max and relay_user_bytes_per_second must be positive")
+        if min(self.key_changes_per_second, self.key_rows_per_second) <= 0:
+            raise ValueError("key_changes_per_second and key_rows_per_second must be positive")
         if self.announce_seconds >= self.lease_seconds:
             raise ValueError("announce_seconds must be shorter than lease_seconds")
         if self.renew_seconds >= self.lease_seconds:

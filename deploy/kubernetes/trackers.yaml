@@ -36,7 +36,11 @@ spec:
     spec:
       enableServiceLinks: false # Trimaran would read their variables, like TRIMARAN_PORT, as options
       automountServiceAccountToken: false
-      securityContext: {runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch}
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -57,7 +57,8 @@ read linearizably, because the caller's membership must be up to date.
 effect, and `indefinite` when it may have had one. `hint` says what to do next. Each `type` has a page: {pages}.
 
 **Watch.** `GET /v1/watch?prefix=&since=` is a stream of server-sent events. Each message has a revision as its id, and contains
-the events of that revision that the caller may see. While the node has a quorum, it sends a heartbeat every 250 ms: the comment
+the events of that revision that the caller may see. While the node has a quorum, it sends a heartbeat every 250 ms, or up to
+`heartbeat_ms` apart if the caller gives that: the comment
 `: hb` and an id line with the present revision. To resume at any node, send the latest id as `since` or `Last-Event-ID`. When
 the node no longer keeps all events after that revision, it answers 410: list the resources again, then watch from the revision
 of that answer. A node that ends a stream first sends an event named `end`, with a `reason` (slow, session-ended, history-lost

@@ -51,6 +51,7 @@ class Contribution(msgspec.Struct):
     bytes: int = 0
     pieces: int = 0
     user: str = ""
+    computer: str = ""
 
 
 class RetryAfter(Struct):
@@ -105,7 +106,6 @@ class DownloadDriver:
         limiter: RateLimiter,
         find_peers: Callable[[DownloadDriver], None],
         report: Callable[[DownloadDriver, str, Fault], None],
-        announce: Callable[[Swarm], None],
     ) -> None:
         """`missing` is the result of `Staging.missing_pieces`. What each peer sends is added to `sources`."""
         manifest = staging.manifest
@@ -137,7 +137,6 @@ class DownloadDriver:
         self._limiters = [limiter, self.own_limiter]
         self._find_peers = find_peers
         self._report = report
-        self._announce = announce
         self._requests: dict[int, asyncio.Task[None]] = {}
         self._writes: set[asyncio.Task[None]] = set()  # pieces being checked and written
         self._loop = asyncio.get_running_loop()
@@ -152,6 +151,7 @@ class DownloadDriver:
     # --- start and stop -------------------------------------------------------------------------
 
     def start(self) -> None:
+        self.swarm.head_start.end()
         self._syncer = asyncio.create_task(self._sync_regularly())
         for connection in self.swarm.connections.values():
             self.feed(ev.Connected(connection.peer_id, connection.have, connection.addresses))
@@ -181,10 +181,15 @@ class DownloadDriver:
         self._source(peer_id).user = user
         self.feed(ev.Connected(peer_id, have, addresses))
 
+    def note_computer(self, peer: t.SwarmPeer) -> None:
+        if peer.computer:
+            self._source(peer.peer_id).computer = peer.computer
+
     def ask_first(self, seeders: Iterable[t.SwarmPeer]) -> None:
         """Request the first pieces from seeders that just sent the manifest, without waiting for a connection to them."""
         for seeder in seeders:
             addresses = tuple(seeder.addresses)
+            self.note_computer(seeder)
             self.on_connected(seeder.peer_id, addresses, self.swarm.all_pieces, seeder.user)
             self._connections.open(self.swarm, self.group, Endpoint(seeder.peer_id, addresses))
 
@@ -250,7 +255,6 @@ class DownloadDriver:
                     request.cancel()
             case ev.PushHave():
                 self._connections.push_have(self.swarm)
-                self._announce(self.swarm)
             case ev.Connect():
                 self._connections.open(self.swarm, self.group, Endpoint(action.peer_id, action.addresses))
             case ev.DropPeer():

@@ -106,6 +106,10 @@ def target_exists(copy: Copy, paths: list[str]) -> TrimaranError:
     )
 
 
+def in_use(copy: Copy) -> TrimaranError:
+    return ConflictError(f"The command for {copy.path} comes first.", code="in-use")
+
+
 def is_kept(copy: Copy) -> TrimaranError:
     return ConflictError(
         f"{copy.path} belongs to the keeper of {copy.group.name}. Nothing was written.",

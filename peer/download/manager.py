@@ -57,6 +57,7 @@ class Wish(Struct, frozen=True, kw_only=True):
     down_bytes_per_second: int = 0
     checksum: bool = False
     gives_up: bool = True  # after `ALONE_SECONDS` without peers
+    may_begin: Callable[[Copy], bool] = lambda _: True  # asked at the last moment; else `errors.in_use`
 
 
 class DownloadManager:
@@ -64,16 +65,23 @@ class DownloadManager:
         self._context = context
         self.unfinished: dict[int, Download] = {}  # by the id of the copy
         self._runner = DownloadRunner(context)
+        # Called when a download that no follower has asked for begins or ends.
+        self.on_get: Callable[[Copy], None] = lambda _: None
 
     def _add(self, copy: Copy, update: Update) -> Download:
         copy.update = update
         download = self.unfinished[copy.id] = Download(
-            self._context, copy, update, self._runner.run, lambda _: self._forget(copy)
+            self._context, copy, update, self._runner.run, self._forget
         )
         return download
 
-    def _forget(self, copy: Copy) -> None:
-        del self.unfinished[copy.id]
+    def _forget(self, download: Download) -> None:
+        del self.unfinished[download.copy.id]
+        self._tell_of_get(download)
+
+    def _tell_of_get(self, download: Download) -> None:
+        if not download.update.mode.is_followed:
+            self.on_get(download.copy)
 
     def find(self, group: str, name: str) -> list[Download]:
         return [
@@ -138,7 +146,7 @@ class DownloadManager:
                     await wait_for_completion(download, self._context.agent, on_progress, patience_seconds)
                 finally:
                     download.waiting_commands -= 1
-                if download.copy.conflicts and wish.mode is not Mode.FOLLOW:
+                if download.copy.conflicts and not wish.mode.is_followed:
                     raise errors.not_all_written(download.copy)
                 seconds = asyncio.get_running_loop().time() - started_at
                 return await get_report(download, seconds, checksum=wish.checksum)
@@ -174,7 +182,7 @@ class DownloadManager:
         if not any(
             each.update.version.manifest_id == file.manifest_id and each.copy.group == key for each in begun
         ):
-            patience_seconds = FOLLOWED_SECONDS_MAX if wish.mode is Mode.FOLLOW else ALONE_SECONDS
+            patience_seconds = FOLLOWED_SECONDS_MAX if wish.mode.is_followed else ALONE_SECONDS
             manifest = await self.fetch_manifest(
                 file,
                 patience_seconds if wish.gives_up else None,
@@ -192,9 +200,11 @@ class DownloadManager:
             copy = catalog.copy_at(key, name, target)
             if copy.kept is not None:
                 raise errors.is_kept(copy)
-            if wish.mode is Mode.FOLLOW and (copy.id not in catalog.copies or copy.is_removed):
+            if wish.mode.is_followed and (copy.id not in catalog.copies or copy.is_removed):
                 await self._take_path(copy)
             download = self.unfinished.get(copy.id)
+            if download is None and not wish.may_begin(copy):
+                raise errors.in_use(copy)
             if download is not None and (copy.is_removed or copy.is_before(file.file_id)):
                 await download.cancel()  # what it has is of a removed file
                 return None
@@ -214,6 +224,7 @@ class DownloadManager:
                     await download.start(None if _serves(download, update) else update, manifest)
                 finally:
                     download.waiting_commands -= 1
+                self._tell_of_get(download)
                 return None if download.is_ended and download.update is not update else download
         on_progress(_waiting(file, "another download into this folder comes first"))
         await download.wait(1.0)
@@ -281,8 +292,11 @@ class DownloadManager:
         await context.catalog.inspect(copy)
         async with context.catalog.lock(copy.id):
             is_done = copy.top == target.name or copy.id not in context.catalog.copies  # by another caller
-            if is_done or await finish_even_if_cancelled(asyncio.to_thread(rename)):
-                return
+            try:
+                if is_done or await finish_even_if_cancelled(asyncio.to_thread(rename)):
+                    return
+            finally:
+                context.catalog.note_path(copy)
         if download is not None:
             await download.cancel()
         await context.catalog.delete(copy)
@@ -482,12 +496,12 @@ def _is_in_the_way(download: Download, update: Update) -> bool:
     if (
         not download.is_running
         or not download.waiting_commands
-        or own.mode is Mode.FOLLOW
+        or own.mode.is_followed
         or _serves(download, update)
     ):
         return False
     is_pinned = (own.is_pinned or update.is_pinned) and own.version.manifest_id != update.version.manifest_id
-    return is_pinned or own.selection != update.selection or update.mode is Mode.FOLLOW
+    return is_pinned or own.selection != update.selection or update.mode.is_followed
 
 
 def _waiting(file: t.FileView, reason: str) -> Progress:

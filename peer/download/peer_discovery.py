@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine
 from typing import Any, Final
 from weakref import WeakKeyDictionary
+
+from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
@@ -20,9 +22,23 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
 
 FIND_SECONDS_MIN: Final = 1.0  # between two requests for the peers of one download
+NEWS_SECONDS_MIN: Final = 0.5  # the same, if the trackers have told of new peers
+# The same in a swarm of which the trackers name only a sample. It doubles each time: there, thousands may ask.
+SAMPLE_SECONDS: Final = 5.0
+SAMPLE_SECONDS_MAX: Final = 120.0
 # After this time, a report that a peer cannot be reached may be wrong, and is given up.
 OUTDATED_SECONDS: Final = 3.0
 REPORT_SECONDS_MAX: Final = 2.0  # how long a stopping peer waits for unfinished reports
+
+
+class _Search(Struct):
+    """The requests for the peers of one download."""
+
+    asked_at: float = float("-inf")  # in the future if a request is scheduled
+    named: set[str] = set()  # by the trackers, and not known to have left
+    sample_seconds: float = 0.0  # 0 while the trackers name the whole swarm
+    sample_due_at: float = 0.0
+    received_bytes: int = 0  # when a sample was last due
 
 
 class PeerDiscovery:
@@ -39,8 +55,7 @@ class PeerDiscovery:
         self._client = client
         self._agent = agent
         self._run_in_background = run_in_background
-        # In the future if a request is scheduled.
-        self._asked_at: WeakKeyDictionary[DownloadDriver, float] = WeakKeyDictionary()
+        self._searches: WeakKeyDictionary[DownloadDriver, _Search] = WeakKeyDictionary()
         self._reports: set[asyncio.Task[None]] = set()
 
     async def finish_reports(self) -> None:
@@ -48,34 +63,59 @@ class PeerDiscovery:
         if self._reports:
             await asyncio.wait(self._reports, timeout=REPORT_SECONDS_MAX)
 
-    def find(self, driver: DownloadDriver) -> None:
-        """Ask a tracker which peers the swarm has now, at most once a second for each download."""
-        now = asyncio.get_running_loop().time()
-        ask_at = max(now, self._asked_at.get(driver, float("-inf")) + FIND_SECONDS_MIN)
-        if ask_at - now < FIND_SECONDS_MIN:  # otherwise a request is scheduled already
-            self._asked_at[driver] = ask_at
-            self._run_in_background(self._find(driver, ask_at - now))
+    def find(self, driver: DownloadDriver, *, has_news: bool = False) -> None:
+        """Ask a tracker which peers the swarm has now. In a large swarm only if no bytes arrive, whatever the connected
+        peers promise, or if it has a single connection: peer exchange does the rest."""
+        now, search = asyncio.get_running_loop().time(), self._searches.setdefault(driver, _Search())
+        if search.sample_seconds and not has_news:
+            if now < search.sample_due_at:
+                return
+            before_bytes, search.received_bytes = search.received_bytes, driver.received_bytes
+            is_served = driver.received_bytes > before_bytes and len(driver.swarm.connections) > 1
+            if driver.has_source and (is_served or driver.is_held):
+                search.sample_due_at = now + SAMPLE_SECONDS
+                return
+        if search.asked_at <= now:  # otherwise a request is scheduled already
+            search.asked_at = max(now, search.asked_at + (NEWS_SECONDS_MIN if has_news else FIND_SECONDS_MIN))
+            is_stuck = bool(search.sample_seconds) and not has_news
+            self._run_in_background(self._find(driver, search, search.asked_at - now, is_stuck=is_stuck))
 
-    async def _find(self, driver: DownloadDriver, delay_seconds: float) -> None:
+    async def _find(
+        self, driver: DownloadDriver, search: _Search, delay_seconds: float, *, is_stuck: bool
+    ) -> None:
         await asyncio.sleep(delay_seconds)
         group, manifest_id = driver.group, driver.swarm.manifest_id
+        left, is_whole = set(search.named), True
         for name in sorted(driver.swarm.names):
             client = (
                 self._client.within(FIND_SECONDS_MIN) if self._agent.trackers_unreachable else self._client
             )
             try:
-                answer = await client.show_swarm(group, name, manifest_id=manifest_id)
+                answer = await client.show_swarm(group, name, manifest_id=manifest_id, is_stuck=is_stuck)
             except TrackerError:
                 # Peers from the cache may still be running, and name further peers.
                 self.add_peers(driver, self._agent.cache.peers(group, manifest_id))
                 return
             self._agent.cache.set_peers(group, answer.manifest_id, answer.peers)
             self.add_peers(driver, answer.peers)
+            left -= {peer.peer_id for peer in answer.peers}
+            is_whole &= len(answer.peers) < t.SWARM_SAMPLE_PEERS
+        if is_whole:
+            search.sample_seconds = 0.0
+            search.named -= left
+            for peer_id in left:
+                driver.feed(ev.PeerLeft(peer_id))
 
-    def add_peers(self, driver: DownloadDriver, peers: Iterable[t.SwarmPeer]) -> None:
+    def add_peers(self, driver: DownloadDriver, peers: Collection[t.SwarmPeer]) -> None:
         """Tell a download about peers that a tracker listed."""
+        search = self._searches.setdefault(driver, _Search())
+        if len(peers) >= t.SWARM_SAMPLE_PEERS:
+            search.sample_seconds = min(2 * search.sample_seconds, SAMPLE_SECONDS_MAX) or SAMPLE_SECONDS
+            search.sample_due_at = asyncio.get_running_loop().time() + search.sample_seconds
         for peer in peers:
             if peer.peer_id != self._peer_id and not peer.quarantined:
+                search.named.add(peer.peer_id)
+                driver.note_computer(peer)
                 driver.feed(ev.PeerJoined(peer.peer_id, tuple(peer.addresses), peer.complete))
 
     def report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:

@@ -17,9 +17,10 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Container, Iterator
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -37,10 +38,11 @@ from peer.manifest import Manifest, ManifestError
 from peer.paths import staging_name
 from peer.sharing.fetcher import Answered, Asked, Fetcher
 from peer.storage.atomic import Tree
-from peer.storage.index import FOLDER, Listing, Row, is_file
+from peer.storage.index import FOLDER, Listing, Reason, Row, is_file
 from peer.storage.obeyed_names import first_obeyed, refuse_homes
-from peer.storage.plan import Plan, Selector, make_plan, plan_history, wanted_of
+from peer.storage.plan import LocalChanges, Plan, Selector, make_plan, plan_history, wanted_of
 from peer.storage.staging import Staging, file_system_of
+from peer.storage.strays import strays
 from peer.storage.trash import add_to_history
 from peer.storage.update import Looker, Outcome, Updater, clashing_paths, recover
 from peer.strategy import events as ev
@@ -270,7 +272,10 @@ class DownloadRunner:
                 raise errors.obeyed(copy, update.version.shared_by, obeyed)
         with Tree(copy.folder) as tree:
             look = Looker(tree, copy, rows, store, on_read, reads_all=reads_all)
-            plan = make_plan(wanted, rows, look, update.mode, selector, clashing_paths(wanted, tree))
+            local = (
+                self._local_changes(download, tree, wanted) if update.mode is Mode.MIRROR else LocalChanges()
+            )
+            plan = make_plan(wanted, rows, look, update.mode, selector, clashing_paths(wanted, tree), local)
         _refuse_foreign_target(download, plan, manifest, rows)
         kept = {step.new.content: step.new for step in plan.keeps if step.new and step.new.size_bytes}
         held = {row.content for row in rows.values() if row.listing is Listing.LISTED and row.content in kept}
@@ -281,7 +286,7 @@ class DownloadRunner:
         ):  # a file that only has the right hash is offered once it has come from the group
             needed += [each.number for content, each in kept.items() if content not in held]
         # What the user does not follow may grow old.
-        others = rows.items() if update.mode is not Mode.FOLLOW else ()
+        others = rows.items() if not update.mode.is_followed else ()
         download.outdated_files = sum(
             is_file(row.content)
             and path not in wanted
@@ -290,6 +295,22 @@ class DownloadRunner:
             for path, row in others
         )
         return _Work(plan, rows, needed, held)
+
+    def _local_changes(self, download: Download, tree: Tree, wanted: Container[str]) -> LocalChanges:
+        """Blocks."""
+        copy, update = download.copy, download.update
+        added = strays(tree, copy.top, wanted, Selector(update.selection))
+        folders = {path.rpartition("/")[0].partition("/")[2] for path in added}
+        refuse_homes(self._context.home.folder, Path(copy.path), folders)
+        if copy.version is None or copy.version.manifest_id != update.version.manifest_id:
+            return LocalChanges(added)  # a new version always arrives whole
+
+        @cache  # only if something has changed, because the trash may be large
+        def trashed() -> Counter[str]:
+            rows = self._context.trash.rows(copy.folder)
+            return Counter(row.path for row in rows if row.reason is Reason.CHANGED)
+
+        return LocalChanges(added, lambda path: trashed()[path])
 
     async def _claim_room(self, download: Download, plan: Plan) -> None:
         context, copy, room_bytes = self._context, download.copy, download.update.room_bytes
@@ -421,7 +442,6 @@ class DownloadRunner:
                 limiter=context.download_limiter,
                 find_peers=context.peer_discovery.find,
                 report=context.peer_discovery.report,
-                announce=context.catalog.announce,
             )
             try:
                 self._start_driver(download, driver)
@@ -465,7 +485,7 @@ class DownloadRunner:
             if looked_at_bytes != received_bytes:
                 looked_at_bytes = received_bytes
                 driver.unfinished = await asyncio.to_thread(staging.unfinished_paths)
-                download.may_place_some = download.update.mode is Mode.FOLLOW or driver.has_met_changed_file
+                download.may_place_some = download.update.mode.is_followed or driver.has_met_changed_file
                 if download.may_place_some and _has_something_to_place(plan, staging):
                     return False
 
@@ -537,7 +557,7 @@ def _refuse_foreign_target(download: Download, plan: Plan, manifest: Manifest, r
     if update.mode is Mode.ADD and plan.obstacles:
         raise errors.target_exists(copy, plan.obstacles)
     is_new = not any(row.listing is not Listing.OWN and row.content != FOLDER for row in rows.values())
-    if update.mode in (Mode.REPLACE, Mode.KEEP) or not is_new or (rows and copy.version):
+    if update.mode in (Mode.REPLACE, Mode.MIRROR, Mode.KEEP) or not is_new or (rows and copy.version):
         return
     if not any(_contents(Path(copy.path))):
         return

@@ -34,7 +34,9 @@ MAP_PARTS_MAX: Final = 100
 def sources(contributions: Mapping[str, Contribution]) -> list[SourceReport]:
     """Return the peers that sent pieces, the largest contribution first."""
     return [
-        SourceReport(peer_id=peer_id, bytes=each.bytes, pieces=each.pieces, user=each.user)
+        SourceReport(
+            peer_id=peer_id, bytes=each.bytes, pieces=each.pieces, user=each.user, computer=each.computer
+        )
         for peer_id, each in sorted(contributions.items(), key=lambda pair: (-pair[1].bytes, pair[0]))
         if each.pieces
     ]

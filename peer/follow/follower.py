@@ -3,6 +3,8 @@
 The engine (`session/engine.py`) runs it, and reports to it what changes in the groups. After each change, the follower
 asks the rules (`rules.py`) which files may arrive, and has the download manager fetch them, a few at a time. The
 followed groups are saved in the state database.
+
+In a large group only the changed files are decided again; all of them are at each look, once a minute.
 """
 
 from __future__ import annotations
@@ -12,8 +14,8 @@ import contextlib
 import logging
 import math
 import os
-from collections import Counter
-from collections.abc import Callable, Iterable
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -29,7 +31,14 @@ from peer.download.errors import other_format
 from peer.download.manager import DownloadManager, Wish
 from peer.download.status import conflicts_of
 from peer.errors import path_as_utf8, translated_errors
-from peer.follow.rules import NOT_TAKEN, GroupFile, Local, Plan, Rules
+from peer.follow import mirror
+from peer.follow.command_process import check_command
+from peer.follow.commands import Commands
+from peer.follow.group_files import GroupFiles
+from peer.follow.line import Attempt, Line, Obstacle
+from peer.follow.reporter import Findings, Reporter
+from peer.follow.rules import NOT_TAKEN, GroupFile, Held, Kind, Local, Plan, Rules
+from peer.follow.standings import Standings, standing_of
 from peer.home.records import Copy, GroupKey, Mode, Selection
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
@@ -39,19 +48,20 @@ from peer.settings import FollowOptions
 from peer.sharing.fetcher import NOBODY_RUNS
 from peer.storage.index import TrashRow
 from peer.storage.obeyed_names import first_obeyed, refuse_group_folder, refuse_homes
-from trimaran.errors import ConflictError, NoSpaceError, NotFoundError, TrimaranError
+from trimaran.errors import ConflictError, NoSpaceError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder
 from trimaran.reports import Conflict, FollowReport, HeldBack, State
 
 log = logging.getLogger("trimaran.peer.follow")
 
-DOWNLOADS_MAX: Final = 4  # at once for each group, without those that are stalled
-PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, with those that are stalled
 GATHER_SECONDS: Final = 0.2  # after a change; further changes in this time are handled together
 LOOK_SECONDS: Final = 60.0  # between looks at the disk, and before a failed download is tried again
 CONFLICT_SECONDS: Final = 20.0  # at least, between updates of a copy with conflicts
+STUCK_LOOK_SECONDS: Final = 5.0  # between looks for downloads that stand still
 ASKED_SINGLY_MAX: Final = 8  # files that wait for a peer; for more, the whole group is listed
+ASKED_FILES_PER_SECOND: Final = 500  # on average, after news of many swarms
+SMALL_GROUP_FILES_MAX: Final = 200  # of such a group, all files are decided again after each change
 SAVED_BYTES_PER_SECOND: Final = 50_000  # on average, of the setting
 _SETTING: Final = "followed/"  # then the user's name
 
@@ -67,78 +77,88 @@ class Followed(Struct, kw_only=True):
     group_id: int | None = None  # earlier builds saved none
 
 
-class _Obstacle(Struct, frozen=True):
-    """Why the download of a version failed, and when it is tried again."""
-
-    manifest_id: str
-    reason: str
-    until: float
-
-
-class _Attempt(Struct, frozen=True):
-    """A download that the follower waits for."""
-
-    file: t.FileView
-    task: asyncio.Task[None]
-    activity: Activity
-
-
 class _Group:
     """A followed group in the running peer. The rest of its state is in `Followed`, which is saved."""
 
-    def __init__(self, followed: Followed) -> None:
+    def __init__(self, context: DownloadContext, followed: Followed, commands: Commands) -> None:
+        options = followed.options
         self.followed = followed
-        self.rules = Rules(followed.options)
-        self.files: dict[str, t.FileView] | None = None  # by name; None until they are listed
-        self.downloads: dict[str, _Attempt] = {}  # by name
-        # Ids of the manifests of which the trackers have named a peer since the last attempt began.
-        self.offered: set[str] = set()
-        self.obstacles: dict[str, _Obstacle] = {}  # by name
-        self.conflicts: list[Conflict] = []
-        self.rechecked: set[str] = (
-            set()
-        )  # names that have arrived, and are updated only to look at their conflicts
-        self.trash: list[TrashRow] = []
-        self.looked_at: dict[int, float] = {}  # by the id of a copy with conflicts: when it was last updated
-        self.selection = Selection(followed.options.only, followed.options.exclude, has_name=True)
-        self.plan = Plan(0, [], [])
+        self.commands = commands
+        self.rules = Rules(options)
+        self.selection = Selection(options.only, options.exclude, has_name=True)
+        self.mirror = mirror.Mirror(context, self.selection) if options.mirror else None
+        self.files = GroupFiles()
+        self.line = Line()
+        self.standings = Standings()
+        self.plan = Plan(0, [], {})
+        self.is_plan_due = True  # all names must be decided again
         self.reason = "the trackers have not listed its files yet"  # why nothing arrives now
+        self.conflicts: list[Conflict] = []
+        self.rechecked: set[str] = set()  # names that have arrived, and are updated only for their conflicts
+        self.looked_at: dict[int, float] = {}  # by the id of a copy with conflicts: when it was last updated
 
     @property
     def key(self) -> GroupKey:
         return GroupKey(self.followed.group, self.followed.group_id or 0)
 
-    def report(self) -> FollowReport:
-        stalled = {name: why for name in self.plan.coming if (why := self._why_stalled(name))}
-        shared_at = {name: file.shared_at for name, file in (self.files or {}).items()}
-        waiting = [HeldBack(name=name, why=why, since=shared_at.get(name)) for name, why in stalled.items()]
-        coming = [name for name in self.plan.coming if name not in stalled and name not in self.rechecked]
-        here = self.plan.here + len(self.plan.coming) - len(coming) - len(stalled)
-        plan = Plan(here, coming, self.plan.held_back + waiting)
-        times = [*(shared_at.get(name) for name in coming), *(each.since for each in plan.held_back)]
+    def report(self, why_unlisted: str, trash: Sequence[TrashRow] = ()) -> FollowReport:
+        files = self.files.by_name
+        due = [files[name] for name in self.plan.coming if name in files]
+        stalled = {file.name: held for file in due if (held := self.line.why_stalled(file))}
+        coming = [file for file in due if file.name not in stalled and file.name not in self.rechecked]
+        held_back = [
+            HeldBack(
+                name=name,
+                why=held.why,
+                is_chosen=held.is_chosen,
+                since=None if held.is_chosen else files[name].shared_at,
+            )
+            for name, held in (self.plan.held_back | stalled).items()
+            if name in files
+        ]
+        times = [*(file.shared_at for file in coming), *(each.since for each in held_back)]
         return msgspec.structs.replace(
-            _report(self.followed, plan, self.reason),
+            _report(self.followed, self.plan.here + len(due) - len(coming) - len(stalled), self.reason),
+            coming=len(coming),
+            held_back=held_back,
             behind_since=min(filter(None, times), default=None),
-            conflicts=self.conflicts,
-            old_versions=len(self.trash),
-            old_versions_bytes=sum(row.size_bytes for row in self.trash),
+            conflicts=self.conflicts + (self.mirror.not_mirrored if self.mirror else []),
+            old_versions=len(trash),
+            old_versions_bytes=sum(row.size_bytes for row in trash),
+            command_runs_for=self.commands.running.name if self.commands.running else None,
+            command_failures=self.commands.failures(),
+            why_unlisted=why_unlisted,
         )
 
-    def _why_stalled(self, name: str) -> str | None:
-        """A file that has failed before counts as coming only when pieces arrive."""
-        attempt, obstacle = self.downloads.get(name), self.obstacles.get(name)
-        if attempt is not None and attempt.activity.is_stalled:
-            return attempt.activity.reason
-        return obstacle.reason if obstacle and not (attempt and attempt.activity.done_bytes) else None
+    def stuck(self) -> dict[str, str]:
+        """Return why files stand still although nothing has failed, by name. Members may read it."""
+        held = {name: each for name, each in self.plan.held_back.items() if name not in self.line.attempts}
+        for name, attempt in self.line.attempts.items():
+            if stalled := self.line.why_stalled(attempt.file):
+                held[name] = stalled
+        folder = self.followed.folder
+        return {
+            name: each.why.replace(folder, "FOLDER")
+            for name, each in held.items()
+            if each.kind is Kind.WAITING
+        }
 
     def lacks_peer(self, file: t.FileView) -> bool:
-        return file.manifest_id not in self.offered and file.name not in self.downloads
+        return file.name not in self.files.offered and file.name not in self.line.attempts
 
-    def note_peers(self, files: Iterable[t.FileView]) -> None:
-        self.offered.update(file.manifest_id for file in files if file.seeders or file.leechers)
+    def put_file(self, name: str, file: t.FileView | None) -> None:
+        self.line.unqueue(self.files.by_name.get(name))
+        self.files.put(name, file)
+        self.standings.put_file(name, file)
+
+    def hold_back(self, file: t.FileView, held: Held, seconds: float) -> None:
+        if seconds and self.files.has(file):  # it did not fail for lack of a peer
+            self.files.offered.add(file.name)
+        until = asyncio.get_running_loop().time() + seconds
+        self.line.obstacles[file.name] = Obstacle(file.manifest_id, held, until)
 
 
-def _report(followed: Followed, plan: Plan, reason: str) -> FollowReport:
+def _report(followed: Followed, here: int, reason: str) -> FollowReport:
     options = followed.options
     return FollowReport(
         group=followed.group,
@@ -147,9 +167,11 @@ def _report(followed: Followed, plan: Plan, reason: str) -> FollowReport:
         exclude=options.exclude,
         max_size_bytes=options.max_size_bytes,
         room_bytes=options.room_bytes,
-        here=plan.here,
-        coming=len(plan.coming),
-        held_back=plan.held_back,
+        mirror=options.mirror,
+        command=options.command,
+        here=here,
+        coming=0,
+        held_back=[],
         reason=reason,
     )
 
@@ -157,9 +179,24 @@ def _report(followed: Followed, plan: Plan, reason: str) -> FollowReport:
 def saved_reports(database: StateDatabase, user: str) -> list[FollowReport]:
     """Return reports about the followed groups of a peer that does not run. Blocks."""
     return [
-        _report(followed, Plan(len(followed.arrived), [], []), "this peer does not run")
+        _report(followed, len(followed.arrived), "this peer does not run")
         for followed in _decode(database.setting(_SETTING + user))
     ]
+
+
+async def _paced(files: list[t.FileView]) -> AsyncIterator[t.FileView]:
+    """Let other tasks run in between: a plan for 100,000 files takes seconds."""
+    for number, file in enumerate(files, 1):
+        yield file
+        if number % (SMALL_GROUP_FILES_MAX + 1) == 0:
+            await asyncio.sleep(0)
+
+
+def _pinned_number(copy: Copy) -> int | None:
+    """Return the version that the user has asked for, also while it is still on its way."""
+    if copy.update is not None and copy.update.is_pinned:
+        return copy.update.version.number
+    return copy.version.number if copy.is_pinned and copy.version else None
 
 
 def _decode(body: bytes | None) -> list[Followed]:
@@ -172,21 +209,44 @@ class GroupFollower:
     def __init__(self, context: DownloadContext, downloads: DownloadManager) -> None:
         self._context = context
         self._downloads = downloads
+        downloads.on_get = self._note_get
         self._setting = SavedSetting(
             context.database,
-            _SETTING + context.user,
+            _SETTING + context.records_owner,
             lambda: msgspec.msgpack.encode([group.followed for group in self._groups.values()]),
             lambda size_bytes: size_bytes / SAVED_BYTES_PER_SECOND,
         )
-        saved = _decode(context.database.setting(_SETTING + context.user))
-        self._groups = {each.group: _Group(each) for each in saved}
+        saved = _decode(context.database.setting(_SETTING + context.records_owner))
+        self._changed = asyncio.Event()
+        self.reporter = Reporter(context)
+        self._groups: dict[str, _Group] = {
+            each.group: _Group(context, each, self._commands(each.group, each.options.command))
+            for each in saved
+        }
         for name, group in self._groups.items():
             if group.followed.group_id is None:
                 # By the token that the earlier build saved. Without one it is 0, which no group has.
                 group.followed.group_id = context.agent.credentials.group_id(name) or 0
                 self._setting.mark_changed()
-        self._changed = asyncio.Event()
+        self._swarms_changed = asyncio.Event()
+        self._with_news: set[str] = set()  # groups in which any file that waits may have a peer now
         self._tasks: list[asyncio.Task[None]] = []
+
+    def _commands(self, group: str, command: str) -> Commands:
+        def current(name: str) -> t.FileView | None:
+            return self._groups[group].files.by_name.get(name) if group in self._groups else None
+
+        def is_busy(name: str) -> bool:
+            return group in self._groups and name in self._groups[group].line.attempts
+
+        def on_change(name: str | None) -> None:
+            if (followed := self._groups.get(group)) is not None and name is not None:
+                self._touch(followed, name)
+            elif followed is not None:
+                followed.is_plan_due = True
+                self._changed.set()
+
+        return Commands(self._context, group, command, current, is_busy, on_change)
 
     @property
     def is_following(self) -> bool:
@@ -200,15 +260,20 @@ class GroupFollower:
             self._tasks = [
                 self._context.run_in_background(self._run()),
                 self._context.run_in_background(self._keep_looking()),
+                self._context.run_in_background(self._keep_telling_of_stuck()),
+                self._context.run_in_background(self._keep_asking_after_news()),
                 self._context.run_in_background(self._setting.keep_saving()),
+                self._context.run_in_background(self.reporter.keep_reporting(self._groups)),
             ]
 
     async def stop(self) -> None:
         """Wait for no download any more. The download manager stops the downloads themselves."""
         await cancel_and_wait(
             *self._tasks,
-            *(each.task for group in self._groups.values() for each in group.downloads.values()),
+            *(each.task for group in self._groups.values() for each in group.line.attempts.values()),
         )
+        for group in list(self._groups.values()):
+            await group.commands.stop()
         await self._setting.save()
 
     # --- commands -------------------------------------------------------------------------------
@@ -220,9 +285,18 @@ class GroupFollower:
         Rules(options)  # raises TrimaranError for a bad pattern
         refuse_group_folder(name, folder)
         await asyncio.to_thread(refuse_homes, context.home.folder, folder / MARK)
+        await asyncio.to_thread(check_command, options.command, folder)
         with translated_errors():
             await context.agent.ensure_token(name)
-            files = (await context.client.list_files(name)).files
+            listed = await context.client.list_files(name)
+        files = listed.files
+        if options.mirror:
+            copies = (copy for copy in context.catalog.copies.values() if copy.group.name == name)
+            real = await asyncio.to_thread(folder.resolve)
+            names = {file.name for file in files} | {copy.top for copy in copies if copy.folder == real}
+            await asyncio.to_thread(mirror.claim_folder, folder, name, names)
+        else:
+            await asyncio.to_thread(mirror.release_folder, folder, name)
         folder.mkdir(parents=True, exist_ok=True)
         make_own_folder(folder / MARK)
         followed = Followed(group=name, folder=path_as_utf8(folder.resolve()), options=options)
@@ -232,17 +306,21 @@ class GroupFollower:
         before = self._groups.get(name)
         if before is not None and before.followed.folder == followed.folder:
             followed.arrived = before.followed.arrived
-        if before is not None:
-            await self._stop_downloads(before, cancels=before.followed.folder != followed.folder)
-        group = self._groups[name] = _Group(followed)
+            await self._stop_downloads(before, cancels=before.mirror is not None and not options.mirror)
+        elif before is not None:
+            await self._leave_folder(before)
+        commands = before.commands if before is not None else self._commands(name, "")
+        group = self._groups[name] = _Group(context, followed, commands)
+        await commands.set_command(options.command)
         await self._save()
         for copy in list(context.catalog.copies.values()):
             if copy.is_pinned and (copy.group, str(copy.folder)) == (group.key, followed.folder):
                 copy.is_pinned = False
                 await context.catalog.save_if_possible(copy)
-        self.files_listed(name, files)
+        self.files_listed(name, listed)
         await self._make_plan(group)
-        return group.report()
+        await self.reporter.flush(name)
+        return group.report(self.reporter.refusal(name))
 
     async def unfollow(self, name: str) -> None:
         """See `Client.unfollow`. Raises TrimaranError."""
@@ -253,8 +331,12 @@ class GroupFollower:
                 code="not-followed",
                 hint=f"See what it follows with: {command_line('follow')}",
             )
-        await self._stop_downloads(group, cancels=True)
+        await self._leave_folder(group)
+        await group.commands.set_command("")
         await self._save()
+        if name not in self._groups:
+            self.reporter.note(name, None)
+            await self.reporter.flush(name)
 
     async def forget(self, name: str, is_lost: Callable[[int | None], bool]) -> bool:
         """Stop following a group if its id `is_lost`. Return whether it was followed."""
@@ -264,16 +346,15 @@ class GroupFollower:
         return True
 
     async def reports(self) -> list[FollowReport]:
-        for group in list(self._groups.values()):
-            await self._make_plan(group)
-            key, folder = str(group.key), Path(group.followed.folder)
+        reports = []
+        for name, group in sorted(self._groups.items()):
+            trash: list[TrashRow] = []
             with contextlib.suppress(OSError):
-                group.trash = [
-                    row
-                    for row in await asyncio.to_thread(self._context.trash.rows, folder)
-                    if row.group_key == key
-                ]
-        return [group.report() for _, group in sorted(self._groups.items())]
+                trash = await asyncio.to_thread(self._context.trash.rows, Path(group.followed.folder))
+            await self._make_plan(group)
+            own = [row for row in trash if row.group_key == str(group.key)]
+            reports.append(group.report(self.reporter.refusal(name), own))
+        return reports
 
     async def _save(self) -> None:
         """Save a changed list of groups now. Raises TrimaranError."""
@@ -285,9 +366,14 @@ class GroupFollower:
                 hint="Make room there, and repeat the command.",
             )
 
+    async def _leave_folder(self, group: _Group) -> None:
+        await asyncio.to_thread(mirror.release_folder, Path(group.followed.folder), group.followed.group)
+        await self._stop_downloads(group, cancels=True)
+
     async def _stop_downloads(self, group: _Group, *, cancels: bool) -> None:
         """End the unfinished downloads of a group. Without `cancels` they wait, with what they have, for new options."""
-        for name in list(group.downloads):
+        group.line.unqueue_all()
+        for name in list(group.line.attempts):
             await self._stop_waiting(group, name)
         for download in self._downloads_of(group):
             with contextlib.suppress(OSError):
@@ -295,25 +381,34 @@ class GroupFollower:
 
     def _downloads_of(self, group: _Group) -> list[Download]:
         downloads = self._downloads.unfinished.values()
-        return [
-            each for each in downloads if each.copy.group == group.key and each.update.mode is Mode.FOLLOW
-        ]
+        return [each for each in downloads if each.copy.group == group.key and each.update.mode.is_followed]
 
     # --- changes in the groups ------------------------------------------------------------------
 
-    def files_listed(self, group: str, files: Iterable[t.FileView]) -> None:
+    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
         if (followed := self._groups.get(group)) is not None:
-            followed.files = {file.name: file for file in files}
-            followed.note_peers(followed.files.values())
-            followed.obstacles.clear()
+            files, followed.files.revision = {file.name: file for file in listed.files}, listed.revision
+            cache = self._context.agent.cache
+            if cache.file_revisions.get(group, 0) > listed.revision:  # events have overtaken the list
+                files.update((file.name, file) for file in cache.files(group))
+                followed.files.revision = cache.file_revisions[group]
+            followed.files.is_listed = True
+            for name in followed.files.by_name.keys() | files.keys():
+                followed.put_file(name, files.get(name))
+            followed.is_plan_due = True
+            self.reporter.doubt(group)
+            followed.line.obstacles.clear()
             self._changed.set()
 
     def file_published(self, group: str, name: str) -> None:
         followed, file = self._groups.get(group), self._context.agent.cache.file(group, name)
-        if followed is not None and followed.files is not None and file is not None:
-            followed.files[name] = file
-            followed.obstacles.pop(name, None)
-            followed.note_peers([file])
+        if followed is not None and followed.files.is_listed and file is not None:
+            followed.put_file(name, file)
+            followed.files.unplanned.add(name)
+            followed.files.revision = self._context.agent.cache.file_revisions.get(
+                group, followed.files.revision
+            )
+            followed.line.obstacles.pop(name, None)
             self._changed.set()
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
@@ -322,10 +417,14 @@ class GroupFollower:
             followed is not None
             and peer.peer_id != self._context.peer_id
             and peer.complete
-            and manifest_id not in followed.offered
+            and followed.files.offer(manifest_id)
         ):
-            followed.offered.add(manifest_id)
             self._changed.set()
+
+    def swarms_changed(self, group: str) -> None:
+        if group in self._groups:
+            self._with_news.add(group)
+            self._swarms_changed.set()
 
     def group_identified(self, group: str, group_id: int) -> None:
         """See `TrackerEvents.group_identified`."""
@@ -335,25 +434,38 @@ class GroupFollower:
 
     def file_removed(self, group: str, name: str) -> None:
         followed = self._groups.get(group)
-        if followed is not None and followed.files is not None:
-            followed.files.pop(name, None)
+        if followed is not None and followed.files.is_listed:
+            followed.put_file(name, None)
             self._changed.set()
 
     def file_renamed(self, group: str, name: str, new_name: str) -> None:
         """The next plan gives the copy its new name."""
         if (followed := self._groups.get(group)) is not None:
             if name in followed.followed.arrived:
-                followed.followed.arrived = followed.followed.arrived - {name} | {new_name}
+                followed.followed.arrived.remove(name)
+                followed.followed.arrived.add(new_name)
             if name in followed.followed.skipped:
                 followed.followed.skipped[new_name] = followed.followed.skipped.pop(name)
             self._setting.mark_changed()
+            was_offered = name in followed.files.offered
             self.file_removed(group, name)
             self.file_published(group, new_name)
+            if was_offered:
+                followed.files.offered.add(new_name)
+
+    def _note_get(self, copy: Copy) -> None:
+        """A `get` by hand changes or pins a copy. The command and the trackers must not wait for the next look."""
+        group = self._groups.get(copy.group.name)
+        if group is not None and (copy.group, str(copy.folder)) == (group.key, group.followed.folder):
+            self._touch(group, copy.name)
 
     def group_lost(self, group: str, reason: str) -> None:
         """Nothing arrives any more, and nothing is deleted. If the user becomes a member again, the files are listed."""
         if (followed := self._groups.get(group)) is not None:
-            followed.files, followed.reason, followed.plan = None, reason, Plan(followed.plan.here, [], [])
+            followed.reason, followed.plan = reason, Plan(followed.plan.here, [], {})
+            followed.files, followed.standings = GroupFiles(), Standings()
+            followed.line.unqueue_all()
+            self.reporter.note(group, None)
 
     # --- downloading ----------------------------------------------------------------------------
 
@@ -362,9 +474,9 @@ class GroupFollower:
             self._changed.clear()
             started_at = asyncio.get_running_loop().time()
             for group in list(self._groups.values()):
+                group.commands.start()
                 try:
-                    await self._make_plan(group)
-                    await self._start_downloads(group)
+                    await self._start_downloads(group, await self._plan_changes(group))
                 except Exception as error:  # a defect, which must not end all following in silence
                     log.exception("following %s failed", group.followed.group)
                     group.reason = f"something unexpected happened: {error!r}"
@@ -374,8 +486,7 @@ class GroupFollower:
             )
             while not await self._changes_within(STALLED_SECONDS / 2):
                 for group in list(self._groups.values()):
-                    if any(each.activity.is_stalled for each in group.downloads.values()):
-                        await self._start_downloads(group)
+                    self._start_next(group)  # in place of those that have stalled
             await asyncio.sleep(pause_seconds)
 
     async def _changes_within(self, seconds: float) -> bool:
@@ -390,84 +501,174 @@ class GroupFollower:
             await asyncio.sleep(LOOK_SECONDS)
             for name, group in list(self._groups.items()):
                 with contextlib.suppress(TrackerError):
-                    if group.files is None:
-                        self.files_listed(name, (await self._context.client.list_files(name)).files)
+                    if not group.files.is_listed:
+                        self.files_listed(name, await self._context.client.list_files(name))
                     else:
                         await self._ask_for_peers(group)
-                group.offered &= {file.manifest_id for file in (group.files or {}).values()}
+                if group.mirror:
+                    group.mirror.is_look_due = True
+                group.is_plan_due = True
             self._changed.set()
 
-    async def _ask_for_peers(self, group: _Group) -> None:
-        """For the files that wait: no event tells that a listed peer can be reached again. Raises TrackerError."""
-        client, name = self._context.client, group.followed.group
-        wanted = {each.name for each in group.plan.held_back if not each.is_chosen}
-        files = (group.files or {}).values()
-        waiting = [file.name for file in files if file.name in wanted and group.lacks_peer(file)]
-        if len(waiting) > ASKED_SINGLY_MAX:
-            group.note_peers((await client.list_files(name)).files)
-        else:
-            for file_name in waiting:
-                group.note_peers([(await client.show_file(name, file_name)).file])
+    async def _keep_telling_of_stuck(self) -> None:
+        while True:
+            await asyncio.sleep(STUCK_LOOK_SECONDS)
+            for group in self._groups.values():
+                if not group.reason and group.standings.note_stuck(group.stuck()):
+                    self._tell(group)
 
-    async def _make_plan(self, group: _Group) -> None:
-        """Find out what is in the folder, and decide which files arrive."""
-        if group.files is None:
-            return
+    async def _keep_asking_after_news(self) -> None:
+        while True:
+            await self._swarms_changed.wait()
+            self._swarms_changed.clear()
+            asked = 0
+            for group in [each for name, each in self._groups.items() if name in self._with_news]:
+                self._with_news.discard(group.followed.group)
+                with contextlib.suppress(TrackerError):
+                    asked += await self._ask_for_peers(group)
+            if asked:
+                self._changed.set()
+            await asyncio.sleep(min(LOOK_SECONDS, 2 * GATHER_SECONDS + asked / ASKED_FILES_PER_SECOND))
+
+    async def _ask_for_peers(self, group: _Group) -> int:
+        """For the files that wait: not every new peer has an event. Return how many were read. Raises TrackerError."""
+        client, name = self._context.client, group.followed.group
+        wanted = {each for each, held in group.plan.held_back.items() if not held.is_chosen}
+        files = group.files.by_name.values()
+        waiting = [
+            file.name
+            for file in files
+            if (file.name in wanted or file.name in group.files.unplanned) and group.lacks_peer(file)
+        ]
+        if len(waiting) > ASKED_SINGLY_MAX:
+            group.files.note_peers(listed := (await client.list_files(name)).files)
+            return len(listed)
+        for file_name in waiting:
+            group.files.note_peers([(await client.show_file(name, file_name)).file])
+        return len(waiting)
+
+    async def _plan_changes(self, group: _Group) -> Plan:
+        """Decide about the files that were touched, or about all, and queue those that may arrive."""
+        files, names, group.files.touched = group.files.by_name, group.files.touched, set()
+        if group.is_plan_due or group.reason or len(files) <= SMALL_GROUP_FILES_MAX:
+            group.is_plan_due = False
+            plan = await self._make_plan(group)
+            group.line.unqueue_all()
+        elif names:
+            for name in names:
+                group.line.unqueue(files.get(name))
+            plan = await self._make_plan(group, names)
+        else:
+            return Plan(0, [], {})
+        if group.reason:
+            group.line.unqueue_all()
+        else:  # what was touched while the plan was made waits for the next one
+            files, touched = group.files.by_name, group.files.touched
+            group.line.queue(files[name] for name in plan.coming if name in files and name not in touched)
+        return plan
+
+    async def _make_plan(self, group: _Group, only: set[str] | None = None) -> Plan:
+        """Find out what is in the folder, and decide which files arrive: all, for `group.plan`, or `only` these."""
+        if not group.files.is_listed:
+            return group.plan
         name = group.followed.group
         if self._context.agent.credentials.is_earlier_group(name, group.followed.group_id):
-            group.plan = Plan(0, [], [])
+            group.plan = Plan(0, [], {})
             group.reason = (
                 f"another group has its name now; to follow that one: {command_line('follow', name)}"
             )
-            return
+            self.reporter.note(name, None)
+            return group.plan
         try:
-            await self._look_and_decide(group, list(group.files.values()))
-            group.reason = ""
+            planned = set(group.files.unplanned) if only is None else set()
+            by_name = group.files.by_name
+            files = [by_name[each] for each in (by_name if only is None else only) if each in by_name]
+            plan = await self._look_and_decide(group, files, only)
+            if only is not None:
+                return plan
+            if group.files.is_listed:  # else the group was lost meanwhile
+                group.plan, group.reason = plan, ""
+            group.files.unplanned -= planned
         except OSError as error:
             folder = group.followed.folder
-            group.plan = Plan(0, [], [])
+            group.plan = Plan(0, [], {})
             group.reason = f"{folder} is gone, or its disk is not connected ({error.strerror})"
             group.reason += f"; if you moved it or deleted {MARK} in it, follow the group again"
+            self._tell(group, failure=f"its folder is away ({error.strerror})")
+        return group.plan
 
-    async def _look_and_decide(self, group: _Group, files: list[t.FileView]) -> None:
+    def _tell(self, group: _Group, failure: str = "") -> None:
+        if self._groups.get(group.followed.group) is group and group.files.is_listed:
+            files = {} if failure else group.standings.told()
+            has_patterns = bool(group.followed.options.only or group.followed.options.exclude)
+            findings = Findings(group.files.revision, files, has_patterns, failure)
+            self.reporter.note(group.followed.group, findings)
+
+    async def _look_and_decide(self, group: _Group, files: list[t.FileView], only: set[str] | None) -> Plan:
         """Raises OSError if the folder cannot be read."""
         followed, folder = group.followed, Path(group.followed.folder)
+        began_at = time.monotonic()
         await asyncio.to_thread((folder / MARK).stat)
-        copies = {file.name: self._copy_in_folder(group, file) for file in files}
+        copies = {file.name: self._copy_in_folder(group, file) async for file in _paced(files)}
         refused = {
             name: await self._rename(group, copy)
             for name, copy in copies.items()
             if copy and copy.top != name
         }
-        copies = {file.name: self._copy_in_folder(group, file) for file in files}  # a rename may forget one
+        if refused:  # a rename may forget a copy
+            copies = {file.name: self._copy_in_folder(group, file) async for file in _paced(files)}
         names = await asyncio.to_thread(lambda: {name for name in copies if os.path.lexists(folder / name)})
+        if group.mirror and only is None:
+            await group.mirror.look_if_due(copy for copy in copies.values() if copy)
         group.rechecked = set()
         for name in (
-            followed.arrived - names
-        ):  # the user has deleted the earlier file with that name, not this one
+            followed.arrived if only is None else only & followed.arrived
+        ) - names:  # the user has deleted the earlier file with that name, not this one
             earlier = self._context.catalog.find(followed.group, name)
             if not copies.get(name) and any(each.is_removed and each.folder == folder for each in earlier):
                 followed.arrived.discard(name)
-        local = {file.name: self._local(group, file, copies[file.name], file.name in names) for file in files}
+        local = {
+            file.name: self._local(group, file, copies[file.name], file.name in names)
+            async for file in _paced(files)
+        }
         present = {name for name in names if (copy := copies[name]) and copy.version}
         if not present <= followed.arrived:
             followed.arrived |= present
             self._setting.mark_changed()
-        group.conflicts = [each for copy in copies.values() if copy for each in conflicts_of(copy)]
-        group.plan = group.rules.plan(
+        if only is None:
+            group.conflicts = [each for copy in copies.values() if copy for each in conflicts_of(copy)]
+        plan = group.rules.plan(
             GroupFile(
                 name=file.name,
                 size_bytes=file.size_bytes,
                 is_folder=file.kind == "folder",
                 local=Local.EARLIER if refused.get(file.name) else local[file.name],
-                was_here=file.name in followed.arrived,
+                was_here=file.name in followed.arrived and not followed.options.mirror,
                 was_shared_before=followed.skipped.get(file.name) == file.manifest_id,
                 is_downloading=bool((copy := copies[file.name]) and copy.update),
-                shared_at=file.shared_at,
-                obstacle=refused.get(file.name) or self._obstacle(group, file, copy),
+                obstacle=refused.get(file.name) or self._obstacle(group, file, copy, local[file.name]),
             )
             for file in files
         )
+        if self._groups.get(followed.group) is group:
+            for file in files:
+                if group.standings.is_as_at(began_at, file):
+                    held = plan.held_back.get(file.name)
+                    self._note_standing(group, file, copies[file.name], local[file.name], held)
+            self._tell(group)
+        return plan
+
+    def _note_standing(
+        self, group: _Group, file: t.FileView, copy: Copy | None, local: Local, held: Held | None
+    ) -> None:
+        """Offer a copy to the command, and note how far its file is."""
+        if copy is not None:
+            group.commands.offer(copy, is_wanted=held is None or not held.is_chosen)
+        local = Local.CURRENT if file.name in group.rechecked else local
+        if group.mirror and group.mirror.is_put_right_soon(copy):
+            local = Local.EARLIER
+        standing, why = standing_of(local, copy, held, group.line.setback(file), group.commands)
+        group.standings.note(file, standing, why.replace(group.followed.folder, "FOLDER"))  # members read it
 
     def _copy_in_folder(self, group: _Group, file: t.FileView) -> Copy | None:
         """Return the copy of a file in the followed folder. After a rename it still has its old name there."""
@@ -494,127 +695,145 @@ class GroupFollower:
         # The user ends a conflict by moving a file, of which nobody tells the follower.
         now = asyncio.get_running_loop().time()
         is_due = bool(copy.conflicts) and now - group.looked_at.get(copy.id, -math.inf) > CONFLICT_SECONDS
+        if group.mirror:
+            is_due = file.name in group.mirror.changed_here
         if has_version(copy) and copy.conflicts:
             group.rechecked.add(file.name)
         return Local.CURRENT if has_version(copy) and not copy.update and not is_due else Local.EARLIER
 
-    async def _rename(self, group: _Group, copy: Copy) -> str:
-        """Give a copy the new name of its file. Return why it keeps the old one, or ""."""
+    async def _rename(self, group: _Group, copy: Copy) -> Held | None:
+        """Give a copy the new name of its file. Return why it keeps the old one, if it does."""
         kept = f"it keeps the name {copy.top}"
         if first_obeyed(copy.name) is not None:
-            return f"{kept}: other programs obey {copy.name!r}"
+            return Held(Kind.FAILED, f"{kept}: other programs obey {copy.name!r}")
+        if group.commands.is_in_use(copy):
+            return Held(Kind.WAITING, f"it waits for the command, and until then {kept}")
         try:
             await self._downloads.rename(copy)
             if copy.top != copy.name and await asyncio.to_thread(os.path.lexists, copy.path):
-                group.followed.arrived.discard(
-                    copy.name
-                )  # the user's own stays, and the group's arrives anew
+                group.followed.arrived.discard(copy.name)  # the user's own stays; the group's arrives anew
                 self._setting.mark_changed()
         except (FileExistsError, ConflictError):
-            return f"{kept}: the folder has another file with the old or the new one"
+            return Held(Kind.FAILED, f"{kept}: the folder has another file with the old or the new one")
         except (OSError, TrimaranError) as error:
-            return f"{kept}: {getattr(error, 'strerror', None) or error}"
-        return ""
+            return Held(Kind.FAILED, f"{kept}: {getattr(error, 'strerror', None) or error}")
+        return None
 
-    def _obstacle(self, group: _Group, file: t.FileView, copy: Copy | None) -> str:
-        """Return why a version cannot arrive now; "" if it can."""
+    def _obstacle(self, group: _Group, file: t.FileView, copy: Copy | None, local: Local) -> Held | None:
+        """Return why a version cannot arrive now, if it cannot."""
         if copy is not None and copy.update is not None and copy.update.state is State.PAUSED:
-            return "its download is paused"
-        if copy is not None and copy.is_pinned and copy.version is not None:
+            return Held(Kind.FAILED, "its download is paused")
+        if copy is not None and (pinned := _pinned_number(copy)) is not None:
             again = command_line("get", f"{file.group}/{file.name}", output=copy.folder, replace=True)
-            return f"you asked for version {copy.version.number} here; to follow it again: {again}"
+            why = f"you asked for version {pinned} here; to follow it again: {again}"
+            return Held(Kind.FAILED, why)
         if file.format != FORMAT:
             error = other_format(file)
-            return f"{error.message.removesuffix(' Nothing was written.')} {error.hint}"
-        obstacle = group.obstacles.get(file.name)
-        if obstacle is not None and obstacle.manifest_id != file.manifest_id:
-            obstacle = None
+            return Held(Kind.FAILED, f"{error.message.removesuffix(' Nothing was written.')} {error.hint}")
+        obstacle = group.line.obstacle(file)
         if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
-            return obstacle.reason
+            return obstacle.held
         is_known = self._context.catalog.knows((group.key, file.manifest_id)) and obstacle is None
-        if is_known or not group.lacks_peer(file):
-            return ""
-        return f"it waits for a peer: {obstacle.reason if obstacle is not None else NOBODY_RUNS}"
+        if not is_known and group.lacks_peer(file):
+            return Held(
+                Kind.WAITING, f"it waits for a peer: {obstacle.held.why if obstacle else NOBODY_RUNS}"
+            )
+        if group.mirror and local is Local.NOTHING and group.mirror.awaits_look(file, copy):
+            return mirror.COMES_AGAIN
+        return None
 
-    async def _start_downloads(self, group: _Group) -> None:
-        files = group.files or {}
-        for name, attempt in list(group.downloads.items()):
-            if name not in files or files[name].manifest_id != attempt.file.manifest_id:
+    async def _start_downloads(self, group: _Group, plan: Plan) -> None:
+        for name, attempt in list(group.line.attempts.items()):
+            if not group.files.has(attempt.file):
                 await self._stop_waiting(group, name)  # the next attempt gives the download the new version
-        unwanted = {each.name for each in group.plan.held_back if each.is_chosen}
+                self._touch(group, name)
+        unwanted = {name for name, held in plan.held_back.items() if held.is_chosen}
         for download in self._downloads_of(group):
             if download.copy.is_removed or download.copy.name in unwanted:
                 with contextlib.suppress(OSError):
                     await download.cancel()
+        self._start_next(group)
+
+    def _start_next(self, group: _Group) -> None:
         if self._groups.get(group.followed.group) is not group:
             return  # the user has changed the options meanwhile, or does not follow it any more
-        moving = sum(not each.activity.is_stalled for each in group.downloads.values())
-        by_member = Counter(each.file.shared_by for each in group.downloads.values())
-        # What has failed before comes last. And each member has one download, however slow those of the others are.
-        for name in sorted(group.plan.coming, key=lambda name: name in group.obstacles):
-            if name in group.downloads or (file := files.get(name)) is None:
-                continue
-            if by_member[file.shared_by] < (PER_MEMBER_MAX if moving < DOWNLOADS_MAX else 1):
-                group.offered.discard(file.manifest_id)
-                activity = Activity()
-                task = self._context.run_in_background(self._download(group, file, activity))
-                group.downloads[name] = _Attempt(file, task, activity)
-                by_member[file.shared_by] += 1
-                moving += 1
+        while (file := group.line.take_next()) is not None:
+            if (copy := self._copy_in_folder(group, file)) and not group.commands.may_update(copy):
+                continue  # the end of the command touches it
+            group.files.offered.discard(file.name)
+            activity = Activity()
+            task = self._context.run_in_background(self._download(group, file, activity))
+            group.line.attempts[file.name] = Attempt(file, task, activity)
+
+    def _touch(self, group: _Group, name: str) -> None:
+        group.files.touched.add(name)
+        group.standings.outdate(name)
+        self._changed.set()
 
     async def _stop_waiting(self, group: _Group, name: str) -> None:
         """End the task that waits for a download. The download itself continues."""
-        if (attempt := group.downloads.pop(name, None)) is not None:
+        if (attempt := group.line.attempts.pop(name, None)) is not None:
             await cancel_and_wait(attempt.task)
 
     async def _download(self, group: _Group, file: t.FileView, activity: Activity) -> None:
         """Bring the copy of a file to its current version."""
         followed, name = group.followed, file.name
-        folder = Path(followed.folder)
+        folder, has_arrived = Path(followed.folder), False
         try:
             refuse_group_folder(followed.group, folder)
             await self._context.agent.ensure_token(followed.group)  # a saved token may be of an earlier group
             if self._context.agent.credentials.group_id(followed.group) != followed.group_id:
                 return
-            wish = Wish(mode=Mode.FOLLOW, selection=group.selection, room_bytes=followed.options.room_bytes)
+            wish = Wish(
+                mode=group.mirror.mode(self._copy_in_folder(group, file)) if group.mirror else Mode.FOLLOW,
+                selection=group.selection,
+                room_bytes=followed.options.room_bytes,
+                may_begin=lambda copy: not copy.is_pinned and group.commands.may_update(copy),
+            )
+            had = (copy := self._copy_in_folder(group, file)) and copy.version
             await self._downloads.get(followed.group, name, folder, wish, activity.note)
-            if (copy := self._copy_in_folder(group, file)) is not None and copy.conflicts:
+            if (copy := self._copy_in_folder(group, file)) and copy.version and copy.version != had:
+                log.info("%s/%s@%d has arrived", followed.group, name, copy.version.number)
+            if group.mirror:
+                group.mirror.changed_here.discard(name)
+            if copy is not None and copy.conflicts:
                 group.looked_at[copy.id] = asyncio.get_running_loop().time()
-                asyncio.get_running_loop().call_later(CONFLICT_SECONDS + GATHER_SECONDS, self._changed.set)
+                asyncio.get_running_loop().call_later(
+                    CONFLICT_SECONDS + GATHER_SECONDS, self._touch, group, name
+                )
             followed.arrived.add(name)
-            group.obstacles.pop(name, None)
-            group.offered.add(file.manifest_id)  # the group may have it under another name, too
+            group.line.obstacles.pop(name, None)
+            group.files.offer(file.manifest_id)  # the group may have it under another name, too
+            has_arrived = True
             self._setting.mark_changed()
         except TrackerError as error:
-            self._hold_back(group, file, error.message, LOOK_SECONDS)
+            group.hold_back(file, Held(Kind.WAITING, error.message), LOOK_SECONDS)
         except TrimaranError as error:
             if error.code in ("no-peers", "unfinished"):  # tried again when the trackers name a peer
-                self._hold_back(group, file, activity.reason, 0.0)
-            else:
+                group.hold_back(file, Held(Kind.WAITING, activity.reason), 0.0)
+            elif error.code != "in-use":
                 self._note_failure(group, file, error)
         except OSError as error:  # of the disk with the folder or with the home
             log.warning("%s/%s cannot arrive now: %s", followed.group, name, error)
-            self._hold_back(group, file, f"the disk reports: {error.strerror}", LOOK_SECONDS)
+            group.hold_back(file, Held(Kind.FAILED, f"the disk reports: {error.strerror}"), LOOK_SECONDS)
         finally:
-            if (attempt := group.downloads.get(name)) is not None and attempt.activity is activity:
-                del group.downloads[name]
-            self._changed.set()
+            if (attempt := group.line.attempts.get(name)) is not None and attempt.activity is activity:
+                del group.line.attempts[name]
+            self._touch(group, name)
+            if has_arrived:  # after a failure, the next plan first looks whether the folder is there
+                self._start_next(group)
 
     def _note_failure(self, group: _Group, file: t.FileView, error: TrimaranError) -> None:
         """Remember why a file did not arrive, so that the next plan holds it back for a while."""
-        reason = error.message
+        held = Held(Kind.WAITING if isinstance(error, UnavailableError) else Kind.FAILED, error.message)
         if error.code == "cancelled":
             group.followed.arrived.add(file.name)  # as if the user had deleted it
             self._setting.mark_changed()
         elif error.code == "target-exists":
-            reason = "the folder has another file with this name"
+            held = Held(Kind.FAILED, "the folder has another file with this name")
         elif error.code == "not-selected":
-            reason = NOT_TAKEN
+            held = NOT_TAKEN
+        if held.kind is Kind.FAILED and error.code != "cancelled":
+            log.warning("%s/%s cannot arrive now: %s", group.followed.group, file.name, held.why)
         is_final = error.code in ("obeyed-name", "not-selected")  # for this version
-        self._hold_back(group, file, reason, math.inf if is_final else LOOK_SECONDS)
-
-    def _hold_back(self, group: _Group, file: t.FileView, reason: str, seconds: float) -> None:
-        if seconds:  # it did not fail for lack of a peer
-            group.offered.add(file.manifest_id)
-        until = asyncio.get_running_loop().time() + seconds
-        group.obstacles[file.name] = _Obstacle(file.manifest_id, reason, until)
+        group.hold_back(file, held, math.inf if is_final else LOOK_SECONDS)

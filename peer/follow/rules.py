@@ -13,9 +13,27 @@ from msgspec import Struct
 
 from peer.patterns import Patterns
 from peer.settings import FollowOptions
-from trimaran.reports import HeldBack
 
-NOT_TAKEN: Final = "not among the files to take"
+
+class Kind(Enum):
+    """Of the reason why a file is held back."""
+
+    UNWANTED = auto()  # by the user's options
+    DELETED = auto()  # by the user
+    WAITING = auto()  # for a peer, a tracker, the command or the next look; nobody needs to act
+    FAILED = auto()
+
+
+class Held(Struct, frozen=True):
+    kind: Kind
+    why: str  # for the user
+
+    @property
+    def is_chosen(self) -> bool:
+        return self.kind in (Kind.UNWANTED, Kind.DELETED)
+
+
+NOT_TAKEN: Final = Held(Kind.UNWANTED, "not among the files to take")
 
 
 class Local(Enum):
@@ -39,14 +57,13 @@ class GroupFile(Struct, frozen=True, kw_only=True):
     was_here: bool = False  # it has arrived, or its download was cancelled
     was_shared_before: bool = False  # the user follows the group only from a later time
     is_downloading: bool = False
-    shared_at: str = ""
-    obstacle: str = ""  # why it cannot arrive now, for example because its download is paused
+    obstacle: Held | None = None  # why it cannot arrive now, for example because its download is paused
 
 
 class Plan(Struct, frozen=True):
     here: int
     coming: list[str]  # names, in the order in which the files should arrive
-    held_back: list[HeldBack]
+    held_back: dict[str, Held]  # by name
 
 
 class Rules:
@@ -59,34 +76,33 @@ class Rules:
 
     def plan(self, files: Iterable[GroupFile]) -> Plan:
         """Decide about all files of a group. Smaller files come first. Each download decides itself whether it fits."""
-        here, wanted, held_back = 0, [], []
+        here, wanted, held_back = 0, [], {}
         for file in sorted(files, key=lambda file: file.name):
             if file.local in (Local.CURRENT, Local.SHARED):
                 here += 1
-            elif (reason := self._why_unwanted(file)) is not None:
-                held_back.append(HeldBack(name=file.name, why=reason, is_chosen=True))
-            elif (
-                why := "you watch it here, and the group has another version" * (file.local is Local.WATCHED)
-                or file.obstacle
-            ):
-                held_back.append(HeldBack(name=file.name, why=why, since=file.shared_at))
+            elif held := self._why_held(file):
+                held_back[file.name] = held
             else:
                 wanted.append(file)
         wanted.sort(key=lambda file: (not file.is_downloading, file.size_bytes))
         return Plan(here, [file.name for file in wanted], held_back)
 
-    def _why_unwanted(self, file: GroupFile) -> str | None:
-        """Return how the user has chosen that a file does not arrive; None if it is wanted."""
+    def _why_held(self, file: GroupFile) -> Held | None:
+        """What the user has chosen comes before what is in the way."""
         options = self._options
         if file.local is Local.NOTHING and file.was_here and not file.is_downloading:
-            return "you deleted it"
+            return Held(Kind.DELETED, "you deleted it")
         if self._exclude.match(file.name, is_folder=file.is_folder):
-            return "excluded"
+            return Held(Kind.UNWANTED, "excluded")
         # Whether a folder has files to take shows in its manifest.
         if file.obstacle == NOT_TAKEN or (
             options.only and not file.is_folder and not self._only.match(file.name)
         ):
             return NOT_TAKEN
         if 0 < options.max_size_bytes < file.size_bytes:
-            return "too large"
-        return "shared before you followed the group" if file.was_shared_before else None
+            return Held(Kind.UNWANTED, "too large")
+        if file.was_shared_before:
+            return Held(Kind.UNWANTED, "shared before you followed the group")
+        if file.local is Local.WATCHED:
+            return Held(Kind.FAILED, "you watch it here, and the group has another version")
+        return file.obstacle

@@ -149,7 +149,7 @@ class GuestLinks:
         copies = [copy for copy in catalog.find(link.group, link.name) if not copy.is_removed]
         return (
             link.expires_ms <= time.time() * 1000
-            or link.made_by != self._context.user
+            or link.made_by != self._context.signed_in_as
             or self._context.agent.credentials.session_error is not None
             or link.group in catalog.lost_groups
             or not any(
@@ -248,7 +248,7 @@ class GuestLinks:
             manifest_id=file.manifest_id,
             kind=file.kind,
             size_bytes=file.size_bytes,
-            made_by=context.user,
+            made_by=context.signed_in_as,
             made_ms=now_ms,
             expires_ms=now_ms + valid_seconds * 1000,
             grant=answer.guest_grant,

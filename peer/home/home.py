@@ -34,11 +34,13 @@ from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest, ManifestError, OtherManifestError
-from state_machine.names import name_fault
+from state_machine.names import ANY_KEY, is_key_user, name_fault
 from trimaran.errors import ConflictError, UsageError
+from trimaran.home import has_tracker
 from trimaran.ownership import refuse_foreign_home
 
 KEY_FILE = "peer.key"
+ACCOUNT_FILE = "account.json"
 SESSION_FILE = "session.json"
 UNUSED_SECONDS = 3600.0  # a manifest that no share or download needs is deleted after so long
 
@@ -174,6 +176,28 @@ def check_home_is_of(home: Path, trackers: Sequence[str], user: str) -> None:
             code="home-of-another-user",
             hint=f"Name a home for {user} with --home DIR, or with TRIMARAN_HOME for all commands of this terminal.",
         )
+
+
+def check_kind_of_home(home: Path, user: str) -> None:
+    """Raise TrimaranError if an access key would sign in on the home of a person, or the reverse. Blocks."""
+    owner = user_of_home(home)
+    if owner is not None:
+        is_mixed = is_key_user(owner) != is_key_user(user)
+    else:
+        has_account = any((home / name).exists() for name in (ACCOUNT_FILE, SESSION_FILE))
+        is_mixed = is_key_user(user) and (has_account or has_tracker(home))
+    if is_mixed:
+        raise ConflictError(
+            f"The home {home} belongs to {owner or 'a person'}, and a person shares no home with an access key. "
+            "Nothing was done.",
+            code="home-of-another-user",
+            hint="Name another home with --home DIR or TRIMARAN_HOME. To act as a person, unset TRIMARAN_KEY.",
+        )
+
+
+def owner_of_records(user: str) -> str:
+    """Return the name under which a home lists its copies and followed groups. A new access key goes on with them."""
+    return ANY_KEY if is_key_user(user) else user
 
 
 def user_of_home(home: Path) -> str | None:

@@ -76,6 +76,7 @@ class Identity:
             ) from problem
         self.peer_id = certificates.peer_id_of_key(self.key.public_key())
         self.sign_in = load_sign_in(home.folder)
+        self._certificate = self._load_certificate()
         self._sign_in_lock = threading.Lock()
         self._server_context: ssl.SSLContext | None = None
         self._client_context: ssl.SSLContext | None = None
@@ -125,10 +126,9 @@ class Identity:
     @property
     def has_certificate(self) -> bool:
         """Whether there is a valid certificate, or none is needed."""
-        certificate = self._certificate()
-        return self.insecure or (certificate is not None and _seconds_left(certificate) > 0)
+        return self.insecure or (self._certificate is not None and _seconds_left(self._certificate) > 0)
 
-    def _certificate(self) -> x509.Certificate | None:
+    def _load_certificate(self) -> x509.Certificate | None:
         """Return the home's certificate, valid or expired; None if there is none for the home's key."""
         try:
             certificate = certificates.load_certificate(self._home.certificate_file)
@@ -144,7 +144,7 @@ class Identity:
         """Return the time until a new certificate and session should be requested; 0 means now."""
         if self.insecure:
             return self._session_renewal_in_seconds()
-        certificate = self._certificate()
+        certificate = self._certificate
         if certificate is None:
             return 0.0
         life = (certificate.not_valid_after_utc - certificate.not_valid_before_utc).total_seconds()
@@ -160,6 +160,7 @@ class Identity:
         await asyncio.to_thread(
             write_durably, self._home.certificate_file, certificate_pem.encode(), mode=0o644
         )
+        self._certificate = await asyncio.to_thread(self._load_certificate)
         # Not in the thread: a handshake on the loop would see half of the new chain.
         for context in (self._server_context, self._client_context):
             if context is not None and self._ca is not None:

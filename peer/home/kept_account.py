@@ -3,7 +3,8 @@
 `trimaran start` and `trimaran join` make the account for a name. The background peer signs in with it, also after a
 session has expired. `trimaran passwd` replaces the random password by one that the user chooses, and deletes the file.
 
-After a device link, the password is not that of the account, but one that only this computer has.
+After a device link, the password is not that of the account, but one that only this computer has. The home of an
+access key keeps that key as its password.
 """
 
 from __future__ import annotations
@@ -16,11 +17,9 @@ from pathlib import Path
 import msgspec
 
 from cluster.api.durable_files import write_durably
-from peer.home.home import has_signed_in
+from peer.home.home import ACCOUNT_FILE, has_signed_in
 from peer.home.identity import load_sign_in
 from trimaran.errors import TrimaranError
-
-_FILE = "account.json"
 
 
 class KeptAccount(msgspec.Struct, frozen=True):
@@ -31,7 +30,7 @@ class KeptAccount(msgspec.Struct, frozen=True):
 def kept_account(home: Path) -> KeptAccount | None:
     """The account whose password the home keeps; None if the user knows the password, or there is no account."""
     try:
-        return msgspec.json.decode((home / _FILE).read_bytes(), type=KeptAccount)
+        return msgspec.json.decode((home / ACCOUNT_FILE).read_bytes(), type=KeptAccount)
     except (OSError, msgspec.DecodeError):
         return None
 
@@ -45,11 +44,11 @@ def keep_new_account(home: Path, user: str) -> KeptAccount:
 
 def keep_account(home: Path, account: KeptAccount) -> None:
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_durably(home / _FILE, msgspec.json.encode(account), mode=0o600)
+    write_durably(home / ACCOUNT_FILE, msgspec.json.encode(account), mode=0o600)
 
 
 def forget_account(home: Path) -> None:
-    (home / _FILE).unlink(missing_ok=True)
+    (home / ACCOUNT_FILE).unlink(missing_ok=True)
 
 
 async def sign_in_if_needed(

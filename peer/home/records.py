@@ -39,6 +39,7 @@ class Mode(StrEnum):
     ADD = "add"  # `get`: nothing; it refuses to begin
     REPLACE = "replace"  # `get --replace`: the version wins, and local changes go to the trash
     FOLLOW = "follow"  # local changes stay, and the group's file is put beside them
+    MIRROR = "mirror"  # `follow --mirror`: as `REPLACE`, and what the version lacks goes to the trash, too
     KEEP = "keep"  # as `REPLACE`, but the files are read-only, and those that it replaces stay as history
     HISTORY = "history"  # a keeper gets the files that its history lacks; those in the target stay
 
@@ -46,6 +47,10 @@ class Mode(StrEnum):
     def is_automatic(self) -> bool:
         """Whether files arrive that nobody has asked for by name."""
         return self not in (Mode.ADD, Mode.REPLACE)
+
+    @property
+    def is_followed(self) -> bool:
+        return self in (Mode.FOLLOW, Mode.MIRROR)
 
 
 class Version(Struct, frozen=True, kw_only=True):
@@ -116,7 +121,7 @@ class Copy(Struct, kw_only=True, eq=False):
     """A file or folder on this machine that was shared or downloaded. Each path has its own, for each name in a group."""
 
     id: int
-    user: str
+    user: str  # see `owner_of_records`; never compare it with a name from the trackers
     group: GroupKey
     name: str
     path: str
@@ -137,6 +142,7 @@ class Copy(Struct, kw_only=True, eq=False):
     kept: Kept | None = None  # only the keeper changes such a copy
     is_removed: bool = False  # from its group
     is_format_1: bool = False  # of an earlier build, and its files are not in the index yet
+    command_mark: str = ""  # for what the command of `follow --exec` succeeded last; see `follow/commands.py`
     conflicts: dict[
         str, str
     ] = {}  # the paths that the last update could not give the version's content, and why
@@ -173,7 +179,7 @@ class Copy(Struct, kw_only=True, eq=False):
 class Offer(Struct, kw_only=True, eq=False):
     """A version whose manifest has come from its group, and which of its pieces this peer can be asked for."""
 
-    user: str
+    user: str  # see `owner_of_records`; never compare it with a name from the trackers
     group: GroupKey
     name: str
     manifest_id: str

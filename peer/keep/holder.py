@@ -100,7 +100,7 @@ class Holder:
         """Begin to keep a file. Its copy has nothing yet."""
         copy = Copy(
             id=secrets.randbits(62),
-            user=self._context.user,
+            user=self._context.records_owner,
             group=self.group,
             name=file.name,
             path="",
@@ -138,6 +138,7 @@ class Holder:
                 await self._on_disk(copy, archive.move, copy.hidden_top)
         finally:
             self._tops[fold(copy.top)] = copy
+            self._catalog.note_path(copy)
 
     # --- listed files ---------------------------------------------------------------------------
 

@@ -135,6 +135,7 @@ class Keeper:
         self._woken = asyncio.Event()
         self._changed: set[str] = set()  # names
         self._offered: set[str] = set()  # manifests of which a peer has got all since the last round began
+        self._has_any_offer = False  # the same, but it is not known of which
         self._awaited: dict[str, dict[_Key, str]] = {}  # names, by the manifests that no running peer has
         self._queue: dict[str, _Waiting] = {}  # by name
         self._attempts: dict[int, _Attempt] = {}  # by the id of the copy, because names change
@@ -172,6 +173,14 @@ class Keeper:
     def peer_has(self, manifest_id: str) -> None:
         self._offered.add(manifest_id)
         self._woken.set()
+
+    def swarms_changed(self) -> None:
+        """It may wait for thousands of versions, and then rests in between."""
+        if len(self._awaited) > limits.CLAIMS_PER_REQUEST_MAX:
+            self.look_at_all()
+        elif self._awaited or self.lock.locked():  # a round may be about to note what it waits for
+            self._has_any_offer = True
+            self._woken.set()
 
     # --- rounds ---------------------------------------------------------------------------------
 
@@ -232,13 +241,15 @@ class Keeper:
             return (
                 "the session has ended, so it cannot ask what the trackers still know. The files stay. If restored "
                 f"trackers have forgotten this user or computer, use `{command_line('logout')}`, and then "
-                f"`{command_line('join')}` with a new link. Else: {command_line('login', context.user)}"
+                f"`{command_line('join')}` with a new link. Else: {command_line('login', context.signed_in_as)}"
             )
         if lost := context.catalog.lost_groups.get(self._name):
             return f"{lost.partition(';')[0]}. The files stay"
         if reason := await self.check_folder():
             return reason
         names, offered, self._changed, self._offered = self._changed, self._offered, set(), set()
+        if self._has_any_offer:
+            offered, self._has_any_offer = set(self._awaited), False
         for manifest_id in offered & self._awaited.keys():
             for key, name in self._awaited.pop(manifest_id).items():
                 names.add(name)
@@ -469,7 +480,7 @@ class Keeper:
         context, keeping = self._context, self.keeping
         begun = len(self._attempts) + len(steps.downloads)
         is_offered = context.catalog.knows((keeping.group, file.manifest_id))
-        if not is_offered and context.agent.announcer.offered_count + begun >= limits.FACTS_PER_ANNOUNCE_MAX:
+        if not is_offered and context.agent.announcer.offered_count + begun >= limits.HOLDINGS_PER_PEER_MAX:
             return TOO_MANY
         if not is_new:
             return ""

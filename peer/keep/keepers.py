@@ -69,7 +69,7 @@ class Keepers:
     async def restore(self) -> None:
         """Load the kept groups, and find out which folders are there, before the peer announces what it keeps."""
         context = self._context
-        for each in await asyncio.to_thread(_load, context.database, context.user):
+        for each in await asyncio.to_thread(_load, context.database, context.records_owner):
             self._saved[each.group] = each
             if not each.is_ended:
                 self.by_group[each.group.name] = Keeper(context, self._downloads, each, self._on_listed)
@@ -132,7 +132,11 @@ class Keepers:
         await asyncio.to_thread(archive.take_folder, folder, group, self._context.peer_id)
         moved = [each for each in catalog.copies.values() if each.kept is not None and each.group == group]
         if before is not None and before != folder:
-            await asyncio.to_thread(self._context.store.index.move_folder, group, moved, before, folder)
+            try:
+                await asyncio.to_thread(self._context.store.index.move_folder, group, moved, before, folder)
+            finally:
+                for copy in moved:
+                    catalog.note_path(copy)
         self._saved[group] = Keeping(group=group, folder=str(folder), room_bytes=room_bytes)
         await self._save()
         # The folder may be a new and empty one.
@@ -167,7 +171,9 @@ class Keepers:
 
     async def _save(self) -> None:
         body = msgspec.msgpack.encode(list(self._saved.values()))
-        await asyncio.to_thread(self._context.database.put_setting, _SETTING + self._context.user, body)
+        await asyncio.to_thread(
+            self._context.database.put_setting, _SETTING + self._context.records_owner, body
+        )
 
     async def reports(self) -> list[KeepReport]:
         return [await keeper.report() for _, keeper in sorted(self.by_group.items())]

@@ -94,7 +94,18 @@ class Actions:
                 "Reload the page: this peer has another version.",
                 code="no-such-action",
             )
+        if name in ("client.follow", "client.unfollow"):
+            await self._refuse_command_and_mirror(arguments)
         return await perform(self._host, name, arguments, lambda callback, value: None)
+
+    async def _refuse_command_and_mirror(self, arguments: dict[str, Any]) -> None:
+        """The page cannot set them. So it does not take them away either: it could not put them back. Raises TrimaranError."""
+        groups = [each.group for each in await files.followed(self._host) if each.command or each.mirror]
+        if "command" in arguments or "mirror" in arguments or arguments.get("group") in groups:
+            raise usage_error(
+                "The page cannot begin, change or stop a follow that runs a command or is a mirror. Nothing was done.",
+                "Do it in a terminal.",
+            )
 
     async def _share_copy(self, dropped: CopyArguments) -> None:
         """Share the copy of a dropped file. A new version takes the place of the old one in the group's folder, and a

@@ -35,6 +35,9 @@ RETRY_SECONDS_MAX: Final = 5.0
 # while many peers download the same file.
 COLLECT_SECONDS: Final = 0.1
 READ_SECONDS: Final = 1.0
+# No event tells that a peer has left a swarm. So all is read again, at the earliest after this time.
+REREAD_SECONDS: Final = 10.0
+REREAD_PAUSE_FACTOR: Final = 50  # times the time that it took
 # So many changed files of a group are read one by one; of more, the whole group is read.
 FILES_READ_MAX: Final = 16
 _ANYTHING: Final = Change()
@@ -46,10 +49,16 @@ class GroupDocuments:
         self._host = host
         self._changes: set[Change] = set()
         self._has_changes = asyncio.Event()
+        self._reread_seconds = REREAD_SECONDS
 
     async def keep_reading(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            for work in (lambda: groups.watch(self._host, self._note), self._read_changes, self._read_status):
+            for work in (
+                lambda: groups.watch(self._host, self._note),
+                self._read_changes,
+                self._read_status,
+                self._reread,
+            ):
                 tasks.create_task(self._repeat(work))
             with suppress(TrimaranError):
                 await self._recall()
@@ -90,6 +99,10 @@ class GroupDocuments:
         self._changes.add(change)
         self._has_changes.set()
 
+    async def _reread(self) -> None:
+        await asyncio.sleep(self._reread_seconds)
+        self._note(_ANYTHING)
+
     async def _read_changes(self) -> None:
         await self._has_changes.wait()
         await asyncio.sleep(COLLECT_SECONDS)
@@ -97,7 +110,11 @@ class GroupDocuments:
         changes, self._changes = self._changes, set()
         try:
             if _ANYTHING in changes:
+                started_at = time.monotonic()
                 await self._read_groups(None)
+                self._reread_seconds = max(
+                    REREAD_SECONDS, REREAD_PAUSE_FACTOR * (time.monotonic() - started_at)
+                )
                 self._board.put("account", {"user": (await accounts.saved(self._host)).user})
             else:
                 counts = Counter(change.group for change in changes)

@@ -27,10 +27,12 @@ from peer.home.account import Account
 from peer.home.device_links import new_computer_body
 from peer.home.home import KEY_FILE, SESSION_FILE
 from peer.home.identity import SignIn
-from peer.home.kept_account import KeptAccount, keep_new_account, kept_account
+from peer.home.kept_account import keep_new_account, kept_account
+from peer.session.accounts import sign_in_with_key
 from peer.session.local import LocalSession
 from peer.verbs.accounts import kept_password
 from peer.verbs.host import Host
+from state_machine.names import is_key_user
 from trimaran.errors import TrimaranError
 
 log = logging.getLogger("trimaran.peer")
@@ -82,27 +84,14 @@ class CopyCheck:
             self._addresses = addresses
 
     async def _get_own_key(self, session: LocalSession, account: Account) -> None:
-        """Become one more computer of the user, by a device link. The home then keeps nothing of the other's secrets."""
+        """Become one more computer of the user, by a device link or the access key. The home then keeps nothing of the other's secrets."""
         log.warning("this home is a copy of one that runs, too, and gets a key of its own")
-        options, home, trackers = self._host.options, self._host.home, account.trackers
+        home = self._host.home
         self._is_copy = True
         await set_aside_if_it_runs_twice(home.folder)
         waiting = home.next_identity
-        key, own = await asyncio.to_thread(_next_secrets, waiting, account.user)
-        secret = new_secret()
-        link = t.DeviceLinkBody(
-            secret_hash=hash_of(secret),
-            valid_seconds=LINK_SECONDS,
-            kept_password=await asyncio.to_thread(kept_password, options, account.user),
-            is_for_copy=True,
-        )
-        await trackers.create_device_link(session.identity.peer_id, link)
-        await trackers.use_device_link(new := new_computer_body(secret, own, key))
-        login = await trackers.login(own.user, own.password)
-        peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)
-        await asyncio.to_thread(
-            write_durably, waiting / home.certificate_file.name, peer.certificate_pem.encode()
-        )
+        login, certificate_pem = await self._sign_in_anew(session, account)
+        await asyncio.to_thread(write_durably, waiting / home.certificate_file.name, certificate_pem.encode())
         sign_in = SignIn(login.user, login.session, login.expires_at, time.time())
         await asyncio.to_thread(
             write_durably, waiting / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600
@@ -110,9 +99,32 @@ class CopyCheck:
         self._run = 0
         await session.use_next_identity()
 
+    async def _sign_in_anew(self, session: LocalSession, account: Account) -> tuple[t.SessionAnswer, str]:
+        """Return a session and a certificate for a new key, which waits in the home."""
+        options, waiting, trackers = self._host.options, self._host.home.next_identity, account.trackers
+        kept = await asyncio.to_thread(kept_password, options, account.user)
+        key = await asyncio.to_thread(_next_key, waiting)
+        if is_key_user(account.user):
+            answer = await sign_in_with_key(trackers, kept or "", key)
+            return answer, answer.certificate_pem
+        own = await asyncio.to_thread(
+            lambda: kept_account(waiting) or keep_new_account(waiting, account.user)
+        )
+        secret = new_secret()
+        link = t.DeviceLinkBody(
+            secret_hash=hash_of(secret),
+            valid_seconds=LINK_SECONDS,
+            kept_password=kept,
+            is_for_copy=True,
+        )
+        await trackers.create_device_link(session.identity.peer_id, link)
+        await trackers.use_device_link(new := new_computer_body(secret, own, key))
+        login = await trackers.login(own.user, own.password)
+        peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)
+        return login, peer.certificate_pem
 
-def _next_secrets(folder: Path, user: str) -> tuple[EllipticCurvePrivateKey, KeptAccount]:
-    """Make a key and a password. An interrupted attempt has left its own in the folder, so no second peer is made."""
+
+def _next_key(folder: Path) -> EllipticCurvePrivateKey:
+    """Make a key. An interrupted attempt has left its own in the folder, so no second peer is made."""
     folder.mkdir(mode=0o700, exist_ok=True)
-    key = certificates.load_or_make_key(folder / KEY_FILE)
-    return key, kept_account(folder) or keep_new_account(folder, user)
+    return certificates.load_or_make_key(folder / KEY_FILE)

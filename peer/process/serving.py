@@ -25,6 +25,7 @@ from peer.settings import NO_PEER_OPTIONS, PeerOptions
 from peer.verbs.accounts import kept_password
 from peer.verbs.groups import list_groups, waiting_requests
 from peer.verbs.host import Host
+from state_machine.names import is_key_user
 from trimaran.connection import peer_lifetime
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
 from trimaran.hints import command_line
@@ -69,13 +70,14 @@ class ServingHost(Host):
 
     async def sign_in_again(self, refusal: BaseException | None) -> bool:
         """Use the kept password if the trackers have only forgotten the session. Try until they accept or refuse it, and
-        return whether they have accepted it."""
+        return whether they have accepted it.
+
+        An access key is always tried. If it has ended, so does this peer: whoever runs it must start it with a new key.
+        """
         session = self.open_session
-        if (
-            session is None
-            or not is_session_unknown(refusal)
-            or (sign_in := session.identity.sign_in) is None
-        ):
+        if session is None or (sign_in := session.identity.sign_in) is None:
+            return False
+        if not is_key_user(sign_in.user) and not is_session_unknown(refusal):
             return False
         password = await asyncio.to_thread(kept_password, self.options, sign_in.user)
         while password is not None and not session.is_closing:
@@ -86,6 +88,8 @@ class ServingHost(Host):
             except (TrimaranError, OSError) as error:
                 log.warning("signing in again has failed: %s", error)
                 if isinstance(error, DeniedError) and error.code != "rate-limited":
+                    if is_key_user(sign_in.user):
+                        session.end_serving(error)
                     break
             else:
                 return True

@@ -11,21 +11,36 @@ import logging
 import time
 from typing import Final
 
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+
+from cluster.api import certificates
 from cluster.api.computer import computer_name
-from cluster.api.types import SessionAnswer, StatusAnswer
+from cluster.api.group_links import LinkError, parse_access_key
+from cluster.api.types import KeySessionAnswer, KeySessionBody, SessionAnswer, StatusAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import is_unanswered, not_signed_in, translate_tracker_error, translated_errors
-from peer.home.home import Home, HomeCluster, check_home_is_of, home_cluster, learnt_trackers
+from peer.home.home import (
+    Home,
+    HomeCluster,
+    check_home_is_of,
+    check_kind_of_home,
+    home_cluster,
+    learnt_trackers,
+)
 from peer.home.identity import Identity, SignIn, adopt_next_identity
+from peer.home.kept_account import KeptAccount, forget_account, keep_account
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings
+from state_machine.names import is_key_user
+from trimaran.errors import usage_error
 from trimaran.reports import WhoReport
 
 log = logging.getLogger("trimaran.peer")
 
 STATUS_SECONDS_MAX: Final = 2.0  # how long a sign-in waits for the addresses of the other trackers
+KEY_SIGN_IN_SECONDS_MAX: Final = 60.0  # thousands of computers may sign in at once
 WHOAMI_SECONDS_MAX: Final = 2.0  # how long `whoami` waits for the trackers before it answers from the home
 
 
@@ -36,6 +51,23 @@ def _cluster_of(user: str, trackers: list[str], status: StatusAnswer) -> HomeClu
         node_keys=tuple(node.key_fingerprint for node in status.nodes if node.role != "removed"),
         is_in_a_home=bool(status.addresses),
     )
+
+
+async def sign_in_with_key(
+    trackers: TrackerClient, key: str, peer_key: EllipticCurvePrivateKey
+) -> KeySessionAnswer:
+    """Get a session and a certificate for the peer that has `peer_key`. Raises TrackerError and TrimaranError."""
+    try:
+        parsed = parse_access_key(key)
+    except LinkError as error:
+        raise usage_error(error.message, error.hint, code="bad-key") from None
+    body = KeySessionBody(
+        secret=parsed.secret,
+        peer_id=certificates.peer_id_of_key(peer_key.public_key()),
+        csr_pem=certificates.peer_request(peer_key),
+        name=computer_name(),
+    )
+    return await trackers.within(KEY_SIGN_IN_SECONDS_MAX).login_with_key(parsed.group, body)
 
 
 class AccountSession:
@@ -64,6 +96,8 @@ class AccountSession:
                     learnt=learnt_trackers(self._home.folder, self._settings.trackers),
                     on_learnt=self._save_trackers,
                 )
+            if self.identity.sign_in is not None and is_key_user(self.identity.sign_in.user):
+                self._client.spread()
         return self._client
 
     async def _save_trackers(self, trackers: list[str], status: StatusAnswer) -> None:
@@ -93,11 +127,23 @@ class AccountSession:
         return WhoReport(user=user, peer_id=self.identity.peer_id)
 
     async def login(self, user: str, password: str) -> WhoReport:
+        """For the name of an access key, `password` is the key. The home keeps it, to sign in again by itself."""
+        await asyncio.to_thread(check_kind_of_home, self._home.folder, user)
         with translated_errors():
-            answer = await self._sign_in(user, password)
+            answer = await (
+                self._sign_in_with_key(password) if is_key_user(user) else self._sign_in(user, password)
+            )
         await self._save_cluster(answer.user)
+        if is_key_user(user):
+            await asyncio.to_thread(keep_account, self._home.folder, KeptAccount(answer.user, password))
         await self._use_session(answer)
         return WhoReport(user=answer.user, peer_id=self.identity.peer_id)
+
+    async def _sign_in_with_key(self, key: str) -> SessionAnswer:
+        self.tracker_client().spread()  # all computers of a fleet have the same list
+        answer = await sign_in_with_key(self.tracker_client(), key, self.identity.key)
+        await self.identity.set_certificate(answer.certificate_pem)
+        return answer
 
     async def _sign_in(self, user: str, password: str) -> SessionAnswer:
         """Get a new session, and bind this peer to it. Raises TrackerError."""
@@ -126,6 +172,10 @@ class AccountSession:
 
     async def logout(self) -> int:
         sign_in = self._require_sign_in()
+        if is_key_user(sign_in.user):  # the trackers have nothing to end, because the key goes on
+            await asyncio.to_thread(forget_account, self._home.folder)
+            await self._set_sign_in(None)
+            return 0
         try:
             trackers = self.tracker_client().as_session(sign_in.session)
             done = await self._pending_writes.once(

@@ -34,7 +34,7 @@ from peer.errors import not_signed_in, sentence
 from peer.follow.follower import GroupFollower
 from peer.guests.links import GuestLinks
 from peer.guests.server import GuestServer
-from peer.home.home import Home
+from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity
 from peer.home.records import ShareKey
 from peer.home.state_db import StateDatabase
@@ -91,7 +91,8 @@ class Engine:
         self.home = home
         self.database = database
         self.identity = identity
-        self.user = identity.sign_in.user
+        self.signed_in_as = identity.sign_in.user
+        self.records_owner = owner_of_records(self.signed_in_as)
         self.peer_id = identity.peer_id
         self.client = client
         self.swarms = Swarms()
@@ -147,9 +148,10 @@ class Engine:
             authorizer=self.authorizer,
             clock=clock,
             events=self,
-            user=self.user,
+            user=self.signed_in_as,
         )
         self.follower: GroupFollower = GroupFollower(self, self.downloads)
+        self.agent.announcer.on_forgotten = self.follower.reporter.doubt
         self.keepers = Keepers(self, self.downloads, self.publisher, self.changes.files_listed)
         self.catalog.on_kept_changed = self._tell_keeper
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
@@ -326,9 +328,15 @@ class Engine:
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
-    def peer_left(self, group: str, manifest_id: str, peer_id: str) -> None:
-        for driver in self._drivers(group, manifest_id):
-            driver.feed(ev.PeerLeft(peer_id))
+    def swarms_changed(self, group: str) -> None:
+        self.follower.swarms_changed(group)
+        self.keepers.tell(group, Keeper.swarms_changed)
+        self._find_sources(group)
+
+    def _find_sources(self, group: str) -> None:
+        for driver in self._drivers(group):
+            if not driver.has_source:
+                self.peer_discovery.find(driver, has_news=True)
 
     def rights_changed(self) -> None:
         self.server.recheck()
@@ -370,7 +378,8 @@ class Engine:
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
         self.changes.files_listed(group, listed)
         self.downloads.stop_removed(group)
-        self.follower.files_listed(group, listed.files)
+        self.follower.files_listed(group, listed)
+        self._find_sources(group)  # events may have been missed
         self.keepers_changed(group)
 
     def file_removed(self, group: str, name: str) -> None:

@@ -14,6 +14,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cluster.api.network.descriptors import raise_descriptor_limit
+from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import AnnounceAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.moves import TRACKERS_PATH
@@ -21,18 +23,19 @@ from peer.download.status import saved_rows
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
-from peer.home.home import Home
+from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity, SignIn, adopt_next_identity
 from peer.keep.keepers import saved_keep_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
 from peer.sharing.format_1 import take_over_records
-from peer.sharing.listener import raise_descriptor_limit
+from peer.sharing.listener import DESCRIPTORS
 from peer.sharing.waiting_shares import waiting_rows
 from peer.tracker.saved_rights import forget_saved_rights
 from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
+from trimaran.errors import TrimaranError
 from trimaran.reports import (
     FollowReport,
     GuestLinkReport,
@@ -84,6 +87,7 @@ class LocalSession(AccountSession):
         self._limits_lock = asyncio.Lock()
         self.is_serving = False  # whether `serve_while` was called
         self.is_closing = False
+        self._fatal_errors: asyncio.Queue[TrimaranError] = asyncio.Queue(1)
 
     async def close(self) -> None:
         self.is_closing = True
@@ -172,7 +176,7 @@ class LocalSession(AccountSession):
         """Return the signed-in user, with the client of the running engine. Raises TrimaranError."""
         engine = await self.start_engine()
         assert self._user_client is not None
-        return Account(engine.user, self._user_client, self._settings.ca, self._pending_writes)
+        return Account(engine.signed_in_as, self._user_client, self._settings.ca, self._pending_writes)
 
     # --- what is known also while the engine does not run ----------------------------------------
 
@@ -210,7 +214,9 @@ class LocalSession(AccountSession):
     async def followed(self) -> list[FollowReport]:
         if self.engine is not None:
             return await self.engine.follower.reports()
-        return await asyncio.to_thread(saved_reports, self.database, self._require_sign_in().user)
+        return await asyncio.to_thread(
+            saved_reports, self.database, owner_of_records(self._require_sign_in().user)
+        )
 
     async def kept(self) -> list[KeepReport]:
         if self.engine is not None:
@@ -229,7 +235,7 @@ class LocalSession(AccountSession):
 
     async def serve_while(self, work: Callable[[], Awaitable[object]]) -> None:
         """Offer all shares, continue unfinished downloads, and follow groups. Then do `work`, and return after it."""
-        raise_descriptor_limit()
+        raise_descriptor_limit(DESCRIPTORS)
         engine = await self.start_engine(resume=True)
         self.is_serving = True
         _tune_memory()
@@ -237,7 +243,19 @@ class LocalSession(AccountSession):
         engine.follower.start()
         engine.keepers.start()
         engine.run_in_background(engine.guest_server.keep_open())
-        await work()
+        working, failing = asyncio.ensure_future(work()), asyncio.create_task(self._fatal_errors.get())
+        try:
+            await asyncio.wait({working, failing}, return_when=asyncio.FIRST_COMPLETED)
+            if failing.done():
+                raise failing.result()
+            working.result()
+        finally:
+            await cancel_and_wait(working, failing)
+
+    def end_serving(self, error: TrimaranError) -> None:
+        """Let `serve_while` raise this error."""
+        if self.is_serving and self._fatal_errors.empty():
+            self._fatal_errors.put_nowait(error)
 
     def has_work(self) -> bool:
         """Whether the user shares, follows or keeps something, has a guest link, or a download that advances."""

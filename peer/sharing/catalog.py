@@ -13,10 +13,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Callable, Container, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from enum import Enum, auto
+from itertools import count
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakValueDictionary
@@ -54,7 +56,8 @@ RETRY_SECONDS: Final = 10.0  # before files are read again that could not be ope
 class SharingContext(Protocol):
     """The parts of the running peer that sharing uses. `Engine` implements it."""
 
-    user: str
+    signed_in_as: str  # the name that the trackers and other peers know
+    records_owner: str  # `Copy.user` and `Offer.user`; the same for all access keys
     peer_id: str
     cores: int
     home: Home
@@ -100,6 +103,10 @@ class Catalog:
         self.keeping: set[GroupKey] = set()  # the groups whose keeper has its folder
         self.on_kept_changed: Callable[[str, str], None] = lambda group, name: None
         self._named: dict[tuple[str, str], list[Copy]] = {}  # by the names of group and file
+        # Sorted, for each copy: its path with a "/" at the end, a number that rises, and its id.
+        self._paths: list[tuple[str, int, int]] = []
+        self._path_by_id: dict[int, tuple[str, int, int]] = {}
+        self._path_numbers = count()
         self._offers: dict[
             tuple[GroupKey, str], dict[str, Offer]
         ] = {}  # by group and name, then by manifest id
@@ -116,10 +123,10 @@ class Catalog:
         """Load the home's records, and offer what they say."""
         context = self._context
         for copy in await asyncio.to_thread(context.database.copies):
-            if copy.user == context.user:
+            if copy.user == context.records_owner:
                 self.add(copy)
         for offer in await asyncio.to_thread(context.database.offers):
-            if offer.user == context.user:
+            if offer.user == context.records_owner:
                 self._add_offer(offer)
                 self._show(offer)
 
@@ -142,7 +149,9 @@ class Catalog:
         for copy in self.find(group.name, name):
             if copy.group == group and is_same_path(Path(copy.path), path):
                 return copy
-        return Copy(id=secrets.randbits(62), user=self._context.user, group=group, name=name, path=str(path))
+        return Copy(
+            id=secrets.randbits(62), user=self._context.records_owner, group=group, name=name, path=str(path)
+        )
 
     def copy_in(self, group: GroupKey, name: str, folder: Path) -> Copy | None:
         """Return the copy of a file in a folder. After a rename, a downloaded one still has its old name there."""
@@ -156,13 +165,27 @@ class Catalog:
 
     def others_at(self, copy: Copy) -> list[Copy]:
         """Return the other copies, of any group, that have the path of this one or are inside it."""
-        alike = [each for each in self.copies.values() if each.path.startswith(copy.path)]
-        return [each for each in alike if each is not copy and Path(each.path).is_relative_to(copy.path)]
+        return [each for each in self.copies_within(copy.path) if each is not copy]
+
+    def copies_within(self, path: str) -> list[Copy]:
+        """Return the copies that have this path, or are inside it. At one path, the latest is last."""
+        path = path.rstrip("/")
+        first, end = (bisect_left(self._paths, (path + last,)) for last in "/0")  # "0" follows "/"
+        return [self.copies[each] for _, _, each in self._paths[first:end]]
+
+    def note_path(self, copy: Copy) -> None:
+        """Call this after the path of a copy has changed."""
+        if (before := self._path_by_id.pop(copy.id, None)) is not None:
+            del self._paths[bisect_left(self._paths, before)]
+        if copy.id in self.copies:
+            self._path_by_id[copy.id] = entry = copy.path.rstrip("/") + "/", next(self._path_numbers), copy.id
+            insort(self._paths, entry)
 
     def add(self, copy: Copy) -> None:
         """Add a copy, unless it is here. The caller saves it."""
         if copy.id not in self.copies:
             self.copies[copy.id] = copy
+            self.note_path(copy)
             self._named.setdefault((copy.group.name, copy.name), []).append(copy)
             self._context.agent.join_group(copy.group.name)
 
@@ -208,6 +231,7 @@ class Catalog:
 
     def _forget(self, copy: Copy) -> None:
         del self.copies[copy.id]
+        self.note_path(copy)
         self.notes.pop(copy.id, None)
         self._different.pop(copy.id, None)
         (named := self._named[copy.group.name, copy.name]).remove(copy)
@@ -388,7 +412,7 @@ class Catalog:
         offer = self._offers.get((group, name), {}).get(manifest.id)
         if offer is None:
             offer = Offer(
-                user=self._context.user,
+                user=self._context.records_owner,
                 group=group,
                 name=name,
                 manifest_id=manifest.id,
@@ -626,15 +650,13 @@ class Catalog:
             self._context.connections.push_have(swarm)
 
     def announce(self, swarm: Swarm) -> None:
-        """Tell the trackers how many pieces of a swarm this peer has, for each name that offers it."""
+        """Tell the trackers whether this peer has all of a swarm, for each name that offers it."""
         for name in swarm.names:
             key = ShareKey(swarm.group.name, name, swarm.manifest_id)
             offer = self._offers.get((swarm.group, name), {}).get(swarm.manifest_id)
             is_kept = offer is not None and offer.is_kept and swarm.group in self.keeping
             # A keeper's copy goes on counting while another download of its version runs.
-            self._context.agent.announcer.announce(
-                key, swarm.have_count, complete=swarm.is_whole or is_kept, kept=is_kept
-            )
+            self._context.agent.announcer.announce(key, complete=swarm.is_whole or is_kept, kept=is_kept)
 
 
 def version_of(file: t.FileView) -> Version:

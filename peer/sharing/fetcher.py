@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -22,6 +24,7 @@ from peer.errors import in_quarantine, is_refusal, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import MANIFEST_BYTES_MAX, Manifest, OtherManifestError
 from peer.sharing.catalog import SharingContext
+from peer.strategy import head_start
 from peer.strategy.events import WaitReason
 from peer.swarm.client import Endpoint, FetchError, Request, Response
 from peer.swarm.connection_errors import refusal
@@ -34,7 +37,17 @@ T = TypeVar("T")
 
 PATIENCE_SECONDS: Final = 0.5  # until the next peer is asked as well
 ASKED_AT_ONCE: Final = 3
-RETRY_SECONDS: Final = 1.0
+ASKED_BEFORE_SEEDERS: Final = ASKED_AT_ONCE - 1  # if they are all silent, a seeder is still asked
+# Peers that send a byte now and then must not keep the others from being asked. So the one that was asked last makes room
+# after a turn, and all do after a round. Both double with each slow round, so that a true answer fits on any link.
+TURN_SECONDS: Final = 3.0
+TURNS_PER_ROUND: Final = t.SWARM_SAMPLE_PEERS
+RETRY_SECONDS: Final = 1.0  # until the known peers are tried again
+NEWS_SECONDS_MIN: Final = 0.25  # the same after news
+# The time between requests to the trackers doubles up to this. The group watch tells of a new seeder at once.
+FIND_SECONDS_MAX: Final = 30.0
+# The least patience with a peer that is busy.
+BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2 * RETRY_SECONDS
 UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they count as unreachable
 FAILURES_SHOWN_MAX: Final = 3  # of connections, in one message
 NOBODY_RUNS: Final = "no peer that has this file is running"
@@ -58,8 +71,11 @@ class Answered(Struct):
     peers: list[t.SwarmPeer] = []
     peer_ids: set[str] = set()
 
+    def all(self) -> list[t.SwarmPeer]:
+        return [peer for peer in self.peers if peer.peer_id in self.peer_ids]
+
     def seeders(self) -> list[t.SwarmPeer]:
-        return [peer for peer in self.peers if peer.complete and peer.peer_id in self.peer_ids]
+        return [peer for peer in self.all() if peer.complete]
 
 
 def quick_client(context: SharingContext) -> Trackers:
@@ -77,6 +93,7 @@ class Fetcher:
     def __init__(self, context: SharingContext, asked: Asked, answered: Answered | None = None) -> None:
         self._context = context
         self._asked = asked
+        self._turn_seconds = TURN_SECONDS
         self.answered = answered or Answered()
 
     async def manifest(self) -> Manifest:
@@ -134,8 +151,11 @@ class Fetcher:
         context, asked, loop = self._context, self._asked, asyncio.get_running_loop()
         started_at = loop.time()
         failures: dict[str, str] = {}  # by user
+        patience_seconds = asked.patience_seconds
 
         async def ask(peer: t.SwarmPeer) -> T | None:
+            nonlocal patience_seconds
+
             def buffer(answer: Response) -> memoryview:
                 return memoryview(bytearray(min(answer.length, bytes_max)))
 
@@ -148,6 +168,8 @@ class Fetcher:
             except FetchError as error:
                 failures[peer.user] = str(error)
                 return None
+            if answer.status == 429 and patience_seconds is not None:
+                patience_seconds = max(patience_seconds, BUSY_SECONDS)
             if answer.status != 200:
                 failures[peer.user] = refusal(answer.status)
                 return None
@@ -155,34 +177,56 @@ class Fetcher:
             failures[peer.user] = "its answer is of no use"
             return await asyncio.to_thread(decode, answer.body)
 
-        if (found := await _first_result(self.answered.seeders(), ask)) is not None:
+        if (found := await self._round(asking_order(self.answered.all()), ask)) is not None:
             return found
-        while True:
-            others = [peer for peer in await self._find_peers() if peer.peer_id != context.peer_id]
-            peers = self.answered.peers = [peer for peer in others if not peer.quarantined]
-            failures.clear()
-            random.shuffle(peers)
-            if (
-                found := await _first_result(sorted(peers, key=lambda peer: not peer.complete), ask)
-            ) is not None:
-                return found
-            if context.authorizer.is_quarantined(asked.group.name, context.peer_id):
-                raise in_quarantine(asked.group.name, context.peer_id)
-            if asked.patience_seconds is not None and loop.time() - started_at >= asked.patience_seconds:
-                raise self._no_peers(_reason(others, failures))
-            asked.on_waiting(_reason(others, failures))
-            await asyncio.sleep(RETRY_SECONDS * random.uniform(0.75, 1.25))  # noqa: S311 - jitter
+        known: dict[str, t.SwarmPeer] = {}
+        find_at, find_seconds = started_at, RETRY_SECONDS
+        with context.agent.swarm_listeners.listen(asked.group.name, asked.name, asked.manifest_id) as news:
+            while True:
+                news.has_news.clear()
+                if news.is_outdated or loop.time() >= find_at:
+                    news.is_outdated = False
+                    found_peers, is_fresh = await self._find_peers(is_stuck=bool(known))
+                    known = {peer.peer_id: peer for peer in found_peers if peer.peer_id != context.peer_id}
+                    find_seconds = min(2 * find_seconds, FIND_SECONDS_MAX) if is_fresh else RETRY_SECONDS / 2
+                    find_at = loop.time() + find_seconds * _jitter()
+                known, news.peers = known | news.peers, {}
+                others = list(known.values())
+                peers = self.answered.peers = [peer for peer in others if not peer.quarantined]
+                failures.clear()
+                random.shuffle(peers)
+                if (found := await self._round(asking_order(peers), ask)) is not None:
+                    return found
+                if context.authorizer.is_quarantined(asked.group.name, context.peer_id):
+                    raise in_quarantine(asked.group.name, context.peer_id)
+                if patience_seconds is not None and loop.time() - started_at >= patience_seconds:
+                    raise self._no_peers(_reason(others, failures))
+                asked.on_waiting(_reason(others, failures))
+                await asyncio.sleep(NEWS_SECONDS_MIN)
+                await news.wait(RETRY_SECONDS * _jitter() - NEWS_SECONDS_MIN)
 
-    async def _find_peers(self) -> list[t.SwarmPeer]:
-        """Raises TrimaranError if the trackers refuse to name them."""
+    async def _round(
+        self, peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]
+    ) -> T | None:
+        started_at, found = time.monotonic(), None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TURNS_PER_ROUND * self._turn_seconds):
+                found = await _first_result(peers, ask, self._turn_seconds)
+        if found is None and time.monotonic() - started_at >= self._turn_seconds:
+            self._turn_seconds *= 2
+        return found
+
+    async def _find_peers(self, *, is_stuck: bool) -> tuple[list[t.SwarmPeer], bool]:
+        """Return the peers, and whether a tracker has named them now. Raises TrimaranError if the trackers refuse."""
         group, name, manifest_id, *_ = self._asked
         try:
             client = quick_client(self._context)
-            return (await client.show_swarm(group.name, name, manifest_id=manifest_id)).peers
+            answer = await client.show_swarm(group.name, name, manifest_id=manifest_id, is_stuck=is_stuck)
+            return answer.peers, True
         except TrackerError as error:
             if is_refusal(error):
                 raise translate_tracker_error(error) from error
-            return self._context.agent.cache.peers(group.name, manifest_id)
+            return self._context.agent.cache.peers(group.name, manifest_id), False
 
     def _no_peers(self, reason: str) -> UnfinishedError:
         shown, clock_error = (
@@ -198,21 +242,37 @@ class Fetcher:
         )
 
 
+def _jitter() -> float:
+    return random.uniform(0.75, 1.25)  # noqa: S311 - jitter
+
+
+def asking_order(peers: Sequence[t.SwarmPeer]) -> list[t.SwarmPeer]:
+    """Return the order in which to ask some shuffled peers. Downloaders come first, so that a crowd spares its sharer."""
+    seeders = [peer for peer in peers if peer.complete]
+    others = [peer for peer in peers if not peer.complete]
+    return others[:ASKED_BEFORE_SEEDERS] + seeders + others[ASKED_BEFORE_SEEDERS:]
+
+
 async def _first_result(
-    peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]
+    peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]], turn_seconds: float
 ) -> T | None:
     """Ask the peers in order until one has a result. A manifest can be large, so the next peer is asked only when the
     one before has failed or is slow."""
-    not_asked = list(reversed(peers))
-    requests: set[asyncio.Task[T | None]] = set()
+    not_asked, loop = list(reversed(peers)), asyncio.get_running_loop()
+    requests: list[asyncio.Task[T | None]] = []  # the oldest first
+    turn_ends_at = 0.0
     try:
         while not_asked or requests:
+            if not_asked and len(requests) == ASKED_AT_ONCE and loop.time() >= turn_ends_at:
+                await cancel_and_wait(requests.pop())
             if not_asked and len(requests) < ASKED_AT_ONCE:
-                requests.add(asyncio.create_task(ask(not_asked.pop())))
-            done, requests = await asyncio.wait(
-                requests, timeout=PATIENCE_SECONDS, return_when=asyncio.FIRST_COMPLETED
+                requests.append(asyncio.create_task(ask(not_asked.pop())))
+                turn_ends_at = loop.time() + turn_seconds
+            done, _ = await asyncio.wait(
+                requests, timeout=min(PATIENCE_SECONDS, turn_seconds), return_when=asyncio.FIRST_COMPLETED
             )
             for task in done:
+                requests.remove(task)
                 if (result := task.result()) is not None:
                     return result
     finally:

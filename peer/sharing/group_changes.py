@@ -119,7 +119,7 @@ class GroupChanges:
             self._remove(copy)
         if not copy.is_removed or copy.version is None or copy.kept is not None:
             return
-        came_from = copy.user if copy.is_source else copy.version.shared_by
+        came_from = self._context.signed_in_as if copy.is_source else copy.version.shared_by
         if (copy.version.manifest_id, came_from) == (file.manifest_id, file.shared_by):
             self._later(self._bring_back(copy, file))
 

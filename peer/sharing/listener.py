@@ -7,7 +7,8 @@ What a connection may take depends on what its other side has proved. Three kind
 - users: after a request with a valid token for any group
 
 So strangers cannot take the slots of users. When all slots of a kind are taken, the network or user with the most
-connections loses its oldest one (`cluster/api/network/acceptor.py`).
+connections loses its oldest one (`cluster/api/network/acceptor.py`). A user's connection is as old as its latest
+request, and swarm connections count apart. Else the idle connections of a fleet would close those that are in use.
 """
 
 from __future__ import annotations
@@ -127,11 +128,11 @@ class LimitedServer(web.Server):
         """Return the id of the peer at the other end; "" if its certificate is not a peer's, None without TLS."""
         return self._peer_ids.get(connection, "") if self._tls is not None else None
 
-    def prove(self, connection: web.RequestHandler, user: str) -> None:
-        """Give a connection the slot of a user, who has shown a valid token on it."""
-        if self._strangers.release(connection):
+    def prove(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
+        """Give a connection the slot of a user, who has shown a valid token on it. `is_link`: for a swarm connection."""
+        if self._strangers.release(connection) or self._users.release(connection):
             self._end_deadline(connection)
-            _close(self._users.take(connection, user))
+            _close(self._users.take(connection, f"{user}/links" if is_link else user))
 
     def _end_deadline(self, connection: web.RequestHandler) -> None:
         if (deadline := self._deadlines.pop(connection, None)) is not None:
@@ -153,14 +154,6 @@ def connections_max() -> int:
     return (
         CONNECTIONS_MAX if descriptors == resource.RLIM_INFINITY else min(CONNECTIONS_MAX, descriptors // 2)
     )
-
-
-def raise_descriptor_limit() -> None:
-    """Let this process open as many files and connections as it may need, or as the system allows."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = min(DESCRIPTORS, hard)
-    if soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def _listen(host: str, port: int) -> socket.socket:

@@ -105,7 +105,7 @@ class Publisher:
                 replace
                 and not force
                 and current
-                and current.shared_by != copy.user
+                and current.shared_by != self._context.signed_in_as
                 and _would_undo(copy, current, manifest)
             ):
                 raise other_version(copy, current, "Nothing was shared, because your copy would undo it.")
@@ -253,7 +253,7 @@ class Publisher:
         )
         try:
             answer = await PendingWrites(context.database).once(
-                f"{context.user}/publish/{group}/{name}",
+                f"{context.records_owner}/publish/{group}/{name}",
                 lambda key: context.client.publish_file(group, name, body, key=key),
                 body=msgspec.msgpack.encode(body),
             )
@@ -331,7 +331,9 @@ class Publisher:
 
     def _name_at(self, group: GroupKey, path: str, own_name: str) -> str:
         """Return the name under which the group knows what is at a path; else its own name."""
-        copies = (each for each in self._catalog.copies.values() if each.path == path and each.group == group)
+        copies = (
+            each for each in self._catalog.copies_within(path) if each.path == path and each.group == group
+        )
         names = [copy.name for copy in copies if not copy.is_removed]
         return own_name if own_name in names or not names else names[-1]
 
@@ -369,7 +371,8 @@ class Publisher:
     async def _is_own(self, group: str, name: str) -> bool:
         """Whether this user shared the file that the group has under a name."""
         with contextlib.suppress(TrackerError):
-            return (await self._context.client.show_file(group, name)).file.shared_by == self._context.user
+            file = (await self._context.client.show_file(group, name)).file
+            return file.shared_by == self._context.signed_in_as
         return False
 
     async def _forget_missing(self, group: GroupKey, name: str) -> None:

@@ -31,11 +31,13 @@ from peer.settings import Compress
 from peer.sharing.listener import LimitedServer
 from peer.sharing.uploads import Uploads
 from peer.storage.store import Store
+from peer.strategy.head_start import LISTS, MANIFEST, RETRY_AFTER_SECONDS
 from peer.strategy.upload_slots import Busy, UploadSlots
 from peer.swarm.authorization import AccessRefusedError, Authorizer
 from peer.swarm.messages import SWARM_PATH, ListsBody, NextBody, PieceBody
 from peer.swarm.pieces import read_lists, read_piece
 from peer.swarm.swarm import Swarm, Swarms
+from state_machine.names import is_key_user
 
 QUEUE_SECONDS_MAX: Final = 8.0
 NAMED_SECONDS: Final = 0.5  # from the choice of a piece until its upload begins, as the seed picker counts it
@@ -45,6 +47,8 @@ MANIFESTS_MAX: Final = (
     32  # or chunk lists, sent at once; they need no slot, so a new downloader does not wait behind pieces
 )
 MANIFESTS_PER_USER_MAX: Final = 8
+MANIFESTS_PER_KEY_MAX: Final = 24  # an access key stands for a fleet
+HEAD_START_BYTES_MIN: Final = 32 << 10  # a smaller manifest or list is not worth a wait
 
 T = TypeVar("T")
 _Route = Callable[[web.BaseRequest, str, int], Awaitable[web.StreamResponse]]
@@ -177,7 +181,7 @@ class PieceServer:
             claims = self._authorizer.check(token, peer_id)
         except AccessRefusedError as refused:
             raise _Refusal(refused.status, refused.code, refused.message) from refused
-        self._http.prove(request.protocol, claims.user)
+        self._http.prove(request.protocol, claims.user, is_link=request.raw_path.endswith("/link"))
         return claims
 
     def _admit(self, request: web.BaseRequest, manifest_id: str) -> tuple[Claims, Swarm]:
@@ -224,20 +228,26 @@ class PieceServer:
         self, request: web.BaseRequest, manifest_id: str, index: int
     ) -> web.StreamResponse:
         claims, swarm = self._admit(request, manifest_id)
+        swarm.head_start.count(claims.peer_id, self._loop.time())
         async with self._turn(claims):
             try:
                 body = await asyncio.to_thread(self._manifest_file(swarm.manifest_id).read_bytes)
             except FileNotFoundError:
                 raise _not_held() from None
             self._admit(request, manifest_id)  # again: rights may have changed meanwhile
+            if len(body) >= HEAD_START_BYTES_MIN:
+                self._give_head_start(swarm, claims, MANIFEST)
             return await self.uploads.send(request, claims, swarm, body, {"Content-Type": "application/zstd"})
 
     async def _send_lists(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
         claims, swarm = self._admit(request, manifest_id)
+        swarm.head_start.count(claims.peer_id, self._loop.time())
         async with self._turn(claims):
             asked = await _read_body(request, ListsBody)
             body = await asyncio.to_thread(read_lists, self._store, swarm.group, manifest_id, asked.files)
             self._admit(request, manifest_id)
+            if len(body) >= HEAD_START_BYTES_MIN:
+                self._give_head_start(swarm, claims, LISTS)
             return await self.uploads.send(
                 request, claims, swarm, body, {"Content-Type": "application/msgpack"}
             )
@@ -272,6 +282,7 @@ class PieceServer:
         claims, swarm = self._admit(
             request, manifest_id
         )  # again: rights may have changed while the request waited
+        self._give_head_start(swarm, claims, index)
         wishes = {asked.compress, {"always": True, "never": False}.get(self._compress)}
         compresses = True in wishes and False not in wishes
         # At once, so that the piece is not picked for another peer while it is read.
@@ -301,12 +312,20 @@ class PieceServer:
 
     # --- slots ----------------------------------------------------------------------------------
 
+    def _give_head_start(self, swarm: Swarm, claims: Claims, part: int) -> None:
+        """Raise _Refusal (429) while other peers should pass the part on."""
+        if not swarm.is_whole or claims.peer_id == self._peer_id:  # `trial_fetch.py` passes nothing on
+            return
+        if not swarm.head_start.may_send(claims.peer_id, part, self._loop.time()):
+            raise _Refusal(429, "busy", "Another peer has just got this.", RETRY_AFTER_SECONDS)
+
     @asynccontextmanager
     async def _turn(self, claims: Claims) -> AsyncIterator[None]:
         """Context manager for sending a manifest or chunk lists. Raises _Refusal (429)."""
         user = claims.user
         if (
-            self._manifests_sent[user] >= MANIFESTS_PER_USER_MAX
+            self._manifests_sent[user]
+            >= (MANIFESTS_PER_KEY_MAX if is_key_user(user) else MANIFESTS_PER_USER_MAX)
             or self._manifests_sent.total() >= MANIFESTS_MAX
         ):
             raise _Refusal(429, "busy", "Too many manifests are being sent.", 1.0)

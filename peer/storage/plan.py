@@ -34,6 +34,13 @@ from peer.storage.index import (
 
 OTHER: Final = b"other"  # the content of something that is neither wanted nor from the group
 _BESIDE: Final = ".conflict"
+CHANGES_MAX: Final = (
+    5  # of one path in the trash; then a mirror leaves it, or a busy program would fill the disk
+)
+_KEEPS_CHANGING: Final = (
+    f"it keeps being changed here, and stays so while the trash has {CHANGES_MAX} earlier changes of it; "
+    "stop what writes it and empty the trash, or leave it out with --exclude"
+)
 
 
 class Wanted(Struct, frozen=True, gc=False):
@@ -66,6 +73,17 @@ class Step(Struct, frozen=True, gc=False):
     new: Wanted | None
     old: Found | None = None
     reason: Reason = Reason.REPLACED
+
+
+class LocalChanges(Struct, frozen=True):
+    """What only a mirror needs to know: the paths on the disk that the version lacks (`strays.py`), and how many local
+    changes of a path are in the trash."""
+
+    added: Collection[str] = ()
+    trashed: Callable[[str], int] = lambda _: 0
+
+
+_NO_CHANGES: Final = LocalChanges()
 
 
 class Plan(Struct):
@@ -165,13 +183,14 @@ def make_plan(
     mode: Mode,
     selector: Selector,
     unstorable: Collection[str] = (),
+    local: LocalChanges = _NO_CHANGES,
 ) -> Plan:
     """`look(path, wanted)` returns what is at a path; its content is that of `wanted`, that of the row, or `OTHER`.
 
     While following, it is called only for paths that the group has changed. So a local change or deletion stays until the
     group changes the same file.
     """
-    planner = _Planner(rows, look, mode)
+    planner = _Planner(rows, look, mode, local)
     blocked = set(unstorable)
     planner.plan.conflicts |= dict.fromkeys(unstorable, "this disk cannot tell its name from another one")
     for path in sorted(wanted):
@@ -180,6 +199,9 @@ def make_plan(
             blocked.add(path)
         elif planner.want(path, new):
             continue
+        elif mode is Mode.MIRROR:
+            blocked.add(path)
+            planner.plan.conflicts[path] = _KEEPS_CHANGING
         elif new.content == FOLDER:
             blocked.add(path)
             planner.plan.conflicts[path] = "something of yours is in the place of this folder"
@@ -192,17 +214,25 @@ def make_plan(
     for path in sorted(rows.keys() - wanted.keys() - planner.placed, reverse=True):
         if selector.takes(path, is_folder=rows[path].content == FOLDER):
             planner.drop(path)
+    for path in local.added:
+        if path not in rows:
+            planner.evict(path, look(path, None))
     planner.plan.drops.sort(key=lambda step: step.path, reverse=True)
     return planner.plan
 
 
 class _Planner:
     def __init__(
-        self, rows: Mapping[str, Row], look: Callable[[str, Wanted | None], Found | None], mode: Mode
+        self,
+        rows: Mapping[str, Row],
+        look: Callable[[str, Wanted | None], Found | None],
+        mode: Mode,
+        local: LocalChanges,
     ) -> None:
         self._rows = rows
         self._look = look
         self._mode = mode
+        self._local = local
         self.plan = Plan()
         self.placed: set[str] = set()
 
@@ -223,7 +253,7 @@ class _Planner:
                 self.plan.puts.append(
                     Step(path, new, found, Reason.REPLACED if is_file(new.content) else Reason.DROPPED)
                 )
-            elif self._mode is Mode.FOLLOW:
+            elif self._mode is Mode.FOLLOW or self._keeps_changing(path):
                 return False
             else:
                 self.plan.puts.append(Step(path, new, Found(OTHER, found.signature), Reason.CHANGED))
@@ -239,9 +269,25 @@ class _Planner:
         return True
 
     def drop(self, path: str) -> None:
-        """Plan the end of something that the version does not have. If the user has changed it, it stays as theirs."""
+        """Plan the end of something that the version does not have. A change of the user stays, except in a mirror."""
         found = self._look(path, None)
         if found is not None and found.content == self._rows[path].content:
             self.plan.drops.append(Step(path, None, found, Reason.DROPPED))
-        else:
+        elif self._mode is not Mode.MIRROR or not self.evict(path, found):
             self.plan.forgotten.append(path)
+
+    def evict(self, path: str, found: Found | None) -> bool:
+        """Plan that something of the user leaves a mirror. Return whether it does."""
+        if found is None:
+            return False
+        if found.content == FOLDER:  # the other drops empty it
+            self.plan.drops.append(Step(path, None, found))
+        elif self._keeps_changing(path):
+            self.plan.conflicts[path] = _KEEPS_CHANGING
+            return False
+        else:
+            self.plan.drops.append(Step(path, None, Found(OTHER, found.signature), Reason.CHANGED))
+        return True
+
+    def _keeps_changing(self, path: str) -> bool:
+        return self._local.trashed(path) >= CHANGES_MAX

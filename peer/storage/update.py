@@ -288,7 +288,7 @@ class Updater:
         new, before = step.new, self._rows.get(step.path)
         has_other_mode = before is None or before.executable != new.executable
         if new.entry is not None and (
-            self._mode is Mode.REPLACE or (self._mode is Mode.FOLLOW and has_other_mode)
+            self._mode in (Mode.REPLACE, Mode.MIRROR) or (self._mode is Mode.FOLLOW and has_other_mode)
         ):
             _set_executable(tree.at(step.path), executable=new.executable)
         listing = Listing.LISTED if not new.size_bytes or held(new.content) else Listing.OWN

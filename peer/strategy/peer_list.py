@@ -17,17 +17,22 @@ from peer.strategy.peer_stats import Contact, SourcePeer
 from peer.strategy.piece_picker import PiecePicker
 
 CONNECTIONS_MAX: Final = 48  # a download opens no more; other peers may open further connections to it
-# Of these, to leechers. The news about pieces grows with the square of the connections in a crowd. In the simulation,
-# a crowd of 32 finishes as soon with 6 as with 10, and sends a quarter less news.
-LEECHER_CONNECTIONS_MAX: Final = 6
+# Of these, to leechers, counting those that they opened. The news about pieces grows with the square of this number.
+LEECHER_CONNECTIONS_MAX: Final = 8
 # A leecher with this many connections to leechers refuses more. A newcomer knows only the peers that came earlier.
 # Without this limit all newcomers would connect to the first few peers, which would then do all the uploading.
-LEECHER_CONNECTIONS_ACCEPTED_MAX: Final = 12
+LEECHER_CONNECTIONS_ACCEPTED_MAX: Final = 10
+# Until it has received its first pieces, a download wants fewer. Each connection takes room at two peers, so this must be
+# less than half of what a leecher accepts. Otherwise a crowd fills up as it arrives, and all refuse the last peers.
+FIRST_LEECHER_CONNECTIONS_MAX: Final = 4
+FIRST_PIECES: Final = 4
 # A download with so many connections opens further ones one at a time: it may end before it needs them.
 FIRST_CONNECTIONS: Final = 8
 FURTHER_CONNECTION_SECONDS: Final = 0.25
 CONNECTING_MAX: Final = 16
 REPORT_AFTER_FAILURES: Final = 2
+# Among so many peers, one that does not answer is more likely crowded than gone, and many would report it at once.
+CROWD_PEERS: Final = 8
 DROPPED_PEER_FAILURES: Final = 4  # a dropped peer is treated like one with this many connection failures
 REPLACED_CONNECTION_SECONDS: Final = 30.0  # before a connection that was given up is opened again
 UNVERIFIED_PEERS_MAX: Final = 1024  # limits the memory that a peer can fill with invented peers
@@ -53,6 +58,7 @@ class PeerList:
         self.connection_count = 0
         self.connect_at: float | None = 0.0  # when to call `open_connections`; None: after the next event
         self._connecting = 0
+        self._received_pieces = 0
         self._further_connection_at = 0.0
         self._banned: set[str] = set()
         # Peers that only other peers named: no tracker did, and no connection reached them.
@@ -175,6 +181,13 @@ class PeerList:
             source.can_choose = False
         return bool(new & self._picker.free)
 
+    def piece_verified(self, peer_id: str, length_bytes: int, now: float) -> None:
+        """Note that a peer sent a missing piece. After the first pieces, more connections may be opened."""
+        self.sources[peer_id].piece_verified(length_bytes)
+        self._received_pieces += 1
+        if self._received_pieces == FIRST_PIECES:
+            self._connect_by(now)
+
     def remove_piece(self, source: SourcePeer, index: int) -> None:
         """Note that a peer does not have a piece that it was thought to have."""
         if source.have >> index & 1:
@@ -195,8 +208,9 @@ class PeerList:
         self._actions.append(ev.DropPeer(source.peer_id, reason, banned))
 
     def report(self, source: SourcePeer, fault: Fault) -> None:
-        """Report a peer to the trackers, once for each kind of fault."""
-        if fault not in source.reported:
+        """Report a peer to the trackers, once for each kind of fault. In a crowd, report only wrong pieces."""
+        is_crowd = len(self.sources) - len(self._unverified) >= CROWD_PEERS
+        if fault not in source.reported and (fault is Fault.BAD_PIECE or not is_crowd):
             source.reported.add(fault)
             self._actions.append(ev.ReportPeer(source.peer_id, fault))
 
@@ -225,7 +239,7 @@ class PeerList:
         for sources in (seeders, leechers):
             self._rng.shuffle(sources)
             sources.sort(key=lambda source: source.peer_id in self._unverified)
-        leechers = leechers[: max(0, LEECHER_CONNECTIONS_MAX - self._leecher_count())]
+        leechers = leechers[: self._leecher_room()]
         if len(seeders) + len(leechers) > room:
             self._connect_by(now)
             if len(seeders) > room // 2:  # leave room for leechers: they have more free upload slots
@@ -237,25 +251,38 @@ class PeerList:
 
     def replace_useless_connection(self, now: float) -> None:
         """Give up a peer without missing pieces, if all connections are taken and another peer could be tried."""
-        is_full = self.connection_count >= CONNECTIONS_MAX or self._leecher_count() >= LEECHER_CONNECTIONS_MAX
-        if not is_full or not any(
+        is_full = self.connection_count >= CONNECTIONS_MAX or not self._leecher_room()
+        if is_full:
+            useless = (source for source in self.connected() if not source.have & self._picker.free)
+            self._replace_one(useless, "it has none of the missing pieces", now)
+
+    def replace_idle_connection(self, now: float) -> bool:
+        """The same for a peer that has not served its last request. Return whether one was given up."""
+        idle = (source for source in self.connected() if source.available_at > now)
+        return self.connection_count >= CONNECTIONS_MAX and self._replace_one(idle, "it sends nothing", now)
+
+    def _replace_one(self, sources: Iterator[SourcePeer], reason: str, now: float) -> bool:
+        has_other = any(
             source.is_listed and not source.is_connected and source.connect_at <= now
             for source in self.sources.values()
-        ):
-            return
-        for source in self.connected():
-            if not source.requests and not source.have & self._picker.free:
-                self._disconnect(source)
-                source.connect_at = now + REPLACED_CONNECTION_SECONDS
-                self._actions.append(ev.DropPeer(source.peer_id, "it has none of the missing pieces"))
-                self._connect_by(now)
-                return
+        )
+        source = next((each for each in sources if not each.requests), None) if has_other else None
+        if source is None:
+            return False
+        self._disconnect(source)
+        source.connect_at = now + REPLACED_CONNECTION_SECONDS
+        self._actions.append(ev.DropPeer(source.peer_id, reason))
+        self._connect_by(now)
+        return True
 
-    def _leecher_count(self) -> int:
-        """Count the connections to leechers, including those that are being opened."""
-        return sum(
+    def _leecher_room(self) -> int:
+        """Return how many more connections to leechers are wanted. Those that are being opened count as open."""
+        is_new = self._received_pieces < FIRST_PIECES
+        wanted = FIRST_LEECHER_CONNECTIONS_MAX if is_new else LEECHER_CONNECTIONS_MAX
+        count = sum(
             source.contact is not Contact.NONE and not source.is_complete for source in self.sources.values()
         )
+        return max(0, wanted - count)
 
     def _connect_by(self, at: float) -> None:
         if self.connect_at is None or at < self.connect_at:

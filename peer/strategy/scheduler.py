@@ -44,6 +44,9 @@ LOCAL_FAILURE_SECONDS: Final = 0.5
 CONNECTION_SECONDS_MIN: Final = 2.0
 # Connected peers may have no missing piece for so long before other peers replace them. In a new crowd, all have none.
 USELESS_SECONDS_MAX: Final = 2.0
+# After so long without a piece, a download looks for other peers, whatever the connected ones promise.
+# Single bytes do not count: a hostile peer could send one now and then.
+STARVED_SECONDS: Final = 10.0
 # These events alone rarely allow a new request. The driver need not call `actions` after each of them.
 MINOR_EVENTS: Final = frozenset({ev.BytesArrived, ev.PieceStarted, ev.Have})
 
@@ -81,6 +84,8 @@ class PieceScheduler:
         self._progress = RateMeter()  # of verified pieces
         self._progress_at = 0.0  # when the latest piece was verified
         self._replace_connections_at: float | None = None  # while no connected peer has a missing piece
+        self._starved_at: float | None = None  # None: there is a new piece, or the download has just begun
+        self._replace_idle_at = 0.0
         self._has_valid_token = True
         self._has_tracker = True
         self.wait_reason: WaitReason | None = None  # why no request is open
@@ -238,8 +243,8 @@ class PieceScheduler:
             self.received_bytes += request.length_bytes
             self._progress.busy(request.requested_at)
             self._progress.add(request.length_bytes, now)
-            self._progress_at = now
-            self.peers[request.peer_id].piece_verified(request.length_bytes)
+            self._progress_at, self._starved_at = now, None
+            self.peers.piece_verified(request.peer_id, request.length_bytes, now)
         else:
             self.duplicate_pieces += 1
 
@@ -358,7 +363,8 @@ class PieceScheduler:
             self._actions.append(ev.Done())
 
     def _find_peers_if_needed(self, now: float) -> None:
-        """Find out why no request is open. Look for more peers while there is a reason, or only one is connected."""
+        """Find out why no request is open. Look for more peers while there is a reason, only one is connected, or
+        no piece arrives."""
         self.wait_reason = None if len(self.requests) else self._find_wait_reason()
         if self.wait_reason is not WaitReason.PIECES_MISSING:
             self._replace_connections_at = None
@@ -366,7 +372,13 @@ class PieceScheduler:
             self._replace_connections_at = now + USELESS_SECONDS_MAX
         elif now >= self._replace_connections_at:
             self.peers.replace_useless_connection(now)
-        needs_peers = self.wait_reason is not None or self.peers.connection_count < 2
+        if self._starved_at is None:
+            self._starved_at = self._replace_idle_at = now + STARVED_SECONDS
+        if now >= self._replace_idle_at and self.peers.replace_idle_connection(now):
+            self._replace_idle_at = now + USELESS_SECONDS_MAX
+        needs_peers = (
+            now >= self._starved_at or self.wait_reason is not None or self.peers.connection_count < 2
+        )
         if needs_peers and now >= self._find_peers_at and self._has_valid_token:
             self._find_peers_at = now + self._find_peers_seconds * (0.75 + 0.5 * self._rng.random())
             self._find_peers_seconds = min(self._find_peers_seconds * 1.5, FIND_PEERS_SECONDS_MAX)

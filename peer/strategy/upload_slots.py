@@ -7,7 +7,7 @@ take turns. When the queue is full, the answer is "busy", with an estimate of wh
 waiting request may still join it.
 
 A user may have many peers. While other users are served or wait, all peers of one user together get one slot at a time.
-So nobody gets more of the bandwidth by starting more peers.
+So nobody gets more of the bandwidth by starting more peers. An access key stands for a fleet, and gets half of the slots.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Final
 from msgspec import Struct
 
 from peer.strategy.bandwidth import RateMeter
+from state_machine.names import is_key_user
 
 SLOTS: Final = 8
 QUEUE_MAX: Final = 512
@@ -126,7 +127,8 @@ class UploadSlots:
         """Return whether a downloader may get a slot now. A user may have several only while no other user has a
         ticket."""
         is_free = len(self._sending) < self._slots and downloader not in self._sending
-        return is_free and (user not in self._granted_to or len(self._tickets_of) == 1)
+        share = max(1, self._slots // 2) if is_key_user(user) else 1
+        return is_free and (self._granted_to[user] < share or len(self._tickets_of) == 1)
 
     def _start(self, downloader: str, ticket: int, now: float) -> None:
         self._sending[downloader] = ticket, now

@@ -94,8 +94,12 @@ class SwarmConnections:
         self._token = token
         self._addresses = addresses
         self._tls = tls
-        self._peer_exchange = PeerExchange()
+        self._peer_exchange = PeerExchange(
+            lambda *call: asyncio.get_running_loop().call_later(*call),
+            random.Random(),  # noqa: S311 - chooses whom to name, hides nothing
+        )
         self._opening: dict[tuple[Swarm, str], asyncio.Task[None]] = {}
+        self._with_connections: dict[Swarm, None] = {}  # few, however many files this peer has
         self._readers: set[asyncio.Task[None]] = set()  # of the connections that this peer opened
         self._planned_news: set[tuple[Swarm, float]] = set()  # each with its delay in seconds
         self._http: aiohttp.ClientSession | None = None
@@ -116,7 +120,7 @@ class SwarmConnections:
         """Say goodbye on all connections, and end them."""
         if self._maintenance is not None:
             self._maintenance.cancel()
-        for swarm in self._swarms:
+        for swarm in self._connected_swarms():
             self.leave_swarm(swarm, "this peer is stopping")
         await cancel_and_wait(*self._opening.values())
         if self._readers:
@@ -125,6 +129,10 @@ class SwarmConnections:
             reader.cancel()
         if self._http is not None:
             await self._http.close()
+
+    def _connected_swarms(self) -> list[Swarm]:
+        """Without those that were removed: their connections are saying goodbye."""
+        return [swarm for swarm in self._with_connections if self._swarms.get(swarm.key) is swarm]
 
     # --- opening connections --------------------------------------------------------------------
 
@@ -269,6 +277,7 @@ class SwarmConnections:
     def _add(self, swarm: Swarm, connection: SwarmConnection) -> None:
         existing = swarm.connections.get(connection.peer_id)
         swarm.connections[connection.peer_id] = connection
+        self._with_connections[swarm] = None
         if existing is not None:
             existing.close()
         swarm.seed_picker.peer_connected(connection.peer_id, connection.have)
@@ -290,6 +299,8 @@ class SwarmConnections:
             connection.close()
             if swarm.connections.get(peer_id) is connection:
                 del swarm.connections[peer_id]
+                if not swarm.connections:
+                    del self._with_connections[swarm]
                 swarm.seed_picker.peer_disconnected(peer_id)
                 self._events.on_disconnected(swarm, peer_id, reached=True, leaving=connection.is_leaving)
 
@@ -335,7 +346,7 @@ class SwarmConnections:
         if token is None:
             return
         frame = encode(TokenFrame(token))
-        for swarm in self._swarms:
+        for swarm in self._connected_swarms():
             for connection in list(swarm.connections.values()):
                 if connection.group == group:
                     connection.send(frame)
@@ -364,7 +375,7 @@ class SwarmConnections:
 
     def close_unauthorized(self) -> None:
         """Close the connections to peers that no longer have the right to the file, or are banned."""
-        for swarm in self._swarms:
+        for swarm in self._connected_swarms():
             for connection in list(swarm.connections.values()):
                 if (
                     self._swarms.offered_to(connection.claims, swarm.manifest_id) is None
@@ -381,7 +392,7 @@ class SwarmConnections:
         """
         seeder_connections = [
             connection
-            for swarm in self._swarms
+            for swarm in self._connected_swarms()
             if swarm.is_complete
             for connection in swarm.connections.values()
             if connection.have == swarm.all_pieces
@@ -394,7 +405,7 @@ class SwarmConnections:
             await asyncio.sleep(MAINTENANCE_SECONDS * random.uniform(0.8, 1.2))  # noqa: S311 - spreads the load
             self.close_unauthorized()
             self._close_seeder_connections()
-            for swarm in self._swarms:
+            for swarm in self._connected_swarms():
                 self._peer_exchange.introduce_newcomers(swarm)
 
 

@@ -6,9 +6,8 @@ tracker answers.
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from peer.swarm.connection import SwarmConnection
@@ -20,9 +19,11 @@ INTRODUCTIONS_MAX: Final = 8  # how many peers are told of the newcomers
 
 
 class PeerExchange:
-    """Sends `pex` frames on the connections of this peer."""
+    """Sends `pex` frames on the connections of this peer. `call_later` is that of the event loop, or of a simulation."""
 
-    def __init__(self) -> None:
+    def __init__(self, call_later: Callable[..., object], rng: random.Random) -> None:
+        self._call_later = call_later
+        self._rng = rng
         self._newcomers: dict[Swarm, list[SwarmConnection]] = {}
 
     def welcome(self, swarm: Swarm, connection: SwarmConnection) -> None:
@@ -30,19 +31,19 @@ class PeerExchange:
         newcomers = self._newcomers.setdefault(swarm, [])
         newcomers.append(connection)
         if len(newcomers) == 1:
-            asyncio.get_running_loop().call_later(WELCOME_SECONDS, self._welcome_all, swarm)
+            self._call_later(WELCOME_SECONDS, self._welcome_all, swarm)
 
     def _welcome_all(self, swarm: Swarm) -> None:
         for newcomer in self._newcomers.pop(swarm):
             others = [connection for connection in swarm.connections.values() if connection is not newcomer]
             if others:
-                newcomer.send(_pex_frame(swarm, others))
+                newcomer.send(self._pex_frame(swarm, others))
 
     def introduce_second_seeder(self, swarm: Swarm, seeder: SwarmConnection) -> None:
         """Tell all leechers at once of the first complete copy besides this peer's, because this peer may now leave."""
         others = [connection for connection in swarm.connections.values() if connection is not seeder]
         if swarm.is_complete and all(connection.have != swarm.all_pieces for connection in others):
-            frame = _pex_frame(swarm, [seeder])
+            frame = self._pex_frame(swarm, [seeder])
             for connection in others:
                 connection.send(frame)
 
@@ -52,14 +53,15 @@ class PeerExchange:
         connections = list(swarm.connections.values())
         if newcomers := [connection for connection in connections if not connection.is_introduced]:
             others = [connection for connection in connections if connection.is_introduced]
-            frame = _pex_frame(swarm, newcomers)
-            for connection in random.sample(others, min(len(others), INTRODUCTIONS_MAX)):
+            frame = self._pex_frame(swarm, newcomers)
+            for connection in self._rng.sample(others, min(len(others), INTRODUCTIONS_MAX)):
                 connection.send(frame)
             for connection in newcomers:
                 connection.is_introduced = True
 
-
-def _pex_frame(swarm: Swarm, connections: Sequence[SwarmConnection]) -> bytes:
-    chosen = random.sample(connections, min(len(connections), PEX_PEERS_MAX))
-    peers = [PexPeer(each.peer_id, list(each.addresses), each.have == swarm.all_pieces) for each in chosen]
-    return encode(PexFrame(peers))
+    def _pex_frame(self, swarm: Swarm, connections: Sequence[SwarmConnection]) -> bytes:
+        chosen = self._rng.sample(connections, min(len(connections), PEX_PEERS_MAX))
+        peers = [
+            PexPeer(each.peer_id, list(each.addresses), each.have == swarm.all_pieces) for each in chosen
+        ]
+        return encode(PexFrame(peers))

@@ -15,6 +15,7 @@ from peer.bitfield import PieceSet, full_mask, without
 from peer.home.records import GroupKey
 from peer.strategy.bandwidth import ShownRate
 from peer.strategy.events import Event
+from peer.strategy.head_start import HeadStart
 from peer.strategy.peer_list import accepts_connection
 from peer.strategy.seed_picker import SeedPicker
 from peer.swarm.connection import SwarmConnection
@@ -49,6 +50,7 @@ class Swarm:
         self.all_pieces = full_mask(pieces)
         self.names: set[str] = set()
         self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, 0)
+        self.head_start = HeadStart()
         self.connections: dict[str, SwarmConnection] = {}  # by peer_id
         self.connect_failures: dict[str, str] = {}  # by peer_id: why the latest attempt failed
         self.accepting: set[str] = set()  # peers whose connections are being accepted

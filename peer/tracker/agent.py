@@ -27,6 +27,7 @@ from peer.tracker.group_watch import GroupWatch
 from peer.tracker.reachability import Reachability
 from peer.tracker.relayed_address import RelayedAddress
 from peer.tracker.saved_rights import SavedRights
+from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 
 CHECK_SECONDS: Final = 1.0  # between checks of what must be renewed, and of whether the trackers answer
@@ -58,6 +59,7 @@ class TrackerAgent:
         self.are_trackers_away = False  # unreachable, and not only because this peer has just started
         self.rights = rights = SavedRights(database, user, authorizer)
         self.cache = TrackerCache(database, user)
+        self.swarm_listeners = SwarmListeners()
         self.credentials = Credentials(client, identity, rights, clock, events, self._run_in_background)
         self.announcer = Announcer(client, identity.peer_id, self.credentials, events, self._heard)
         self._relayed_address = RelayedAddress(client, identity.peer_id, self.announcer, events)
@@ -71,6 +73,7 @@ class TrackerAgent:
             authorizer=authorizer,
             rights=rights,
             cache=self.cache,
+            swarm_listeners=self.swarm_listeners,
             credentials=self.credentials,
             announcer=self.announcer,
             events=events,

@@ -1,4 +1,4 @@
-"""The announcer: tells the trackers which files this peer offers, and how many of their pieces it has.
+"""The announcer: tells the trackers which files this peer offers, and whether it has all of each. Progress is not told.
 
 Sharing and downloads report changes with `announce` and `withdraw`. The announcer sends several changes together in one
 announcement. Without changes it sends an empty announcement from time to time, because the trackers forget a peer that
@@ -28,20 +28,19 @@ from peer.tracker.events import TrackerEvents
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
 from state_machine import limits
+from state_machine.state.rows import swarm_key
 
 log = logging.getLogger("trimaran.peer.trackers")
 
 GATHER_SECONDS: Final = 0.05  # changes within this time go into one announcement
-PROGRESS_SECONDS: Final = 15.0  # between announcements of a running download's progress
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 10.0
 GOODBYE_SECONDS_MAX: Final = 2.0
 
 
-class HeldPieces(Struct, frozen=True):
-    """How much of one version of a file this peer has."""
+class Held(Struct, frozen=True, gc=False):
+    """What this peer has of one version of a file."""
 
-    pieces: int
     complete: bool
     kept: bool = False  # all of it is in the folder of this peer's keeper
 
@@ -69,11 +68,11 @@ class Announcer:
         self._local_addresses: LocalAddresses | None = None  # None if the settings name the addresses
         self.revision = 0  # of the last announcement
         self.on_announced: Callable[[t.AnnounceAnswer], None] = lambda answer: None
-        self._offered: dict[ShareKey, HeldPieces] = {}
-        self._announced: dict[ShareKey, HeldPieces] = {}  # known to the trackers
-        # Known to the trackers as soon as they answer the present announcement.
-        self._announcing: dict[ShareKey, HeldPieces] = {}
-        self._withdrawn: set[ShareKey] = set()  # no longer offered, but the trackers do not know that yet
+        self.on_forgotten: Callable[[], None] = lambda: None  # the trackers had given this peer up
+        self._offered: dict[ShareKey, Held] = {}
+        self._changed: set[ShareKey] = (
+            set()
+        )  # offered, changed or withdrawn since the last announcement began
         self._full_list_wanted = True  # the next announcement must list all shares, not only changes
         self._may_be_listed = False  # whether any announcement was sent; it may count even without an answer
         self._due = asyncio.Event()
@@ -140,36 +139,28 @@ class Announcer:
 
     # --- what is offered ------------------------------------------------------------------------
 
-    def announce(self, key: ShareKey, pieces: int, *, complete: bool, kept: bool = False) -> None:
-        """Announce a share, or that this peer has more pieces of it. Progress is announced with
-        the next announcement, and all else at once."""
-        before = self._offered.get(key)
-        self._offered[key] = HeldPieces(pieces, complete, kept)
-        self._withdrawn.discard(key)
-        if before is None or (complete, kept) != (before.complete, before.kept) or key not in self._announced:
+    def announce(self, key: ShareKey, *, complete: bool, kept: bool = False) -> None:
+        """Announce a share, unless the trackers know it like this."""
+        if self._offered.get(key) != (held := Held(complete, kept)):
+            self._offered[key] = held
+            self._changed.add(key)
             self._due.set()
 
     def withdraw(self, key: ShareKey) -> None:
         """Tell the trackers that this peer does not offer a share any more."""
-        if key in self._offered:
-            self._forget(key)
-            self._withdrawn.add(key)
+        if self._offered.pop(key, None) is not None:
+            self._changed.add(key)
             self._due.set()
 
     def forget_group(self, group: str) -> None:
         """Stop announcing the shares of a group. The trackers have removed them already."""
         for key in [key for key in self._offered if key.group == group]:
-            self._forget(key)
+            del self._offered[key]
+            self._changed.discard(key)
 
-    def _forget(self, key: ShareKey) -> None:
-        # Also from the present announcement: if the share is offered again, it must be announced again.
-        for shares in (self._offered, self._announced, self._announcing):
-            shares.pop(key, None)
-
-    def confirm(self, key: ShareKey) -> None:
-        """Send an announcement soon if this peer offers the share, because the trackers reported that it left."""
-        if key in self._offered:
-            self._due.set()
+    def confirm(self) -> None:
+        """Send an announcement soon, because members have reported that they cannot reach this peer."""
+        self._due.set()
 
     async def flush(self) -> None:
         """Return when all changes until now have been announced. Raises TrackerError if the trackers refuse the next
@@ -222,57 +213,54 @@ class Announcer:
         """Send one announcement, with all changes or with the full list. Return the seconds until the next
         announcement, if nothing changes before."""
         await self._update_addresses()
-        full_list = self._full_list_wanted
-        announcing = self._announcing = dict(self._offered)
-        withdrawn = set(self._withdrawn)
-        facts = [
-            _fact(key, held)
-            for key, held in announcing.items()
-            if full_list or self._announced.get(key) != held
-        ]
-        if not full_list:
-            facts += [_fact(key, HeldPieces(0, False), gone=True) for key in withdrawn]
+        is_list, changed, self._changed = self._full_list_wanted, self._changed, set()
         self._may_be_listed = True
-        # At least one announcement, even without changes: it renews the lease.
-        for start in range(0, max(len(facts), 1), limits.FACTS_PER_ANNOUNCE_MAX):
-            body = t.AnnounceBody(
-                addresses=self.addresses,
-                facts=facts[start : start + limits.FACTS_PER_ANNOUNCE_MAX],
-                whole=full_list and start == 0,
-            )
-            answer = await self._client.announce(self._peer_id, body, self.machine)
-            for dropped in answer.dropped:
-                key = ShareKey(dropped.group, dropped.name, dropped.manifest_id)
-                if key in announcing:
-                    self._forget(key)
-                    self._events.share_rejected(key, dropped.reason)
+        try:
+            answer = await self._send(list(self._offered if is_list else changed), is_list=is_list)
+        except TrackerError:
+            self._changed |= changed
+            raise
         self.revision = max(self.revision, answer.revision)
         self._on_answer()
         self.on_announced(answer)
-        self._announced = announcing
-        self._withdrawn -= withdrawn
+        if answer.whole_wanted:
+            self.on_forgotten()
         self._full_list_wanted = answer.whole_wanted
-        if self._full_list_wanted:
-            return 0.0
-        interval_seconds = answer.announce_seconds * _random.uniform(0.7, 1.0)
-        if any(not held.complete or self._announced.get(key) != held for key, held in self._offered.items()):
-            return min(interval_seconds, PROGRESS_SECONDS)
-        return interval_seconds
+        return 0.0 if answer.whole_wanted else answer.announce_seconds * _random.uniform(0.7, 1.0)
+
+    async def _send(self, keys: list[ShareKey], *, is_list: bool) -> t.AnnounceAnswer:
+        """Send what this peer has of these shares; see `AnnounceBody`. Without any, that still renews the lease."""
+        size, after = limits.FACTS_PER_ANNOUNCE_MAX, ""
+        if is_list and len(keys) > size:
+            keys.sort(key=lambda key: swarm_key(*key))
+        for start in range(0, max(len(keys), 1), size):
+            part = keys[start : start + size]
+            until = swarm_key(*part[-1]) if is_list and start + size < len(keys) else ""
+            facts = [_fact(key, self._offered.get(key)) for key in part]
+            body = t.AnnounceBody(addresses=self.addresses, facts=facts, whole=is_list and start == 0)
+            answer = await self._client.announce(self._peer_id, body, self.machine, after=after, until=until)
+            after = until
+            for dropped in answer.dropped:
+                key = ShareKey(dropped.group, dropped.name, dropped.manifest_id)
+                # What was offered again meanwhile is announced again.
+                if key not in self._changed and self._offered.pop(key, None) is not None:
+                    self._events.share_rejected(key, dropped.reason)
+        return answer
 
 
 _random = random.Random()  # noqa: S311 - jitter
 
 
-def _fact(key: ShareKey, held: HeldPieces, *, gone: bool = False) -> t.FactBody:
+def _fact(key: ShareKey, held: Held | None) -> t.FactBody:
     group, name, manifest_id = key
     return t.FactBody(
         group=group,
         name=name,
         manifest_id=manifest_id,
-        pieces=held.pieces,
-        complete=held.complete,
-        gone=gone,
-        kept=held.kept,
+        pieces=0,
+        complete=held is not None and held.complete,
+        gone=held is None,
+        kept=held is not None and held.kept,
     )
 
 

@@ -51,6 +51,7 @@ class TrackerCache:
         # By group, then by peer id; the latest at the end. Also those that have left: they may return before a tracker.
         self._group_peers: dict[str, dict[str, t.SwarmPeer]] = {}
         self.groups: list[t.GroupView] = []  # of the user; change them with `set_groups`
+        self.file_revisions: dict[str, int] = {}  # by group: of the latest event about a file; not saved
         self.setting = SavedSetting(
             database,
             _SETTING,
@@ -142,22 +143,23 @@ class TrackerCache:
         while len(self._peers) > FILES_MAX:  # removes the swarms of removed files and replaced versions, too
             self._peers.popitem(last=False)
         by_id.pop(peer.peer_id, None)
-        in_group = self._group_peers.setdefault(group, {})
-        in_group.pop(peer.peer_id, None)
-        self.setting.mark_changed()
+        self.put_group_peer(group, peer)
         if peer.quarantined or not peer.addresses:
             return
         by_id[peer.peer_id] = peer
-        in_group[peer.peer_id] = msgspec.structs.replace(peer, pieces=0, complete=False)
-        if len(in_group) > PEERS_PER_GROUP_MAX:
-            # The user with the most peers loses one, so that no member can push out those of the others.
-            ((user, _),) = Counter(each.user for each in in_group.values()).most_common(1)
-            del in_group[next(each.peer_id for each in in_group.values() if each.user == user)]
         if len(by_id) > PEERS_PER_FILE_MAX:
             # Remove a leecher if there is one, even a new one: seeders are more useful.
             leecher = next((peer_id for peer_id, each in by_id.items() if not each.complete), None)
             by_id.pop(leecher or next(iter(by_id)))
 
-    def remove_peer(self, manifest_id: str, peer_id: str) -> None:
-        if self._peers.get(manifest_id, OrderedDict()).pop(peer_id, None) is not None:
-            self.setting.mark_changed()
+    def put_group_peer(self, group: str, peer: t.SwarmPeer) -> None:
+        in_group = self._group_peers.setdefault(group, {})
+        in_group.pop(peer.peer_id, None)
+        self.setting.mark_changed()
+        if peer.quarantined or not peer.addresses:
+            return
+        in_group[peer.peer_id] = msgspec.structs.replace(peer, pieces=0, complete=False)
+        if len(in_group) > PEERS_PER_GROUP_MAX:
+            # The user with the most peers loses one, so that no member can push out those of the others.
+            ((user, _),) = Counter(each.user for each in in_group.values()).most_common(1)
+            del in_group[next(each.peer_id for each in in_group.values() if each.user == user)]

@@ -14,9 +14,10 @@ class TrackerEvents(Protocol):
     """Called on the event loop. Methods must neither block nor raise."""
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
-        """A peer joined the swarm of `manifest_id`, or has more pieces than before."""
+        """A peer joined the swarm of `manifest_id`, or has all of it now. Only the first few are told."""
 
-    def peer_left(self, group: str, manifest_id: str, peer_id: str) -> None: ...
+    def swarms_changed(self, group: str) -> None:
+        """Any swarm of the group may have a new peer. Any member can cause this often."""
 
     def rights_changed(self) -> None:
         """Tokens may have become valid or invalid. Also called about once a second, because tokens expire."""

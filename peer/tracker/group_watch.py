@@ -11,6 +11,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import time
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import aclosing, suppress
 from typing import Any, Final
@@ -24,13 +26,13 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import HistoryGone, TrackerError
 from cluster.client.watch_stream import Heartbeat
 from peer.errors import is_unanswered
-from peer.home.records import ShareKey
 from peer.swarm.authorization import Authorizer
 from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
 from peer.tracker.credentials import NOT_A_MEMBER, Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_rights import SavedRights
+from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -42,7 +44,10 @@ LISTED_SECONDS: Final = 86_400.0
 # Between requests for signing keys. An attacker could cause many by showing tokens with invented keys.
 KEYS_SECONDS_MIN: Final = 1.0
 CONFIRM_SECONDS_MIN: Final = 0.25
-SWARMS_LISTED_MAX: Final = 32  # swarms of each group whose peers are listed for the cache
+# Each confirmation is a write by every peer. Of a member who signs out more often, the rest are confirmed together.
+CONFIRMED_PER_USER_MAX: Final = 8
+CONFIRMED_SECONDS: Final = 60.0
+SWARMS_LISTED_MAX: Final = 8  # swarms of each group whose peers are listed for the cache
 SWARM_LISTED_SECONDS: Final = 0.05  # between these requests
 
 
@@ -81,6 +86,7 @@ class GroupWatch:
         authorizer: Authorizer,
         rights: SavedRights,
         cache: TrackerCache,
+        swarm_listeners: SwarmListeners,
         credentials: Credentials,
         announcer: Announcer,
         events: TrackerEvents,
@@ -93,6 +99,7 @@ class GroupWatch:
         self._authorizer = authorizer
         self._rights = rights
         self._cache = cache
+        self._swarm_listeners = swarm_listeners
         self._credentials = credentials
         self._announcer = announcer
         self._events = events
@@ -101,10 +108,14 @@ class GroupWatch:
         self.groups: set[str] = set()
         self._lost_groups: set[str] = set()  # also watched, because this user may become a member again
         self._groups_changed = asyncio.Event()
-        self._cached_groups: set[str] = set()  # groups whose files and swarms were listed for the cache
+        self._files_listed_at: dict[str, int] = {}  # by group: the list's revision, from which events go on
+        self._followed_revision: int | None = None  # up to which the events were handled
+        self._peers_listed_at: dict[str, float] = {}  # by group: when, for the cache
         self._keys_wanted = asyncio.Event()
         self._heard_epoch = 0  # of the latest removal that waits to be confirmed
         self._is_confirming = False
+        self._sign_outs: Counter[tuple[str, str]] = Counter()  # by group and user, within `CONFIRMED_SECONDS`
+        self._postponed_epoch = 0
         authorizer.on_unknown_key = self._keys_wanted.set
 
     def join_group(self, group: str) -> None:
@@ -117,7 +128,9 @@ class GroupWatch:
         self.groups.discard(group)
         self._authorizer.release(group)
         self._lost_groups.add(group)
-        self._cached_groups.discard(group)
+        self._files_listed_at.pop(group, None)
+        self._peers_listed_at.pop(group, None)
+        self._swarm_listeners.outdate(group)
         self._groups_changed.set()
 
     # --- listing and following ------------------------------------------------------------------
@@ -129,20 +142,21 @@ class GroupWatch:
             groups = sorted(self.groups | self._lost_groups)
             self._groups_changed.clear()
             try:
+                continued = frozenset(self._files_listed_at)
                 revision = await self._list_rights(groups)
                 failures = 0
                 self._events.join_requests_changed()  # the stream will not repeat earlier ones
-                await self._follow_until_groups_change(groups, revision)
+                await self._follow_until_groups_change(groups, revision, continued)
             except HistoryGone:
                 self._credentials.renew_all_tokens()
-                self._cached_groups.clear()  # events were missed, so the files are listed again
+                self._files_listed_at.clear()  # events were missed, so the files are listed again
+                self._followed_revision = None
             except TrackerError as error:
                 has_ended = self._credentials.ended_session(error)
                 if has_ended or is_unanswered(error):  # a tracker that is only busy will tell the rights soon
                     self._authorizer.release_all()
                 if has_ended:
                     return
-                self._cached_groups.clear()  # events are missed meanwhile
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
@@ -151,15 +165,21 @@ class GroupWatch:
 
         Return the revision from which on events are needed.
         """
-        keys = await self._client.list_keys()
+        keys = await self._client.list_signing_keys()
         self._on_answer()
         self._rights.set_keys(keys.keys)
         revision, epochs = keys.revision, []
+        if self._followed_revision is None:
+            self._followed_revision = revision
+        elif revision < max([self._followed_revision, *self._files_listed_at.values()]):
+            # The trackers were restored from a backup.
+            self._files_listed_at.clear()
+            self._followed_revision = revision
         for group in groups:
             try:
                 revocations = await self._client.list_revocations(group)
                 quarantine = await self._client.list_quarantine(group)
-                files = None if group in self._cached_groups else await self._client.list_files(group)
+                files = None if group in self._files_listed_at else await self._client.list_files(group)
             except TrackerError as error:
                 if error.code != "denied":
                     raise
@@ -176,10 +196,14 @@ class GroupWatch:
             self._events.guest_links_allowed(group, revocations.guest_links)
             self._rights.set_quarantined(group, frozenset(peer.peer_id for peer in quarantine.peers))
             if files is not None:
-                self._cached_groups.add(group)
+                self._files_listed_at[group] = files.revision
+                self._cache.file_revisions.pop(group, None)  # it is too high after a restore of the trackers
                 self._cache.set_files(group, files.files)
                 self._events.files_listed(group, files)
-                self._run_in_background(self._cache_peers(group, files.files))
+                self._swarm_listeners.outdate(group)
+            if time.monotonic() - self._peers_listed_at.get(group, float("-inf")) >= LISTED_SECONDS:
+                self._peers_listed_at[group] = time.monotonic()
+                self._run_in_background(self._cache_peers(group))
             self._authorizer.release(group)
         self._events.rights_changed()
         if epochs:
@@ -205,10 +229,18 @@ class GroupWatch:
         finally:
             self._is_confirming = False
 
-    async def _follow_until_groups_change(self, groups: list[str], revision: int) -> None:
+    async def _confirm_postponed(self) -> None:
+        await asyncio.sleep(CONFIRMED_SECONDS)
+        epoch, self._postponed_epoch = self._postponed_epoch, 0
+        self._sign_outs.clear()
+        await self._confirm(epoch)
+
+    async def _follow_until_groups_change(
+        self, groups: list[str], revision: int, continued: frozenset[str]
+    ) -> None:
         """Follow the events after `revision`, until the groups change, or for a day. Then the caller lists the state
         again: the new list leaves out revocations that no valid token needs, which otherwise would accumulate."""
-        following = asyncio.create_task(self._follow(groups, revision))
+        following = asyncio.create_task(self._follow(groups, revision, continued))
         changed = asyncio.create_task(self._groups_changed.wait())
         try:
             await asyncio.wait(
@@ -219,15 +251,39 @@ class GroupWatch:
         finally:
             await cancel_and_wait(following, changed)
 
-    async def _follow(self, groups: list[str], revision: int) -> None:
+    async def _follow(self, groups: list[str], listed: int, continued: frozenset[str]) -> None:
+        """The rights were listed at the revision `listed`. The files of the groups in `continued` were not listed again,
+        so their events are needed from where the last stream ended."""
         watched = frozenset(groups)
-        stream = self._client.watch(["/groups", "/keys"], revision)  # of all groups of this user
-        async with aclosing(stream) as messages:  # type: ignore[type-var]
+        since = min(listed, self._followed_revision or listed) if continued else listed
+        self._followed_revision = since
+        prefixes = [
+            "/groups",
+            "/keys",
+            f"/users/{self._user}/peers/{self._peer_id}",
+        ]  # all groups of this user
+        async with aclosing(self._client.watch(prefixes, since)) as messages:  # type: ignore[type-var]
             async for message in messages:
                 self._on_answer()
                 if not isinstance(message, Heartbeat):
+                    for event in message.ahead:
+                        self._revoke_ahead(event, watched, listed)
                     for event in message.events:
-                        self._handle(event, message.revision, watched)
+                        if not 0 < message.revision <= listed:
+                            self._handle(event, message.revision, watched)
+                        elif event.type.startswith(("file.", "version.", "swarm", "keepers.")):
+                            self._handle(event, message.revision, continued & watched)
+                self._followed_revision = max(self._followed_revision, message.revision)
+
+    def _revoke_ahead(self, event: t.WatchEvent, groups: frozenset[str], listed: int) -> None:
+        """Only end the right. The event comes again in its order, and then all else follows."""
+        _, _, group, *path = event.path.split("/")
+        revocation = GroupEvent(group, path, event.value, 0)
+        if group in groups and revocation.epoch > listed:
+            if path[:1] == ["files"]:
+                self._revoke_manifests(revocation)
+            else:
+                self._revoke(revocation, user=path[-1] if path else "")
 
     def _handle(self, event: t.WatchEvent, revision: int, groups: frozenset[str]) -> None:
         _, collection, *path = event.path.split("/")
@@ -237,12 +293,21 @@ class GroupWatch:
             self._keys_wanted.set()
             if event.type == "key.retired":
                 self._credentials.renew_session_soon()
+        elif event.type == "peer.unreachable":
+            self._announcer.confirm()
         elif event.type.startswith("request."):
             self._events.join_requests_changed()
         elif path and path[0] in groups and (handler := _HANDLERS.get(event.type)) is not None:
             value = event.value if isinstance(event.value, dict) else {}
+            in_group = GroupEvent(path[0], path[1:], value, revision)
             try:
-                handler(self, GroupEvent(path[0], path[1:], value, revision))
+                if event.type.startswith(("file.", "version.")):
+                    self._change_file_rights(event.type, in_group)  # the rights were listed before the files
+                    if revision <= self._files_listed_at.get(in_group.group, 0):
+                        return  # the list is newer
+                if event.type.startswith("file."):
+                    self._cache.file_revisions[in_group.group] = revision
+                handler(self, in_group)
             except msgspec.ValidationError as error:
                 log.warning("an event %s is not understood: %s", event.type, error)
 
@@ -252,18 +317,26 @@ class GroupWatch:
         manifest_id = str(event.value.get("manifest_id", ""))
         peer = msgspec.convert(event.value, t.SwarmPeer)
         self._cache.put_peer(event.group, manifest_id, peer)
+        if peer.peer_id != self._peer_id:
+            self._swarm_listeners.peer_joined(event.group, manifest_id, peer)
         self._events.peer_joined(event.group, manifest_id, peer)
 
-    def _peer_left(self, event: GroupEvent) -> None:
-        peer_id, manifest_id = event.subject, str(event.value.get("manifest_id", ""))
-        if peer_id == self._peer_id:
-            self._announcer.confirm(ShareKey(event.group, event.file_name, manifest_id))
-        self._cache.remove_peer(manifest_id, peer_id)
-        self._events.peer_left(event.group, manifest_id, peer_id)
+    def _peer_offers_many(self, event: GroupEvent) -> None:
+        if "addresses" in event.value:
+            peer = msgspec.convert({**event.value, "pieces": 0, "complete": False}, t.SwarmPeer)
+            self._cache.put_group_peer(event.group, peer)
+        self._swarm_listeners.outdate(event.group)
+        self._events.swarms_changed(event.group)
 
     def _member_added(self, event: GroupEvent) -> None:
         if event.subject == self._user:
             self._groups_changed.set()  # the groups are then listed again, which shows whether one was regained
+
+    def _member_changed(self, event: GroupEvent) -> None:
+        if event.subject == self._user:
+            self._events.join_requests_changed()  # the roles are then listed again
+            if event.value.get("role") == "reader":
+                self._events.guest_links_allowed(event.group, False)
 
     def _member_removed(self, event: GroupEvent) -> None:
         self._revoke(event, user=event.subject)
@@ -277,7 +350,13 @@ class GroupWatch:
 
     def _tokens_revoked(self, event: GroupEvent) -> None:
         self._revoke(event, user=event.subject)
-        self._run_in_background(self._confirm(event.epoch))
+        if not self._sign_outs:
+            self._run_in_background(self._confirm_postponed())
+        self._sign_outs[event.group, event.subject] += 1
+        if self._sign_outs[event.group, event.subject] <= CONFIRMED_PER_USER_MAX:
+            self._run_in_background(self._confirm(event.epoch))
+        else:
+            self._postponed_epoch = event.epoch
         if (
             event.subject == self._user
         ):  # on another peer; this one still has its session, and gets a new token
@@ -288,34 +367,41 @@ class GroupWatch:
         self._events.group_lost(event.group, "the group was deleted")
         self._events.group_deleted(event.group, int(event.value["group_id"]))
 
+    def _change_file_rights(self, event_type: str, event: GroupEvent) -> None:
+        if event_type in ("file.removed", "version.removed"):
+            self._revoke_manifests(event)
+        elif event_type in ("file.published", "file.replaced"):
+            current = msgspec.convert(event.value, t.FileView).manifest_id
+            for manifest_id in (current, *event.value.get("restored_manifest_ids", ())):
+                self._rights.allow_again(event.group, manifest_id, event.revision)
+            self._events.rights_changed()
+
     def _file_published(self, event: GroupEvent) -> None:
         file = msgspec.convert(event.value, t.FileView)
         self._cache.put_file(file)
-        for manifest_id in (file.manifest_id, *event.value.get("restored_manifest_ids", ())):
-            self._rights.allow_again(file.group, manifest_id)
-        self._events.rights_changed()
         self._events.file_published(file)
         if unlisted := event.value.get("unlisted_manifest_ids"):
+            self._swarm_listeners.outdate(file.group, file.name)
             self._events.versions_unlisted(file.group, file.name, unlisted)
 
     def _file_renamed(self, event: GroupEvent) -> None:
         file, old_name = msgspec.convert(event.value, t.FileView), str(event.value["old_name"])
         self._cache.remove_file(file.group, old_name)
         self._cache.put_file(file)
+        self._swarm_listeners.outdate(file.group, old_name)
         self._events.file_renamed(file, old_name)
 
     def _version_removed(self, event: GroupEvent) -> None:
-        self._revoke_manifests(event)
         self._events.versions_unlisted(
             event.group, event.file_name, event.value.get("unlisted_manifest_ids", ())
         )
 
     def _revoke_manifests(self, event: GroupEvent) -> None:
+        self._swarm_listeners.outdate(event.group, event.file_name)
         for manifest_id in event.value.get("revoked_manifest_ids", ()):
             self._revoke(event, manifest_id=str(manifest_id))
 
     def _file_removed(self, event: GroupEvent) -> None:
-        self._revoke_manifests(event)
         self._cache.remove_file(event.group, event.file_name)
         self._events.file_removed(event.group, event.file_name)
 
@@ -330,6 +416,7 @@ class GroupWatch:
 
     def _quarantine_lifted(self, event: GroupEvent) -> None:
         self._set_quarantined(event.group, self._quarantined(event.group) - {event.subject})
+        self._events.swarms_changed(event.group)
 
     def _quarantined(self, group: str) -> frozenset[str]:
         return self._authorizer.quarantined.get(group, frozenset())
@@ -337,6 +424,7 @@ class GroupWatch:
     def _set_quarantined(self, group: str, peer_ids: frozenset[str]) -> None:
         self._rights.set_quarantined(group, peer_ids)
         self._events.rights_changed()
+        self._swarm_listeners.outdate(group)
 
     def _revoke(self, event: GroupEvent, *, user: str = "", manifest_id: str = "") -> None:
         self._rights.revoke(
@@ -352,28 +440,38 @@ class GroupWatch:
             await self._keys_wanted.wait()
             self._keys_wanted.clear()
             with suppress(TrackerError):
-                self._rights.set_keys((await self._client.list_keys()).keys)
+                self._rights.set_keys((await self._client.list_signing_keys()).keys)
             await asyncio.sleep(KEYS_SECONDS_MIN)
 
-    async def _cache_peers(self, group: str, files: list[t.FileView]) -> None:
-        """List the peers of the group's newest files for the cache. Events bring all later changes."""
+    async def _cache_peers(self, group: str) -> None:
+        """Learn some running peers of the group from a few swarms, first from the newest file of each sharer."""
         # Wait a random time, so that not all peers ask at once when the trackers answer again.
         await asyncio.sleep(_random.random())
-        try:
-            for file in sorted(files, key=lambda file: file.shared_at, reverse=True)[:SWARMS_LISTED_MAX]:
+        files = sorted(self._cache.files(group), key=lambda file: file.shared_at)
+        newest = {file.shared_by: file.name for file in files}
+        files.sort(key=lambda file: newest[file.shared_by] == file.name)
+        named = 0
+        for file in reversed(files[-SWARMS_LISTED_MAX:]):
+            try:
                 answer = await self._client.show_swarm(group, file.name)
-                self._cache.set_peers(group, answer.manifest_id, answer.peers)
-                await asyncio.sleep(SWARM_LISTED_SECONDS)
-        except TrackerError:
-            self._cached_groups.discard(group)
+            except TrackerError as error:
+                if error.code == "not-found":
+                    continue
+                self._peers_listed_at.pop(group, None)
+                return
+            self._cache.set_peers(group, answer.manifest_id, answer.peers)
+            if (named := named + len(answer.peers)) >= t.SWARM_SAMPLE_PEERS:
+                return
+            await asyncio.sleep(SWARM_LISTED_SECONDS)
 
 
 _random = random.Random()  # noqa: S311 - jitter
 
 _HANDLERS: Final[Mapping[str, Callable[[GroupWatch, GroupEvent], None]]] = {
     "swarm.changed": GroupWatch._peer_changed,
-    "swarm.left": GroupWatch._peer_left,
+    "swarms.changed": GroupWatch._peer_offers_many,
     "member.added": GroupWatch._member_added,
+    "member.changed": GroupWatch._member_changed,
     "member.removed": GroupWatch._member_removed,
     "tokens.revoked": GroupWatch._tokens_revoked,
     "group.deleted": GroupWatch._group_deleted,

@@ -131,7 +131,12 @@ class SavedRights:
 
     def revoke(self, revocation: t.RevocationView) -> None:
         """Add one revocation."""
-        self._content.revocations.setdefault(revocation.group, []).append(revocation)
+        saved = self._content.revocations.setdefault(revocation.group, [])
+        if revocation.user:  # the latest covers the others, so a member who signs out often fills no list
+            if any(each.user == revocation.user and each.epoch >= revocation.epoch for each in saved):
+                return
+            saved[:] = [each for each in saved if each.user != revocation.user]
+        saved.append(revocation)
         self._authorizer.revocations.add(
             revocation.group, revocation.epoch, user=revocation.user, manifest_id=revocation.manifest_id
         )
@@ -141,11 +146,15 @@ class SavedRights:
         self._content.quarantined[group] = self._authorizer.quarantined[group] = peer_ids
         self.setting.mark_changed()
 
-    def allow_again(self, group: str, manifest_id: str) -> None:
-        """End the revocation of one version of a file: it was published again."""
-        self._authorizer.revocations.lift(group, manifest_id=manifest_id)
+    def allow_again(self, group: str, manifest_id: str, revision: int) -> None:
+        """End the revocation of one version of a file: it was published again. A later one, which came ahead, stays."""
         revocations = self._content.revocations.get(group, [])
-        remaining = [each for each in revocations if each.manifest_id != manifest_id]
-        if len(remaining) < len(revocations):
-            self._content.revocations[group] = remaining
+        epochs = [each.epoch for each in revocations if each.manifest_id == manifest_id]
+        if max(epochs, default=0) > revision:
+            return
+        self._authorizer.revocations.lift(group, manifest_id=manifest_id)
+        if epochs:
+            self._content.revocations[group] = [
+                each for each in revocations if each.manifest_id != manifest_id
+            ]
             self.setting.mark_changed()

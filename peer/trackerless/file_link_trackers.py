@@ -59,7 +59,9 @@ class FileLinkTrackers:
 
     # --- peers ----------------------------------------------------------------------------------
 
-    async def show_swarm(self, group: str, name: str, *, manifest_id: str | None = None) -> t.SwarmAnswer:
+    async def show_swarm(
+        self, group: str, name: str, *, manifest_id: str | None = None, is_stuck: bool = False
+    ) -> t.SwarmAnswer:
         if name in self.files:
             self._wanted.add(name)
         await self._search.find_first_peer()
@@ -87,7 +89,9 @@ class FileLinkTrackers:
             self._search.forget(body.peer_id)
         return t.Done()
 
-    async def announce(self, peer_id: str, body: t.AnnounceBody, machine: str = "") -> t.AnnounceAnswer:
+    async def announce(
+        self, peer_id: str, body: t.AnnounceBody, machine: str = "", *, after: str = "", until: str = ""
+    ) -> t.AnnounceAnswer:
         self._search.own_addresses = body.addresses
         if not body.leaving:
             self._search.visit_places()
@@ -146,7 +150,7 @@ class FileLinkTrackers:
         token = sign_token(claims, self._keys.token_key, KEY_ID)
         return t.TokenAnswer(token=token, epoch=1, issued_at_ms=now_ms, expires_at_ms=now_ms + TOKEN_MS)
 
-    async def list_keys(self) -> t.KeysAnswer:
+    async def list_signing_keys(self) -> t.KeysAnswer:
         raw = self._keys.token_key.public_key().public_bytes_raw()
         public_key = base64.urlsafe_b64encode(raw).decode()
         return t.KeysAnswer(
@@ -155,6 +159,9 @@ class FileLinkTrackers:
 
     async def list_revocations(self, group: str) -> t.RevocationsAnswer:
         return t.RevocationsAnswer(revocations=[])
+
+    async def put_follower(self, group: str, peer_id: str, body: t.FollowerBody) -> t.FollowerAnswer:
+        return t.FollowerAnswer(accepted=True)
 
     async def note_heard(self, peer_id: str, epoch: int) -> t.Done:
         return t.Done()

@@ -252,6 +252,9 @@ def _safety(group: str, risk: t.RiskAnswer, of_trackers: str) -> r.Safety:
 def _copies_fault(group: str, risk: t.RiskAnswer) -> str:
     """Say what the copies lack, and what cures that; "" if nothing."""
     weak, counting = risk.weakest, [each for each in risk.keepers if each.counts]
+    if weak and weak.is_claimed:
+        step = "Share it again if no keeper fetches it." if counting else _another_keeper(group, risk)
+        return f"only readers or access keys say that they have {weak.name}, and their copies do not count. {step}"
     if weak and not weak.holder:
         return f"no computer has {weak.name} as it was shared last. Share it again, or {_do_without(group, weak)}"
     if len({each.machine for each in counting}) < 2:
@@ -408,16 +411,12 @@ def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> boo
 
 
 async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -> r.Progress:
-    """Count the pieces of the keepers that are furthest, and name those that are off or full."""
+    """Count the keepers that have it, and name those that are off or full."""
     group, name, copies = shared.group, shared.name, answer.copies
     done = {each.peer_id for each in answer.holders if each.kept}
     others = [
         each for each in (await keepers(host, group)).keepers if each.counts and each.peer_id not in done
     ]
-    swarm = await groups.read(host, lambda at: at.show_swarm(group, name, manifest_id=shared.manifest_id))
-    coming = {each.peer_id for each in others}
-    pieces = sorted(each.pieces for each in swarm.peers if each.peer_id in coming and not each.complete)
-    parts = copies.kept + sum(pieces[copies.kept - copies.wanted :]) / max(1, shared.pieces)
     notes = [
         f"{copies.kept} of {format_count(copies.wanted, 'keeper')} {'has' if copies.kept == 1 else 'have'} it"
     ]
@@ -429,7 +428,7 @@ async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -
         group=group,
         name=name,
         state=r.State.WAITING,
-        done_bytes=round(shared.size_bytes * parts / copies.wanted),
+        done_bytes=round(shared.size_bytes * copies.kept / copies.wanted),
         size_bytes=shared.size_bytes,
         message="; ".join(notes),
     )

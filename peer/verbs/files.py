@@ -24,7 +24,7 @@ from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.secret_files import looks_secret
 from peer.verbs import copies, groups, offline
 from peer.verbs.host import Host, performs
-from state_machine.names import message_fault
+from state_machine.names import is_key_user, message_fault
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
@@ -70,6 +70,7 @@ async def share(
             f"{path} looks secret, and was not shared.", code="secrets", hint="To share it, add --all."
         )
     is_offline = await offline.are_trackers_away(host)
+    await groups.refuse_reader(host, group, is_offline=is_offline)
     if wait and not is_offline:
         with suppress(UnavailableError):  # then the share waits, and the keepers are counted later
             await copies.require_other_keeper(host, group)
@@ -325,6 +326,8 @@ async def follow(
     max_size_bytes: Count,
     room_bytes: Count,
     from_now: bool,
+    command: str,
+    mirror: bool,
 ) -> r.FollowReport:
     follower = (await host.engine()).follower
     present = {report.group: report.folder for report in await follower.reports()}
@@ -334,6 +337,8 @@ async def follow(
         max_size_bytes=max_size_bytes,
         room_bytes=room_bytes,
         from_now=from_now,
+        command=command.strip(),
+        mirror=mirror,
     )
     return await follower.follow(
         group, to or Path(present.get(group, f"~/Trimaran/{group}")).expanduser(), options
@@ -367,6 +372,11 @@ async def create_link(
     if seed and torrent is None:
         raise usage_error("--seed needs a torrent.", "Add: --torrent FILE")
     engine = await host.engine()
+    if is_key_user(engine.signed_in_as):
+        raise DeniedError(
+            "An access key makes no guest links.", code="denied", hint="Ask a member of the group."
+        )
+    await groups.refuse_reader(host, group)
     link = await engine.guest_links.make(group, name, valid_seconds)
     try:
         await engine.guest_server.open()

@@ -23,8 +23,9 @@ from peer.home.kept_account import keep_new_account, kept_account
 from peer.home.settings_file import save_settings, save_trackers
 from peer.verbs import copies, groups
 from peer.verbs.host import Host, Port, call_peer, performs
+from peer.verbs.key_expiry import admin_warnings, own_key_warnings
 from state_machine.limits import USER_NAME_CHARS_MAX
-from state_machine.names import name_fault
+from state_machine.names import is_key_user, name_fault
 from trimaran.client import Client
 from trimaran.connection import peer_lifetime
 from trimaran.errors import TrimaranError, usage_error
@@ -145,16 +146,22 @@ async def status(host: Host) -> Status:
     nodes: dict[str, bool] = {}  # for each tracker, whether it answers
     names, requests, is_signed_in, safety = None, [], True, []
     computers: list[t.OwnPeerView] = []
+    key_warnings: list[str] = []
     try:
         async with host.account() as account:
             quick = account.trackers.within(TRACKER_SECONDS_MAX)
             views = (await quick.status()).nodes
             nodes = {node.id: node.reachable for node in views}
-            names = [group.name for group in (await quick.list_own_groups()).groups if group.role]
-            computers = (await quick.list_peers()).peers
+            roles = {group.name: group.role for group in (await quick.list_own_groups()).groups if group.role}
+            names = list(roles)
+            own_peers = await quick.list_peers()
+            computers = own_peers.peers
+            led = [name for name in names if roles[name] in ("owner", "admin")][: copies.GROUPS_JUDGED_MAX]
+            key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, led)
         requests = await groups.waiting_requests(host)
-        if names:
-            safety = await copies.safety_of(host, names, await copies.trackers_fault(host, views))
+        # Readers and keys can do nothing for a group's safety.
+        if not is_key_user(sign_in.user) and (judged := [name for name in names if roles[name] != "reader"]):
+            safety = await copies.safety_of(host, judged, await copies.trackers_fault(host, views))
     except TrimaranError as error:
         is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
     reached = reached_at(home)
@@ -177,8 +184,10 @@ async def status(host: Host) -> Status:
         else f"{NO_TRACKER} {_way_to_trackers(home)}",
         requests=requests,
         safety=safety,
+        key_warnings=key_warnings,
         tracker_reached_at=reached.isoformat() if reached else None,
         own_tracker=tracker_report(home, is_alone=len(nodes) == 1) if has_tracker(home) else "",
+        followed=await (await host.session()).followed(),
     )
 
 
@@ -207,6 +216,8 @@ def _way_to_trackers(home: Path) -> str:
     """Say why no tracker may answer, and what helps."""
     if has_tracker(home):
         return f"The tracker on this computer runs only after: {command_line('start')}"
+    if (sign_in := load_sign_in(home)) and is_key_user(sign_in.user):
+        return "If the trackers have moved, name their addresses in TRIMARAN_TRACKERS."
     if (cluster := load_cluster(home)) is not None and cluster.is_in_a_home:
         return (
             "The tracker is on a member's computer, which may be off, asleep or in another network. "

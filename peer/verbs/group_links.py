@@ -15,7 +15,9 @@ from trimaran.verbs.groups import GroupLinks
 
 
 @performs(GroupLinks.create)
-async def create(host: Host, group: str, uses: int, valid_seconds: int, ask: bool | None) -> r.GroupLink:
+async def create(
+    host: Host, group: str, uses: int, valid_seconds: int, ask: bool | None, read_only: bool
+) -> r.GroupLink:
     ask = uses > 1 if ask is None else ask
     async with host.account() as account:
         if account.ca is None:
@@ -26,12 +28,18 @@ async def create(host: Host, group: str, uses: int, valid_seconds: int, ask: boo
             )
         if not 1 <= uses <= GROUP_LINK_USES_MAX:
             raise usage_error(f"A link can be used 1 to {GROUP_LINK_USES_MAX} times.", "Nothing was done.")
+        if read_only:
+            await groups.require_readers(account.trackers)
         tracker, *others = await addresses_for_link(account.trackers)
         link = GroupLink(
             tracker, group, new_secret(), pin_of(await account.trackers.show_ca()), tuple(others)
         )
         body = t.GroupLinkBody(
-            secret_hash=hash_of(link.secret), uses=uses, valid_seconds=valid_seconds, ask=ask
+            secret_hash=hash_of(link.secret),
+            uses=uses,
+            valid_seconds=valid_seconds,
+            ask=ask,
+            read_only=read_only,
         )
         answer = await account.trackers.create_link(group, body)
     return r.GroupLink(
@@ -40,6 +48,7 @@ async def create(host: Host, group: str, uses: int, valid_seconds: int, ask: boo
         group=group,
         uses=uses,
         ask=ask,
+        read_only=read_only,
         made_by=account.user,
         expires_at=answer.expires_at,
         makes_accounts=answer.makes_accounts,
@@ -56,6 +65,7 @@ async def list_links(host: Host, group: str) -> list[r.GroupLink]:
             uses=link.uses_left + link.used,
             used=link.used,
             ask=link.ask,
+            read_only=link.read_only,
             made_by=link.made_by,
             expires_at=link.expires_at,
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from cluster.api import types as t
 from cluster.client.client import MemberChange, TrackerClient
@@ -14,9 +14,12 @@ from cluster.client.watch_stream import Heartbeat
 from peer.home.account import stored_sign_in
 from peer.home.other_homes import forget_group
 from peer.verbs.host import Host, performs
-from peer.verbs.offline import Known, ask_or_recall
+from peer.verbs.offline import Known, ask_or_recall, known
+from state_machine.levels import FLEETS_LEVEL
 from state_machine.limits import OFFLINE_SECONDS_MAX, OFFLINE_SECONDS_MIN
-from trimaran.errors import ConflictError, NotFoundError, TrimaranError, usage_error
+from state_machine.names import is_key_user
+from state_machine.rules.permissions import read_only_hint
+from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import groups_of
 from trimaran.reports import Change, WaitingRequest
@@ -62,6 +65,26 @@ async def is_missing(host: Host, group: str) -> bool:
     except TrimaranError as error:
         return error.code == "not-found"
     return False
+
+
+async def refuse_reader(host: Host, group: str, *, is_offline: bool = False) -> None:
+    """Raise if the user is known to be a reader, before any work is done. Else the trackers decide later."""
+    role = (
+        next((each.role for each in (await known(host)).groups() if each.name == group), None)
+        if is_offline
+        else None
+    )
+    if not is_offline:
+        with suppress(TrimaranError):
+            role = (await read(host, lambda at: at.within(GROUP_SECONDS_MAX).show_group(group))).role
+    if role == "reader":
+        user = (await asyncio.to_thread(stored_sign_in, host.options)).user
+        who = "This access key" if is_key_user(user) else "You"
+        raise DeniedError(
+            f"{who} may only read in {group}. Nothing was shared.",
+            code="read-only",
+            hint=read_only_hint(group, user),
+        )
 
 
 @performs(Groups.list)
@@ -184,6 +207,22 @@ performs(Groups.accept)(_changes_member("accept"))
 performs(Groups.promote)(_changes_member("promote"))
 performs(Groups.demote)(_changes_member("demote"))
 performs(Groups.transfer)(_changes_member("transfer"))
+
+
+@performs(Groups.set_role)
+async def set_role(host: Host, group: str, user: str, role: Literal["member", "reader"]) -> t.Done:
+    await read(host, require_readers)
+    return await _changes_member(role)(host, group, user)
+
+
+async def require_readers(trackers: TrackerClient) -> None:
+    """Raise unless the trackers know readers and access keys. Those of earlier builds would not say what they lack."""
+    if (await trackers.status()).log_level < FLEETS_LEVEL:
+        raise usage_error(
+            "Readers and access keys need a newer version of Trimaran on all trackers. Nothing was done.",
+            f"Upgrade them, and try again a minute later. See their versions: {command_line('cluster status')}",
+            code="unsupported",
+        )
 
 
 @performs(Groups.log)

@@ -42,9 +42,8 @@ class Known(NamedTuple):
             return None
         peers = self.cache.swarm(file.manifest_id)
         fields = msgspec.to_builtins(file) | {"peers": peers, "as_of": rfc3339(heard_at_ms)}
-        if peers:  # they are newer than the numbers in the file
-            seeders = sum(peer.complete for peer in peers)
-            fields |= {"seeders": seeders, "leechers": len(peers) - seeders}
+        seeders = sum(peer.complete for peer in peers)  # they may have come after the numbers in the file
+        fields |= {"seeders": max(seeders, file.seeders), "leechers": len(peers) - seeders}
         return msgspec.convert(fields, FileInfo, from_attributes=True)
 
 
@@ -69,7 +68,7 @@ async def are_trackers_away(host: Host) -> bool:
     seconds = AWAY_ANSWER_SECONDS_MAX if agent and agent.are_trackers_away else ANSWER_SECONDS_MAX
     try:
         async with host.account() as account:
-            await account.trackers.within(seconds).list_keys()
+            await account.trackers.within(seconds).list_signing_keys()
     except TrimaranError as error:
         return isinstance(error, UnavailableError)
     return False

@@ -9,7 +9,19 @@ from typing import Any, get_type_hints
 
 import msgspec
 
-from peer.verbs import accounts, copies, file_links, files, first_steps, group_links, groups, join, versions  # noqa: F401
+from peer.verbs import (  # noqa: F401
+    access_keys,
+    accounts,
+    copies,
+    file_links,
+    files,
+    first_steps,
+    group_links,
+    groups,
+    join,
+    rollout,
+    versions,
+)
 from peer.verbs.errors import user_error
 from peer.verbs.host import PERFORMERS, Host
 from trimaran.errors import usage_error

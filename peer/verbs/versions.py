@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
@@ -21,7 +23,7 @@ from peer.verbs.files import announce_all_versions, check_message, resolve
 from peer.verbs.host import Host, performs
 from state_machine.timestamps import rfc3339
 from trimaran import reports as r
-from trimaran.errors import ConflictError, NotFoundError, UsageError, usage_error
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError, usage_error
 from trimaran.hints import command_line
 from trimaran.values import parse_shared_name
 from trimaran.verbs import files as declared
@@ -48,7 +50,7 @@ async def revert(host: Host, shared: str, message: str) -> t.FileView:
 
 
 @performs(Files.rename)
-async def rename(host: Host, shared: str, new_name: str) -> t.FileView:
+async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     group, name = parse_shared_name(shared)
     new_name = new_name.removeprefix(f"{group}/")
     try:
@@ -58,9 +60,25 @@ async def rename(host: Host, shared: str, new_name: str) -> t.FileView:
             f"{new_name[:300]!r} cannot be the name of a share: {error.reason}.", "Choose another."
         ) from error
     action = ("rename", group, f"{name}/{new_name}")
-    return (
-        await groups.write(host, action, lambda at, key: at.rename_file(group, name, new_name, key=key))
-    ).file
+    before: list[t.FileView] = []
+    with suppress(NotFoundError):  # the rename says so itself, unless it repeats one that has taken effect
+        before = await _history(host, group, name)
+    answer = await groups.write(host, action, lambda at, key: at.rename_file(group, name, new_name, key=key))
+    try:
+        after = await _history(host, group, new_name)
+    except TrimaranError:  # the rename has taken effect, and must not look as if it had failed
+        before, after = before[-1:], [answer.file]
+    renumbered = [
+        (old.version, new.version)
+        for old, new in zip(before, after, strict=False)
+        if old.manifest_id == new.manifest_id and old.version != new.version
+    ]
+    return replace(msgspec.convert(answer.file, r.RenamedFile, from_attributes=True), renumbered=renumbered)
+
+
+async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
+    answer = await groups.read(host, lambda at: at.list_versions(group, name))
+    return sorted(answer.versions, key=lambda each: each.version)
 
 
 @performs(Files.diff)

@@ -1,12 +1,13 @@
-"""Rules for announcements: a peer's addresses, and which pieces it has of which files.
+"""Rules for announcements: a peer's addresses, and which files it has, wholly or in part.
 
 `machine.py` calls `announce_peers` for the command `AnnouncePeers`. `plan_announcement` reads the state and returns the
-answer and the changes; `announce_peers` carries them out. A node also calls `plan_announcement` alone, through
-`queries.preview_announcement`: an announcement without changes needs no log entry.
+answer and the changes; `announce_peers` carries them out. A node also calls `plan_announcement` alone:
+an announcement without changes needs no log entry.
 """
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Set
 from typing import Any, Final
 
@@ -16,14 +17,17 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import Announcement, AnnouncePeers, Fact
 from state_machine.draft import Draft
-from state_machine.levels import COPIES_LEVEL, HISTORY_LEVEL
+from state_machine.levels import COPIES_LEVEL, FLEETS_LEVEL, HISTORY_LEVEL
 from state_machine.outcomes import AnnounceValue, FactDropped
-from state_machine.state.rows import Holding, Peer, swarm_key
+from state_machine.state.rows import Holding, Peer, file_key, swarm_key
 from state_machine.state.state import State
 
-from .swarms import emit_swarm_changed, end_lease, remove_from_swarm
+from .swarm_news import FEW_PEERS_MAX, count_few, tell_of_offers, tell_of_return
+from .swarms import end_lease, remove_from_swarm
 
+_EXCHANGED_VERSIONS_MAX: Final = 16  # the latest ones, at which `_swarm_to_leave` looks
 _NO_SWARMS: Final[dict[str, None]] = {}
+_FILE_IS_FULL: Final = "too many computers hold versions of this file; remove versions that nobody needs"
 
 
 class Plan(Struct):
@@ -64,12 +68,21 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     dropped: list[FactDropped] = []
     _plan_addresses(plan, peer, announcement, dropped)
     whole = announcement.whole or (peer.whole and has_lease)
+    whole = whole or (announcement.ends_list and state.level >= FLEETS_LEVEL)
+    # Facts that must wait for a sweep are not lost: the peer is asked for its list again.
+    whole = whole and not any(_must_wait(state, announcement, fact) for fact in announcement.facts)
     if whole != peer.whole:
         plan.whole = whole
     if state.level >= COPIES_LEVEL and announcement.machine not in ("", peer.machine):
         plan.machine = announcement.machine
     _plan_holdings(state, plan, announcement, dropped)
     return AnnounceValue(True, not whole, tuple(dropped)), plan
+
+
+def _must_wait(state: State, announcement: Announcement, fact: Fact) -> bool:
+    """Whether a member has come back to a group before the peer's void holdings there are removed."""
+    is_void = state.is_void(fact.group, announcement.peer_id)
+    return is_void and state.members.get(fact.group, announcement.user) is not None
 
 
 def _plan_addresses(plan: Plan, peer: Peer, announcement: Announcement, dropped: list[FactDropped]) -> None:
@@ -100,7 +113,9 @@ def _plan_holdings(state: State, plan: Plan, announcement: Announcement, dropped
         plan.left_swarms.extend(sorted(joined - announced.keys()))
         return
     # The peer is reachable again: show it also in the swarms that it did not mention.
-    for key in sorted(state.hidden_swarms_by_peer.get(peer_id, _NO_SWARMS)):
+    keys = state.hidden_swarms_by_peer.get(peer_id, _NO_SWARMS)
+    count = limits.HOLDINGS_PER_COMMAND_MAX if state.level >= FLEETS_LEVEL else len(keys)
+    for key in heapq.nsmallest(count, keys):
         if key not in announced:
             hidden = state.holdings.get(key, peer_id)
             assert hidden is not None
@@ -122,26 +137,38 @@ def _announced_holdings(
 ) -> dict[str, Holding | None]:
     """Return the announced holdings by swarm key; None where the peer no longer has the version.
 
-    Facts that cannot be true or would pass a limit are added to `dropped` instead.
+    Facts that cannot be true are added to `dropped` instead. From level 6 on, those for which there is no room are left
+    out, and only a keeper is told (`docs/concepts/leases.md`).
     """
     announced: dict[str, Holding | None] = {}
-    swarm_count = len(joined)
+    given_up: dict[str, None] = {}  # for newer versions, whatever other facts say of them
+    added = 0
     for number, fact in enumerate(announcement.facts):
         key = swarm_key(fact.group, fact.name, fact.manifest_id)
         piece_count = state.piece_count(fact.group, fact.name, fact.manifest_id)
         is_new = not fact.gone and key not in joined and announced.get(key) is None
         fault = _fact_fault(state, announcement.user, fact, number, piece_count)
+        if fault is None and state.is_void(fact.group, announcement.peer_id):
+            continue
         if fault is None and is_new:
-            fault = _join_fault(state, key, swarm_count)
+            fault = _join_fault(state, announcement, fact, key, added)
+            if fault is not None and (old_key := _swarm_to_leave(state, announcement, fact)) is not None:
+                given_up[old_key], fault = None, None
+            if (
+                fault is not None
+                and state.level >= FLEETS_LEVEL
+                and not _is_keeper(state, announcement, fact)
+            ):
+                continue  # a peer stops serving what is dropped, but peer exchange still finds what is only not listed
         if fault is not None:
             dropped.append(FactDropped(fact.group, fact.name, fact.manifest_id, fault))
             continue
         assert piece_count is not None
-        swarm_count += is_new
-        pieces = piece_count if fact.complete else fact.pieces
+        added += is_new
+        pieces = piece_count if fact.complete else fact.pieces if state.level < FLEETS_LEVEL else 0
         is_kept = fact.kept and fact.complete and state.level >= COPIES_LEVEL
         announced[key] = None if fact.gone else Holding(pieces, fact.complete, kept=is_kept)
-    return announced
+    return announced | given_up
 
 
 def _fact_fault(state: State, user: str, fact: Fact, number: int, piece_count: int | None) -> str | None:
@@ -159,13 +186,75 @@ def _fact_fault(state: State, user: str, fact: Fact, number: int, piece_count: i
     return None
 
 
-def _join_fault(state: State, key: str, swarm_count: int) -> str | None:
-    """Return why a peer that is in `swarm_count` swarms cannot join another one, or None."""
-    if len(state.holdings.rows(key)) >= limits.SEEDERS_PER_SWARM_MAX:
-        return "the swarm is full"
-    if swarm_count >= limits.FACTS_PER_ANNOUNCE_MAX:
-        return "the peer is in too many swarms"
+def _join_fault(state: State, announcement: Announcement, fact: Fact, key: str, added: int) -> str | None:
+    """Return why a peer cannot join one more swarm after the `added` ones, or None."""
+    peers, swarms = len(state.holdings.rows(key)), len(state.swarms_of(announcement.peer_id)) + added
+    if state.level < FLEETS_LEVEL:
+        if peers >= limits.SEEDERS_PER_SWARM_MAX:
+            return "the swarm is full"
+        return "the peer is in too many swarms" if swarms >= limits.FACTS_PER_ANNOUNCE_MAX else None
+    version = state.version_with(fact.group, fact.name, fact.manifest_id)
+    is_sharer = version is not None and version.shared_by == announcement.user
+    is_keeper = _is_keeper(state, announcement, fact)
+    held = state.holdings_used(announcement.user) + added
+    of_file = state.holdings_by_file.get(file_key(fact.group, fact.name), 0)
+    if of_file >= limits.HOLDINGS_PER_FILE_MAX:
+        return _FILE_IS_FULL
+    # Readers and keys leave room for the copies that count. The last quarter is for swarms with few peers.
+    is_believed = state.is_writing_person(fact.group, announcement.user)
+    file_room = limits.HOLDINGS_PER_FILE_FREE // (1 if is_believed else 2)
+    if of_file >= file_room and not is_keeper:
+        fault = _FILE_IS_FULL
+    elif swarms >= limits.HOLDINGS_PER_PEER_MAX:
+        fault = "the peer is in too many swarms"
+    elif held >= limits.HOLDINGS_PER_USER_MAX:
+        fault = "the computers of this user hold too many versions together; remove one that is not used"
+    elif (
+        (held >= limits.HOLDINGS_PER_USER_FREE or 4 * of_file >= 3 * file_room)
+        and not is_keeper
+        and count_few(state, key, only_seeders=fact.complete) >= FEW_PEERS_MAX
+    ):
+        fault = "the swarm has enough peers"
+    else:
+        return None
+    return None if is_sharer and fact.complete and _lacks_seeder_of(state, key, announcement.user) else fault
+
+
+def _swarm_to_leave(state: State, announcement: Announcement, fact: Fact) -> str | None:
+    """Return the swarm of an earlier version, in exchange for which the peer gets into that of the current one.
+
+    Followers offer old versions from their trash, and so would leave no room for the version that the fleet needs now.
+    Copies that count stay, and so do the last few peers of a swarm.
+    """
+    group, name = fact.group, fact.name
+    file = state.files.get(group, name)
+    if state.level < FLEETS_LEVEL or file is None or file.manifest_id != fact.manifest_id:
+        return None
+    if state.is_writing_person(group, announcement.user):
+        return None
+    for number in range(file.number - _EXCHANGED_VERSIONS_MAX, file.number):
+        if (version := state.version(group, name, number)) is not None:
+            key = swarm_key(group, name, version.manifest_id)
+            peers = state.holdings.rows(key)
+            if announcement.peer_id in peers and len(peers) > FEW_PEERS_MAX:
+                return key
     return None
+
+
+def _is_keeper(state: State, announcement: Announcement, fact: Fact) -> bool:
+    keeper = state.keepers.get(fact.group, announcement.peer_id)
+    return keeper is not None and keeper.is_accepted
+
+
+def _lacks_seeder_of(state: State, key: str, user: str) -> bool:
+    """Whether the user has only a few leechers in the swarm. With more, seeders could turn into leechers without end."""
+    leechers = 0
+    for peer_id, holding in state.holders(key):
+        if (peer := state.peers.get(peer_id)) is not None and peer.user == user:
+            leechers += 1
+            if holding.complete or leechers > FEW_PEERS_MAX:
+                return False
+    return True
 
 
 def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:
@@ -181,7 +270,7 @@ def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:
 
 def _carry_out(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int) -> None:
     if plan.ends_lease:
-        end_lease(state, draft, peer_id, "left", at_ms)
+        end_lease(state, draft, peer_id, at_ms)
         return
     peer = state.peers.get(peer_id)
     assert peer is not None
@@ -194,20 +283,19 @@ def _carry_out(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int)
         )
         state.put_peer(peer_id, peer)
     draft.touch()
-    state.leases.put(peer_id, draft.revision)
+    state.put_lease(peer_id, draft.revision)
     for key in plan.left_swarms:
-        remove_from_swarm(state, draft, key, peer_id, "withdrawn")
+        remove_from_swarm(state, draft, key, peer_id)
+    offers = []
     for key, planned in plan.holdings.items():
         before = state.holdings.get(key, peer_id)
         holding = planned
         if before is not None and before.ignored:
             holding = replace(planned, ignored=before.ignored, ignored_until_ms=before.ignored_until_ms)
         state.put_holding(key, peer_id, holding)
-        if draft.has_subscriber:
-            emit_swarm_changed(state, draft, key, peer_id, peer, holding)
-    if plan.addresses is not None and draft.has_subscriber:
-        # Tell the watchers of the other swarms the new addresses.
-        for key in sorted(state.swarms_by_peer.get(peer_id, _NO_SWARMS).keys() - plan.holdings.keys()):
-            unchanged = state.holdings.get(key, peer_id)
-            assert unchanged is not None
-            emit_swarm_changed(state, draft, key, peer_id, peer, unchanged)
+        if before is None or before.hidden or holding.complete > before.complete:
+            offers.append(key)
+    if plan.addresses is not None or plan.begins_lease:
+        tell_of_return(state, draft, peer_id)
+    else:
+        tell_of_offers(state, draft, peer_id, offers)

@@ -36,7 +36,7 @@ from trimaran.hints import command_line
 
 from .groups.members import log_action
 from .history import free_name
-from .permissions import require_member, revoke_tokens
+from .permissions import require_writer, require_writing_person, revoke_tokens
 from .swarms import remove_from_swarm
 
 
@@ -160,7 +160,7 @@ def allow_again(state: State, group: str, manifest_id: str) -> None:
 
 def publish_without_history(state: State, command: PublishFile, draft: Draft) -> Any:
     group, name = command.group, command.name
-    actor = require_member(state, draft, group, command.actor)
+    actor = require_writer(state, draft, group, command.actor)
     check_form(draft, command)
     before, file = state.files.get(group, name), new_file(command, draft.revision)
     if before is None:
@@ -188,7 +188,7 @@ def _check_replace(draft: Draft, command: PublishFile, before: File, actor: Memb
             "name",
             "Share it under another name (--name), or replace the file (--replace).",
         )
-    if command.actor != before.shared_by and actor.role == "member":
+    if command.actor != before.shared_by and not actor.is_admin:
         raise draft.refusal(
             Code.DENIED,
             f"only {quoted(before.shared_by)}, who shared {shown}, or an admin may replace it",
@@ -210,7 +210,7 @@ def _keep_old_version(
             _, oldest = min((row.revision, old_id) for old_id, row in old.items())
             swarm = swarm_key(group, name, oldest)
             for peer_id in sorted(state.holdings.rows(swarm)):
-                remove_from_swarm(state, draft, swarm, peer_id, "replaced too often")
+                remove_from_swarm(state, draft, swarm, peer_id)
         version = OldVersion(before.pieces, draft.revision)
         state.put_old_version(group, name, before.manifest_id, version)
 
@@ -229,7 +229,7 @@ def find_file(state: State, draft: Draft, group: str, name: str) -> File:
 
 def manages(file: File, user: str, member: Member) -> bool:
     """Whether the user is the file's owner, or an admin."""
-    return user == file.owner or member.role != "member"
+    return user == file.owner or member.is_admin
 
 
 def require_manager(draft: Draft, name: str, file: File, user: str, member: Member, action: str) -> None:
@@ -247,7 +247,7 @@ def check_revocations(state: State, draft: Draft, group: str, actor: Member, cou
     With an offline time they stay for days. So admins have more room, which no member can use up.
     """
     stay_long = offline_seconds(state, group) > 0
-    room = limits.REVOCATIONS_PER_GROUP_MAX * (2 if stay_long and actor.role != "member" else 1)
+    room = limits.REVOCATIONS_PER_GROUP_MAX * (2 if stay_long and actor.is_admin else 1)
     if len(state.revocations.rows(group)) + count > room:
         raise draft.refusal(
             Code.OVER_LIMIT,
@@ -270,11 +270,11 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
     """Let admins bring the file back from its keepers. A keeper also holds on to what a full list has lost."""
     group, name = command.group, command.name
     versions = tuple(state.history(group, name))
-    swarms = [state.holdings.rows(swarm_key(group, name, each.manifest_id)) for each in versions]
+    keys = [swarm_key(group, name, each.manifest_id) for each in versions]
     holders = tuple(
         peer_id
         for peer_id in sorted(state.keepers.rows(group))
-        if any(peer_id in swarm and swarm[peer_id].kept for swarm in swarms)
+        if any((holding := state.holding(key, peer_id)) and holding.kept for key in keys)
     )
     removed = RemovedFile(name, versions, command.actor, command.at_ms, holders=holders)
     state.put_removed_file(group, str(draft.revision), removed)
@@ -284,7 +284,7 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
 
 def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     group, name = command.group, command.name
-    actor = require_member(state, draft, group, command.actor)
+    actor = require_writing_person(state, draft, group, command.actor)
     file = find_file(state, draft, group, name)
     require_manager(draft, name, file, command.actor, actor, "remove")
     check_revocations(state, draft, group, actor, len(state.history(group, name)))

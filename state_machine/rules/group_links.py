@@ -29,7 +29,7 @@ from trimaran.hints import command_line
 
 from .groups.join_requests import add_request, drop_request
 from .groups.members import add_member, log_action
-from .permissions import end_group_links, require_admin, require_user
+from .permissions import end_access_keys, end_group_links, require_admin, require_user
 from .tracker_owners import may_invite_newcomers
 from .users import add_user, check_new_user
 
@@ -56,7 +56,14 @@ def create_group_link(state: State, command: CreateGroupLink, draft: Draft) -> A
             f"Revoke some: {command_line('invite', 'GROUP', revoke='ID')}",
         )
     link = GroupLink(
-        command.actor, command.at_ms, command.expires_ms, command.uses, command.ask, draft.revision
+        command.actor,
+        command.at_ms,
+        command.expires_ms,
+        command.uses,
+        command.ask,
+        draft.revision,
+        0,
+        command.is_read_only,
     )
     state.group_links.put(group, secret_hash, link)
     link_id = group_link_id(secret_hash)
@@ -84,11 +91,13 @@ def revoke_group_links(state: State, command: RevokeGroupLinks, draft: Draft) ->
 
 
 def end_links_and_invitations(state: State, command: EndLinksAndInvitations, draft: Draft) -> None:
-    """A thief of the old CA's key could pose as a tracker, and collect the secrets of links and invitations."""
+    """A thief of the old CA's key could pose as a tracker, and collect the secrets of links, invitations and keys."""
     if state.drop_invitations():
         draft.touch()
     for group in sorted(group for group, _ in state.group_links.items()):
         end_group_links(state, draft, group)
+    for group in sorted(group for group, _ in state.access_keys.items()):
+        end_access_keys(state, draft, group, command.token_expiry_ms)
 
 
 def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
@@ -150,11 +159,11 @@ def _use_link(
     else:
         end_group_links(state, draft, group, link_id=link_id)
     if link.ask:
-        add_request(state, draft, group, user, at_ms)
+        add_request(state, draft, group, user, at_ms, is_read_only=link.is_read_only)
     else:
         if state.join_requests.get(group, user) is not None:
             drop_request(state, draft, group, user, "accepted")
-        add_member(state, draft, group, user, at_ms)
+        add_member(state, draft, group, user, at_ms, is_read_only=link.is_read_only)
     action = "ask" if link.ask else "enter"
     log_action(state, draft, group, at_ms, user, action, f"link {link_id} of {link.made_by}")
     return {"asked": link.ask}

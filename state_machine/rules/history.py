@@ -98,6 +98,7 @@ def plan_room(state: State, draft: Draft, group: str, name: str, new: File, *, m
         and (takes_any or version.shared_by == author)
     ]
     if expired:
+        _check_pace_of_key(state, draft, group, own, new)
         return [min(expired, key=lambda version: (not version.is_watch, version.number))]
     removable = [version for version in listed[:-1] if takes_any or version.shared_by == author]
     hint = "Share it under another name, or ask an admin to remove versions."
@@ -106,6 +107,15 @@ def plan_room(state: State, draft: Draft, group: str, name: str, new: File, *, m
         hint = f"Remove versions that nobody needs, such as: {command_line('remove', oldest)}"
     message = f"the history of {quoted(name)} in {quoted(group)} has no room for another version of yours"
     raise draft.refusal(Code.OVER_LIMIT, message, "name", hint)
+
+
+def _check_pace_of_key(state: State, draft: Draft, group: str, own: list[File], new: File) -> None:
+    """A thief of an access key must not push out a history at once. `own` are the listed versions of the author."""
+    today = sum(new.shared_ms - version.shared_ms < _DAY_MS for version in own)
+    if new.shared_by in state.access_keys.rows(group) and today >= limits.KEY_VERSIONS_PER_DAY_MAX:
+        message = f"the history is full, and this access key has published {today} versions of the file within a day"
+        hint = "Try again tomorrow, or ask an admin to remove versions."
+        raise draft.refusal(Code.OVER_LIMIT, message, "name", hint)
 
 
 def _thinned(listed: list[File], new: File) -> list[File]:
@@ -140,6 +150,8 @@ def passing(listed: list[File]) -> list[int]:
 
 def unlist(state: State, draft: Draft, group: str, name: str, versions: list[File]) -> list[str]:
     """Take earlier versions out of the history. Return the manifests that the file has lost; their swarms end."""
+    if not versions:
+        return []
     for version in versions:
         state.drop_version(group, name, version.number)
     manifest_ids = sorted({version.manifest_id for version in versions})
@@ -147,5 +159,5 @@ def unlist(state: State, draft: Draft, group: str, name: str, versions: list[Fil
     for manifest_id in lost:
         swarm = swarm_key(group, name, manifest_id)
         for peer_id in sorted(state.holdings.rows(swarm)):
-            remove_from_swarm(state, draft, swarm, peer_id, "no longer listed")
+            remove_from_swarm(state, draft, swarm, peer_id)
     return lost

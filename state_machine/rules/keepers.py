@@ -22,7 +22,7 @@ from trimaran.hints import command_line
 
 from .groups.members import log_action
 from .history import group_row
-from .permissions import require_admin, require_member
+from .permissions import require_admin, require_member, require_writing_person
 from .removed_files import note_holder
 from .swarms import drop_keeper, emit_keepers_changed, remove_from_group_swarms
 
@@ -41,8 +41,8 @@ def set_copies(state: State, command: SetCopies, draft: Draft) -> None:
 
 def put_keeper(state: State, command: PutKeeper, draft: Draft) -> None:
     group, peer_id, user = command.group, command.peer_id, command.actor
-    is_admin = require_member(state, draft, group, user).role != "member"
-    _require_own_peer(state, draft, peer_id, user)
+    is_admin = require_writing_person(state, draft, group, user).is_admin
+    require_own_peer(state, draft, peer_id, user)
     before = state.keepers.get(group, peer_id)
     if is_admin:
         _accept(state, draft, command, before or Keeper(user))
@@ -86,7 +86,7 @@ def remove_keeper(state: State, command: RemoveKeeper, draft: Draft) -> None:
     drop_keeper(state, draft, group, peer_id)
     if keeper.is_accepted:
         if peer_id not in state.leases:  # it is given up; if it does return, it announces its copies again
-            remove_from_group_swarms(state, draft, group, peer_id, "removed as a keeper")
+            remove_from_group_swarms(state, draft, group, peer_id)
         log_action(state, draft, group, command.at_ms, command.actor, "remove keeper", peer_id)
 
 
@@ -94,7 +94,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     """Return the names of the files whose claim, and whose release, was granted."""
     group, peer_id = command.group, command.peer_id
     require_member(state, draft, group, command.actor)
-    _require_own_peer(state, draft, peer_id, command.actor)
+    require_own_peer(state, draft, peer_id, command.actor)
     keeper = _find_keeper(state, draft, group, peer_id)
     census = Census(state, group, command.at_ms, command.silence_ms)
     if peer_id not in census.keepers:
@@ -124,7 +124,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     return {"claimed": claimed, "released": released}
 
 
-def _require_own_peer(state: State, draft: Draft, peer_id: str, user: str) -> None:
+def require_own_peer(state: State, draft: Draft, peer_id: str, user: str) -> None:
     if (peer := state.peers.get(peer_id)) is None or peer.user != user:
         raise draft.refusal(Code.DENIED, f"{quoted(user)} has no peer {quoted(peer_id)}", "peer_id")
 

@@ -4,7 +4,7 @@
 
 Wrong pieces: `QUARANTINE_WITNESSES` members put the peer in quarantine in the group, until an admin lifts it.
 No connection or no progress: `UNREACHABLE_WITNESSES` members hide the peer in one swarm, until it announces again.
-A report by the peer's own user is ignored, and so are those of users who have left the group since. The peer of an admin
+Reports by the peer's own user, by readers, by access keys and by users who have left since are ignored. The peer of an admin
 or the owner can only be put in quarantine by reports of admins and the owner. After the peer has come back, reports by the
 same members are ignored for `WITNESSES_IGNORED_MS`. The group's log names the witnesses of each quarantine.
 """
@@ -26,27 +26,26 @@ from state_machine.state.state import State
 
 from .groups.members import log_action
 from .permissions import require_admin, require_member
-from .swarms import emit_swarm_left
 
 
 def report_peer(state: State, command: ReportPeer, draft: Draft) -> Any:
     group, name, manifest_id = command.group, command.name, command.manifest_id
     require_member(state, draft, group, command.actor)
     key = swarm_key(group, name, manifest_id)
-    holding = state.holdings.get(key, command.peer_id)
+    holding = state.holding(key, command.peer_id)
     peer = state.peers.get(command.peer_id)
     if holding is None or peer is None or state.piece_count(group, name, manifest_id) is None:
         raise draft.refusal(
             Code.NOT_FOUND, f"the peer is not in the swarm of {quoted(name)} in {quoted(group)}", "peer_id"
         )
-    if peer.user != command.actor:
+    if peer.user != command.actor and state.is_writing_person(group, command.actor):
         if command.fault == "bad_piece":
             _add_bad_piece_witness(state, command, draft)
         else:
             _add_unreachable_witness(state, command, draft, key, holding)
     return {
         "quarantined": state.quarantines.get(group, command.peer_id) is not None,
-        "hidden": (state.holdings.get(key, command.peer_id) or holding).hidden,
+        "hidden": not state.is_shown(command.peer_id, state.holding(key, command.peer_id) or holding),
     }
 
 
@@ -84,13 +83,13 @@ def _counts(state: State, command: ReportPeer, before: Witnesses) -> bool:
     peer = state.peers.get(command.peer_id)
     accused = state.members.get(command.group, peer.user) if peer is not None else None
     witness = state.members.get(command.group, command.actor)
-    return accused is None or accused.role == "member" or (witness is not None and witness.role != "member")
+    return accused is None or not accused.is_admin or (witness is not None and witness.is_admin)
 
 
 def _add_unreachable_witness(
     state: State, command: ReportPeer, draft: Draft, key: str, holding: Holding
 ) -> None:
-    if holding.hidden or command.actor in holding.witnesses:
+    if not state.is_shown(command.peer_id, holding) or command.actor in holding.witnesses:
         return
     if command.actor in holding.ignored and command.at_ms < holding.ignored_until_ms:
         return
@@ -103,12 +102,12 @@ def _add_unreachable_witness(
         )
     state.put_holding(key, command.peer_id, changed)
     draft.touch()
-    if hidden:
-        emit_swarm_left(draft, key, command.peer_id, "unreachable")
+    if hidden and (peer := state.peers.get(command.peer_id)) is not None:
+        draft.emit("peer.unreachable", f"/users/{peer.user}/peers/{command.peer_id}", {})
 
 
 def _members_among(state: State, group: str, users: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(user for user in users if state.members.get(group, user) is not None)
+    return tuple(user for user in users if state.is_writing_person(group, user))
 
 
 def lift_quarantine(state: State, command: LiftQuarantine, draft: Draft) -> None:

@@ -80,7 +80,7 @@ def _push_out(state: State, draft: Draft, peer_id: str, command: PutPeer) -> Non
     if state.level >= COMPUTERS_LEVEL and peer.session_id and command.session_expiry_ms:
         end_session(state, draft, peer.user, peer.session_id, command.session_expiry_ms)
         revoke_tokens_of_user(state, draft, peer.user, command.token_expiry_ms, is_logout=True)
-    forget_peer(state, draft, peer_id, "replaced by another peer")
+    forget_peer(state, draft, peer_id)
     _pass_on_origin(state, peer_id, peer)
 
 
@@ -139,7 +139,7 @@ def _forget(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> No
     """Forget a peer and its copies. With a password that they keep, all sessions end that began with it."""
     peer, user = state.peers.get(peer_id), state.users.get(command.actor)
     assert peer is not None and user is not None
-    forget_peer(state, draft, peer_id, "removed by its user")
+    forget_peer(state, draft, peer_id)
     _pass_on_origin(state, peer_id, peer)
     if peer.keeps_account_password:
         state.users.put(peer.user, replace(user, password_hash=NO_PASSWORD))
@@ -184,7 +184,7 @@ def renew_peers(state: State, command: RenewPeers, draft: Draft) -> Any:
         if state.leases.get(peer_id) is None:
             without_lease.append(peer_id)
         else:
-            state.leases.put(peer_id, draft.revision)
+            state.put_lease(peer_id, draft.revision)
             draft.touch()
     return tuple(without_lease)
 
@@ -194,6 +194,6 @@ def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> Any:
     expired = []
     for peer_id, counter in command.peers:
         if state.leases.get(peer_id) == counter:
-            end_lease(state, draft, peer_id, "silent", command.at_ms)
+            end_lease(state, draft, peer_id, command.at_ms)
             expired.append(peer_id)
     return tuple(expired)

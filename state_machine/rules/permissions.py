@@ -15,13 +15,14 @@ from msgspec.structs import replace
 
 from state_machine.draft import Draft
 from state_machine.levels import HISTORY_LEVEL, STOLEN_LINKS_LEVEL, USER_TOKENS_LEVEL
-from state_machine.names import name_fault, quoted
+from state_machine.names import is_key_user, name_fault, quoted
 from state_machine.outcomes import Code
 from state_machine.rules.offline_time import last_token_expiry_ms
 from state_machine.state.rows import Member, Revocation, group_link_id, revocation_key
 from state_machine.state.state import State
+from trimaran.hints import command_line
 
-RANKS: Final = {"member": 0, "admin": 1, "owner": 2}
+RANKS: Final = {"reader": -1, "member": 0, "admin": 1, "owner": 2}
 
 
 def check_name(draft: Draft, name: str, what: str, field: str, chars_max: int) -> None:
@@ -55,10 +56,32 @@ def require_member(state: State, draft: Draft, group: str, actor: str) -> Member
     return member
 
 
+def require_writer(state: State, draft: Draft, group: str, actor: str) -> Member:
+    member = require_member(state, draft, group, actor)
+    if member.role == "reader":
+        message = f"{quoted(actor)} may only read in group {quoted(group)}"
+        raise draft.refusal(Code.DENIED, message, hint=read_only_hint(group, actor))
+    return member
+
+
+def read_only_hint(group: str, user: str) -> str:
+    if is_key_user(user):
+        return f"Ask an admin for a key that writes: {command_line('key create', group, name='NAME', write=True)}"
+    return f"An admin can change that: {command_line('group role', group, user, 'member')}"
+
+
+def require_writing_person(state: State, draft: Draft, group: str, actor: str) -> Member:
+    """An access key only adds versions. So whoever steals one cannot make the group lose any."""
+    member = require_writer(state, draft, group, actor)
+    if state.access_keys.get(group, actor) is not None:
+        raise draft.refusal(Code.DENIED, "an access key may not do this", hint="Ask an admin of the group.")
+    return member
+
+
 def require_admin(state: State, draft: Draft, group: str, actor: str, action: str) -> Member:
     """Return the actor's membership if the actor is admin or owner. `action` completes "... may"."""
     member = require_member(state, draft, group, actor)
-    if member.role == "member":
+    if not member.is_admin:
         raise draft.refusal(
             Code.DENIED,
             f"only an admin or the owner of group {quoted(group)} may {action}",
@@ -107,7 +130,7 @@ def revoke_tokens_of_user(
     """Void the tokens that all peers of a user got until now, in every group, because a session of the user ended.
 
     New tokens are valid: they carry the new `tokens_epoch`. Peers whose session goes on get them at once.
-    Unless the user just signed out, the session may have been a thief's. So the links that the user made end, too.
+    Unless the user just signed out, the session may have been a thief's. So the user's links and access keys end, too.
     """
     if state.level < USER_TOKENS_LEVEL or not expires_ms:
         return
@@ -124,6 +147,29 @@ def revoke_tokens_of_user(
             change_fallback_secret(state, draft, group)
             if state.level >= STOLEN_LINKS_LEVEL:
                 end_group_links(state, draft, group, made_by=user)
+            end_access_keys(state, draft, group, expires_ms, made_by=user)
+
+
+def end_access_keys(
+    state: State, draft: Draft, group: str, token_expiry_ms: int, *, made_by: str | None = None
+) -> int:
+    """End the access keys of a group: all, or those that one member made, and so knows. Return how many."""
+    ended = [
+        user for user, key in sorted(state.access_keys.rows(group).items()) if made_by in (None, key.made_by)
+    ]
+    for user in ended:
+        end_access_key(state, draft, group, user, token_expiry_ms)
+    return len(ended)
+
+
+def end_access_key(state: State, draft: Draft, group: str, user: str, token_expiry_ms: int) -> None:
+    """End a key with its sessions and tokens. Its peers may be thousands, so `access_keys.py` forgets them later."""
+    maker = state.access_keys.drop(group, user).made_by
+    state.ended_keys.put(maker, user, last_token_expiry_ms(state, group, token_expiry_ms))
+    state.drop_member(group, user)
+    revoke_tokens(state, draft, group, user=user, expires_ms=token_expiry_ms)
+    draft.emit("member.removed", f"/groups/{group}/members/{user}", {"user": user, "epoch": draft.revision})
+    draft.emit("user.sessions_voided", f"/users/{user}/sessions", {"session_epoch": draft.revision})
 
 
 def end_group_links(

@@ -27,7 +27,7 @@ def may_see(state: State, group: str, user: str, key: str, row: RemovedFile) -> 
     """Whether a member may know of a removed file. It may have been removed for its name, so later members may not."""
     member = state.members.get(group, user)
     assert member is not None
-    if member.role != "member" or member.epoch <= int(key):
+    if member.is_admin or member.epoch <= int(key):
         return True
     own_peers = state.peers_by_user.get(user, ())
     return any(holder in own_peers for holder in row.holders)

@@ -1,6 +1,7 @@
-"""Changes to the peers of a swarm and to keepers, with their events.
+"""Changes to the peers of a swarm and to keepers.
 
 The rules of groups, files, peers and announcements decide when a peer joins or leaves, and call this module.
+From level 6 on, no command here walks more than a few hundred holdings: see `sweeps.py`.
 """
 
 from __future__ import annotations
@@ -8,44 +9,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from state_machine.draft import Draft
-from state_machine.levels import COPIES_LEVEL
-from state_machine.state.rows import Holding, Peer, keeper_key, split_swarm_key
+from state_machine.levels import COPIES_LEVEL, FLEETS_LEVEL
+from state_machine.state.rows import keeper_key
 from state_machine.state.state import State
 
 
-def emit_swarm_changed(
-    state: State, draft: Draft, key: str, peer_id: str, peer: Peer, holding: Holding
-) -> None:
-    group, _, manifest_id = split_swarm_key(key)
-    value = {
-        "peer_id": peer_id,
-        "user": peer.user,
-        "addresses": list(peer.addresses),
-        "manifest_id": manifest_id,
-        "pieces": holding.pieces,
-        "complete": holding.complete,
-        "quarantined": state.quarantines.get(group, peer_id) is not None,
-    }
-    draft.emit("swarm.changed", _swarm_path(key, peer_id), value)
-
-
-def emit_swarm_left(draft: Draft, key: str, peer_id: str, reason: str) -> None:
-    _, _, manifest_id = split_swarm_key(key)
-    value = {"peer_id": peer_id, "reason": reason, "manifest_id": manifest_id}
-    draft.emit("swarm.left", _swarm_path(key, peer_id), value)
-
-
-def _swarm_path(key: str, peer_id: str) -> str:
-    group, name, _ = split_swarm_key(key)
-    return f"/groups/{group}/files/{name}/swarm/{peer_id}"
-
-
-def remove_from_swarm(state: State, draft: Draft, key: str, peer_id: str, reason: str) -> None:
+def remove_from_swarm(state: State, draft: Draft, key: str, peer_id: str) -> None:
     state.drop_holding(key, peer_id)
-    if draft.has_subscriber:
-        emit_swarm_left(draft, key, peer_id, reason)
-    else:
-        draft.touch()
+    draft.touch()
 
 
 def emit_keepers_changed(draft: Draft, group: str) -> None:
@@ -60,34 +31,53 @@ def drop_keeper(state: State, draft: Draft, group: str, peer_id: str) -> None:
         emit_keepers_changed(draft, group)
 
 
-def remove_user_from_group_swarms(state: State, draft: Draft, group: str, user: str, reason: str) -> None:
-    """Remove all peers of the user from all swarms of the group, and from its keepers."""
+def drop_follower(state: State, draft: Draft, group: str, peer_id: str) -> None:
+    """Does nothing if the peer is no follower."""
+    if state.followers.get(group, peer_id) is not None:
+        state.followers.drop(group, peer_id)
+        draft.touch()
+
+
+def remove_user_from_group_swarms(state: State, draft: Draft, group: str, user: str) -> None:
+    """Remove all peers of the user from all swarms of the group, and from its keepers and followers."""
     for peer_id in sorted(state.peers_by_user.get(user, ())):
         drop_keeper(state, draft, group, peer_id)
-        remove_from_group_swarms(state, draft, group, peer_id, reason)
+        drop_follower(state, draft, group, peer_id)
+        remove_from_group_swarms(state, draft, group, peer_id)
 
 
-def remove_from_group_swarms(state: State, draft: Draft, group: str, peer_id: str, reason: str) -> None:
-    for key in state.swarms_in_group(peer_id, group):
-        remove_from_swarm(state, draft, key, peer_id, reason)
+def remove_from_group_swarms(state: State, draft: Draft, group: str, peer_id: str) -> None:
+    if group not in state.groups_by_holder.get(peer_id, ()) or state.is_void(group, peer_id):
+        return
+    if state.level < FLEETS_LEVEL or draft.may_walk(len(state.swarms_of(peer_id))):
+        for key in sorted(state.swarms_in_group(peer_id, group)):
+            remove_from_swarm(state, draft, key, peer_id)
+    else:
+        state.put_void(group, peer_id, draft.revision)
+        draft.touch()
 
 
-def end_lease(state: State, draft: Draft, peer_id: str, reason: str, at_ms: int) -> None:
-    """Take a peer out of all swarms. From level 5 on its complete holdings stay, hidden, as the copies of its computer."""
-    peer, keeps_copies = state.peers.get(peer_id), state.level >= COPIES_LEVEL
+def end_lease(state: State, draft: Draft, peer_id: str, at_ms: int) -> None:
+    """Stop showing a peer in its swarms. From level 6 on its holdings stay as they are: only a lease shows them."""
+    peer = state.peers.get(peer_id)
     assert peer is not None
-    for key in sorted(state.swarms_by_peer.get(peer_id, ())):
+    if state.level < FLEETS_LEVEL:
+        _hide_or_remove_holdings(state, draft, peer_id)
+    if state.level >= COPIES_LEVEL:
+        state.put_peer(peer_id, replace(peer, off_since_ms=at_ms))
+    state.drop_lease(peer_id)
+    draft.touch()
+
+
+def _hide_or_remove_holdings(state: State, draft: Draft, peer_id: str) -> None:
+    """At level 5 the complete holdings stay, hidden, as the copies of the peer's computer."""
+    for key in sorted(state.swarms_of(peer_id)):
         holding = state.holdings.get(key, peer_id)
         assert holding is not None
-        if holding.complete and keeps_copies:
+        if holding.complete and state.level >= COPIES_LEVEL:
             state.put_holding(key, peer_id, replace(holding, hidden=True))
-            emit_swarm_left(draft, key, peer_id, reason)
         else:
-            remove_from_swarm(state, draft, key, peer_id, reason)
-    if keeps_copies:
-        state.put_peer(peer_id, replace(peer, off_since_ms=at_ms))
-    state.leases.drop(peer_id)
-    draft.touch()
+            remove_from_swarm(state, draft, key, peer_id)
 
 
 def lock_out_peers(state: State, draft: Draft, user: str, at_ms: int) -> None:
@@ -96,23 +86,24 @@ def lock_out_peers(state: State, draft: Draft, user: str, at_ms: int) -> None:
         for peer_id, peer in sorted(state.peers_of(user).items()):
             state.put_peer(peer_id, replace(peer, is_locked_out=True))
             if peer_id in state.leases:
-                end_lease(state, draft, peer_id, "locked out", at_ms)
+                end_lease(state, draft, peer_id, at_ms)
 
 
-def forget_copies(state: State, draft: Draft, peer_id: str, reason: str) -> None:
+def forget_copies(state: State, draft: Draft, peer_id: str) -> None:
     """Remove the peer from all swarms of all groups."""
-    for key in sorted(state.swarms_by_peer.get(peer_id, ())):
-        remove_from_swarm(state, draft, key, peer_id, reason)
+    for group in sorted(state.groups_by_holder.get(peer_id, ())):
+        remove_from_group_swarms(state, draft, group, peer_id)
 
 
-def forget_peer(state: State, draft: Draft, peer_id: str, reason: str) -> None:
+def forget_peer(state: State, draft: Draft, peer_id: str) -> None:
     """Remove a peer with its lease, its copies and its keepers."""
     peer = state.peers.get(peer_id)
     assert peer is not None
     for group in sorted(state.groups_by_user.get(peer.user, ())):
         drop_keeper(state, draft, group, peer_id)
-    forget_copies(state, draft, peer_id, reason)
+        drop_follower(state, draft, group, peer_id)
+    forget_copies(state, draft, peer_id)
     if peer_id in state.leases:
-        state.leases.drop(peer_id)
+        state.drop_lease(peer_id)
         draft.touch()
     state.drop_peer(peer_id)

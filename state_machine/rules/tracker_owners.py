@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from state_machine.commands import ClaimTracker
 from state_machine.draft import Draft
+from state_machine.names import is_key_user
 from state_machine.state.rows import Invitation, Member, TrackerOwner
 from state_machine.state.state import State
 
@@ -59,6 +60,8 @@ def may_invite_newcomers(state: State, user: str) -> bool:
 
 def is_stranger(state: State, user: str) -> bool:
     """Whether the user registered before the cluster was closed, and is in no group with a tracker's owner."""
+    if (found := state.key_of(user)) is not None:
+        user = found[1].made_by
     if not _is_closed(state) or user in state.invited_users or user in _owners(state):
         return False
     return not _shared_groups(state, user)
@@ -66,7 +69,12 @@ def is_stranger(state: State, user: str) -> bool:
 
 def may_see_group(state: State, user: str, group: str) -> bool:
     """Whether the user may know of the group, if it exists. A stranger must be in it, or have a request to join it."""
-    return group in state.groups_by_user.get(user, ()) or not is_stranger(state, user)
+    return group in state.groups_by_user.get(user, ()) or sees_all_groups(state, user)
+
+
+def sees_all_groups(state: State, user: str) -> bool:
+    is_key = is_key_user(user) and user not in state.users  # also one that has just ended
+    return not is_key and not is_stranger(state, user)
 
 
 def _is_closed(state: State) -> bool:

@@ -19,6 +19,7 @@ from state_machine.outcomes import Code
 from state_machine.state.state import State
 from state_machine.state.tables import NestedTable, V
 
+from .access_keys import prune_access_keys
 from .swarms import forget_copies
 
 
@@ -62,6 +63,7 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
     rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
     pruned = len(sessions) + len(revocations) + len(links) + len(rejections)
     pruned += len(drop_expired(state.device_links, expires_ms))
+    pruned += len(drop_expired(state.ended_keys, int, limits.ENDED_KEYS_PER_MAKER_MAX))
     if is_due(state.invitations, limits.INVITATIONS_MAX):
         pruned += state.invitations.drop_where(lambda _, invitation: invitation.expires_ms < before_ms)
     if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX):
@@ -71,7 +73,7 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
     if is_due(state.node_invites, limits.NODE_INVITES_MAX):
         pruned += state.node_invites.drop_where(lambda _, invite: invite.kept_until_ms < before_ms)
     if not waits:
-        pruned += _prune_copies(state, draft, before_ms)
+        pruned += _prune_copies(state, draft, before_ms) + prune_access_keys(state, draft, before_ms)
     callers = 0 if waits else state.requests.prune(before_ms)
     if pruned or callers:
         draft.touch()
@@ -97,7 +99,7 @@ def _prune_copies(state: State, draft: Draft, before_ms: int) -> int:
         and peer_id not in state.leases
     ]
     for peer_id in gone:
-        forget_copies(state, draft, peer_id, "off for too long")
+        forget_copies(state, draft, peer_id)
     return len(removed) + len(gone)
 
 

@@ -23,8 +23,8 @@ from state_machine.commands import (
     SetQuota,
 )
 from state_machine.draft import Draft
-from state_machine.levels import LASTING_LINKS_LEVEL, WRONG_CLOCK_LEVEL
-from state_machine.names import is_sha256, quoted
+from state_machine.levels import FLEETS_LEVEL, LASTING_LINKS_LEVEL, WRONG_CLOCK_LEVEL
+from state_machine.names import is_key_user, is_sha256, quoted
 from state_machine.outcomes import Code
 from state_machine.state.rows import Invitation, RevokedSession, User
 from state_machine.state.state import State
@@ -74,6 +74,10 @@ def register_user(state: State, command: RegisterUser, draft: Draft) -> Any:
 
 def check_new_user(state: State, draft: Draft, user: str, password_hash: str) -> None:
     check_name(draft, user, "user name", "user", limits.USER_NAME_CHARS_MAX)
+    if state.level >= FLEETS_LEVEL and is_key_user(user):
+        raise draft.refusal(
+            Code.INVALID, "names of this form are for access keys", "user", "Choose another name."
+        )
     _check_password_hash(draft, password_hash)
     if user in state.users:
         raise draft.refusal(
@@ -158,7 +162,7 @@ def delete_user(state: State, command: DeleteUser, draft: Draft) -> None:
         else:
             drop_request(state, draft, group, name, "the user was deleted")
     for peer_id in sorted(state.peers_by_user.get(name, ())):
-        forget_peer(state, draft, peer_id, "the user was deleted")
+        forget_peer(state, draft, peer_id)
     state.device_links.drop_all(name)
     state.revoked_sessions.drop_all(name)
     state.revoked_sessions.put(name, _DELETED, RevokedSession(command.session_expiry_ms))

@@ -21,7 +21,7 @@ from trimaran.hints import command_line
 
 from . import files, history
 from .groups.members import log_action
-from .permissions import require_history, require_member
+from .permissions import require_history, require_writer, require_writing_person
 
 
 def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
@@ -33,7 +33,7 @@ def publish_file(state: State, command: PublishFile, draft: Draft) -> Any:
 def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     group, name = command.group, command.name
     require_history(state, draft)
-    actor = require_member(state, draft, group, command.actor)
+    actor = require_writer(state, draft, group, command.actor)
     files.check_form(draft, command)
     _check_message(draft, command.message)
     if not 1 <= command.format <= limits.MANIFEST_FORMAT_MAX:
@@ -94,7 +94,12 @@ def _check_replace(state: State, draft: Draft, command: PublishVersion, before: 
 
 
 def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
-    return files.manages(file, user, member) or history.group_row(state, group).all_edit
+    return _looks_after(state, group, file, user, member) or history.group_row(state, group).all_edit
+
+
+def _looks_after(state: State, group: str, file: File, user: str, member: Member) -> bool:
+    """A key that writes publishes the next version of any file, so that it need not inherit from an earlier key."""
+    return files.manages(file, user, member) or user in state.access_keys.rows(group)
 
 
 def _editors_hint(group: str) -> str:
@@ -111,7 +116,7 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         history.take_name(state, group, name)
         draft.emit("file.published", files.path_of(group, name), files.put_current(state, group, name, new))
         return new
-    manages = files.manages(before, new.shared_by, actor)
+    manages = _looks_after(state, group, before, new.shared_by, actor)
     leaving = history.plan_room(state, draft, group, name, new, manages=manages)
 
     new = replace(
@@ -146,7 +151,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     """Return the file as it is afterwards. Reverting to the current content changes nothing."""
     group, name = command.group, command.name
     require_history(state, draft)
-    actor = require_member(state, draft, group, command.actor)
+    actor = require_writer(state, draft, group, command.actor)
     _check_message(draft, command.message)
     current = files.find_file(state, draft, group, name)
     if not _may_replace(state, group, current, command.actor, actor):
@@ -182,7 +187,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
 def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
     group, name = command.group, command.name
     require_history(state, draft)
-    actor = require_member(state, draft, group, command.actor)
+    actor = require_writing_person(state, draft, group, command.actor)
     current = files.find_file(state, draft, group, name)
     version = _find_version(state, draft, group, name, command.version)
     if command.actor != version.shared_by and not files.manages(current, command.actor, actor):
@@ -218,7 +223,7 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     """Return the file under its new name. Versions keep their numbers, but for those that the new name has had."""
     group, name, new_name = command.group, command.name, command.new_name
     require_history(state, draft)
-    actor = require_member(state, draft, group, command.actor)
+    actor = require_writing_person(state, draft, group, command.actor)
     files.check_file_name(draft, new_name, "new_name", "Choose another name.", "Choose a shorter name.")
     current = files.find_file(state, draft, group, name)
     files.require_manager(draft, name, current, command.actor, actor, "rename")

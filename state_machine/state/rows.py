@@ -14,7 +14,9 @@ from typing import Final, Literal
 
 import msgspec
 
-Role = Literal["owner", "admin", "member"]
+from state_machine.follower_reports import FollowerReport
+
+Role = Literal["owner", "admin", "member", "reader"]
 
 NO_PASSWORD: Final = (
     ""  # the hash of an account's password that has ended; only its computers can sign in then
@@ -63,11 +65,37 @@ class Member(Row, frozen=True, gc=False):
     since_ms: int
     epoch: int  # revision at which the membership began
     role_epoch: int  # revision at which the role began
+    reader_epoch: int = 0  # revision at which it was last made a reader, which ends its guest links for good
+
+    @property
+    def is_admin(self) -> bool:
+        """The owner is one, too."""
+        return self.role in ("owner", "admin")
+
+
+class AccessKey(Row, frozen=True, gc=False):
+    """A secret with which computers sign in to one group. The row's key is the name of the member as which they act."""
+
+    name: str
+    secret_hash: str
+    made_by: str
+    expires_ms: int  # 0: never
+
+    def has_expired(self, now_ms: int) -> bool:
+        return 0 < self.expires_ms <= now_ms
+
+
+class KeyPeer(Row, frozen=True, gc=False):
+    """What must be known of a peer that signed in with an access key, also after that key has ended."""
+
+    group: str
+    maker: str
 
 
 class JoinRequest(Row, frozen=True, gc=False):
     requested_ms: int
     revision: int
+    is_read_only: bool = False  # it came by a link for readers
 
 
 class Rejection(Row, frozen=True, gc=False):
@@ -86,6 +114,7 @@ class GroupLink(Row, frozen=True, gc=False):
     ask: bool  # whoever uses it must still be accepted
     revision: int
     used: int = 0
+    is_read_only: bool = False  # it makes readers
 
 
 class LogEntry(Row, frozen=True, gc=False):
@@ -135,12 +164,12 @@ class OldVersion(Row, frozen=True, gc=False):
 
 
 class Holding(Row, frozen=True, gc=False):
-    """The pieces that a peer has of one version of a file.
+    """A peer has all or a part of one version of a file. `State.is_shown` says whether it offers that now.
 
-    `hidden`: the peer is off, or was reported unreachable. Its next announcement makes it visible again.
+    `hidden`: the peer was reported unreachable, or went off at level 5. Its next announcements make it visible again.
     """
 
-    pieces: int
+    pieces: int  # from level 6 on, 0 until it is complete
     complete: bool
     hidden: bool = False
     witnesses: tuple[str, ...] = ()  # members who reported the peer unreachable
@@ -162,6 +191,11 @@ class Claim(Row, frozen=True, gc=False):
 
     first_revision: int
     renewed_ms: int
+
+
+class FollowerRow(Row, frozen=True, gc=False):
+    report: FollowerReport
+    revision: int  # at which it was written
 
 
 class RemovedFile(Row, frozen=True, gc=False):

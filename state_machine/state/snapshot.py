@@ -26,7 +26,7 @@ from zlib import crc32
 
 import msgspec
 
-from state_machine.levels import COMPUTERS_LEVEL, FIRST_LEVEL, LEVEL, NewerLogError
+from state_machine.levels import COMPUTERS_LEVEL, FIRST_LEVEL, FLEETS_LEVEL, LEVEL, NewerLogError
 
 from .answered_requests import AnsweredRequest
 from .state import TABLES, State
@@ -35,10 +35,11 @@ from .tables import NestedTable, Table
 MAGIC: Final = b"trimaran state 1\n"
 FRAME_BYTES_MAX: Final = 64 << 20
 SLICE_ROWS: Final = 1000
-_LONG_TABLES: Final = ("group_logs", "removed_files")  # each of their rows may be a long list
+_LONG_TABLES: Final = ("group_logs", "removed_files", "followers")  # each of their rows may be a long list
 _LONG_ROW_ROWS: Final = 125  # rows of other tables that take as long as one of those
 # By table. Below level 5, nodes of earlier builds must get the same digest of the rows.
 _FIELDS_AT_LEVEL_4: Final = {"groups": 9, "holdings": 6, "peers": 6}
+_FIELDS_AT_LEVEL_5: Final = {"group_links": 7, "join_requests": 2, "members": 4}
 _HEADER: Final = Struct(">II")
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -100,6 +101,8 @@ class StateSnapshot:
         yield self._scalars
         for name, is_nested, shards in self._tables:
             fields = _FIELDS_AT_LEVEL_4.get(name) if self._scalars.level < COMPUTERS_LEVEL else None
+            if fields is None and self._scalars.level < FLEETS_LEVEL:
+                fields = _FIELDS_AT_LEVEL_5.get(name)
             for shard in shards:
                 for key, row in shard.items():
                     if is_nested:
@@ -317,7 +320,9 @@ def _put_old_version(state: State, file_key: str, manifest_id: str, row: Any) ->
 # The tables with derived data are loaded through the methods of `State` that update this data.
 _PUT: Final[dict[str, Callable[[State, str, Any], None]]] = {
     "groups": State.put_group,
+    "key_peers": State.put_key_peer,
     "peers": State.put_peer,
+    "leases": State.put_lease,
     "operator_acts": lambda state, _key, act: state.put_operator_act(act),
 }
 _PUT_NESTED: Final[dict[str, Callable[[State, str, str, Any], None]]] = {

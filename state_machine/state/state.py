@@ -8,7 +8,8 @@ derived data by calling the same methods.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from operator import attrgetter
 from typing import Any, Final, Literal
 
 import msgspec
@@ -16,12 +17,15 @@ import msgspec
 from state_machine import limits
 from state_machine.invites import NodeInvite
 from state_machine.levels import FIRST_LEVEL
+from state_machine.names import is_key_user
 
 from .answered_requests import AnsweredRequests
 from .rows import (
+    AccessKey,
     Claim,
     DeviceLink,
     File,
+    FollowerRow,
     Group,
     GroupLink,
     GroupLog,
@@ -29,6 +33,7 @@ from .rows import (
     Invitation,
     JoinRequest,
     Keeper,
+    KeyPeer,
     Member,
     OfflineTime,
     OldVersion,
@@ -58,13 +63,14 @@ Index = dict[str, dict[str, None]]
 
 
 class SwarmCount(msgspec.Struct, gc=False):
-    """Peers of one swarm that can be asked for pieces: neither hidden nor quarantined."""
+    """Peers of one swarm that can be asked for pieces: shown, and not in quarantine."""
 
     seeders: int = 0
     leechers: int = 0
 
 
-NO_COUNT: Final = SwarmCount()
+# The count of a smaller swarm is not kept. A change of a peer in more swarms ends all counts that are kept.
+_FEW: Final = 16
 
 
 class State:
@@ -83,14 +89,21 @@ class State:
         self.join_requests: NestedTable[JoinRequest] = NestedTable()  # group, user
         self.rejections: NestedTable[Rejection] = NestedTable()  # group, user
         self.group_links: NestedTable[GroupLink] = NestedTable()  # group, hash of the secret
+        self.access_keys: NestedTable[AccessKey] = NestedTable()  # group, the key's name as a member
+        self.key_peers: Table[KeyPeer] = Table()  # by peer id
+        self.ended_keys: NestedTable[int] = NestedTable()  # maker, key: until when (ms) it is revoked
         self.group_logs: Table[GroupLog] = Table()
         self.files: NestedTable[File] = NestedTable()  # group, name
         self.versions: NestedTable[File] = NestedTable()  # file key, number: the earlier versions
         self.last_numbers: NestedTable[int] = NestedTable()  # group, name that no file has any more
         self.old_versions: NestedTable[OldVersion] = NestedTable()  # file key, manifest id
         self.holdings: NestedTable[Holding] = NestedTable()  # swarm key, peer id
+        # Both hold the revision from which rows count no more, until `rules/sweeps.py` has removed them.
+        self.void_holdings: NestedTable[int] = NestedTable()  # peer id, group
+        self.deleted_groups: Table[int] = Table(16)  # that still have files
         self.keepers: NestedTable[Keeper] = NestedTable()  # group, peer id
         self.claims: NestedTable[Claim] = NestedTable()  # keeper key, file name
+        self.followers: NestedTable[FollowerRow] = NestedTable()  # group, peer id
         self.removed_files: NestedTable[RemovedFile] = NestedTable()  # group, revision; the oldest first
         self.peers: Table[Peer] = Table()
         self.leases: Table[int] = Table()  # peer id: renewal counter, which is a revision
@@ -114,10 +127,17 @@ class State:
         self.owned_group_counts: dict[str, int] = {}  # by user
         self.groups_by_user: Index = {}  # groups in which the user is a member, or asks to join
         self.peers_by_user: Index = {}
+        self.key_peers_by_maker: Index = {}
         self._group_names: list[str] | None = None  # sorted; made when it is first needed
         self.swarms_by_peer: Index = {}  # swarm keys
         self.hidden_swarms_by_peer: Index = {}  # swarm keys in which the peer is hidden
-        self.swarm_counts: dict[str, SwarmCount] = {}  # by swarm key
+        self.groups_by_holder: dict[str, dict[str, int]] = {}  # peer id: group: holdings
+        self.holdings_by_user: dict[str, int] = {}
+        self.holdings_by_maker: dict[str, int] = {}  # of the peers of all keys that a user has made
+        self.holdings_by_file: dict[str, int] = {}  # by file key
+        self.holdings_by_group: dict[str, int] = {}
+        self._running: dict[str, None] = {}  # the keys of `leases`, which are found faster here
+        self._swarm_counts: dict[str, SwarmCount] = {}  # by swarm key: of large swarms that were asked for
         self.manifest_uses: dict[str, dict[str, int]] = {}  # group: manifest id: versions with that manifest
         self.numbers_by_swarm: Index = {}  # swarm key: numbers of the earlier versions with that manifest
         self.version_counts: dict[str, int] = {}  # by group, and by author key
@@ -140,22 +160,24 @@ class State:
         self.groups.put(name, group)
 
     def drop_group(self, name: str) -> None:
-        """Remove the group with its members, files, swarms and log. Its revocations stay."""
+        """Remove the group with its members, keepers and log. Its revocations stay; the caller removes its files."""
         _decrement(self.owned_group_counts, self.groups.drop(name).owner)
         if self._group_names is not None:
             del self._group_names[bisect_left(self._group_names, name)]
-        for file_name in list(self.files.rows(name)):
-            self.drop_file(name, file_name)
         for user in (*self.members.rows(name), *self.join_requests.rows(name)):
             _discard(self.groups_by_user, user, name)
-        for key in list(self.removed_files.rows(name)):
-            self.drop_removed_file(name, key)
+        self.removed_files.drop_all(name)
+        self.removed_version_counts.pop(name, None)
+        for peer_id in self.keepers.rows(name):
+            self.claims.drop_all(keeper_key(name, peer_id))
         self.keepers.drop_all(name)
+        self.followers.drop_all(name)
         self.last_numbers.drop_all(name)
         self.members.drop_all(name)
         self.join_requests.drop_all(name)
         self.rejections.drop_all(name)
         self.group_links.drop_all(name)
+        self.access_keys.drop_all(name)
         self.quarantines.drop_all(name)
         self.witnesses.drop_all(name)
         if name in self.offline_times:
@@ -177,6 +199,28 @@ class State:
     def drop_member(self, group: str, user: str) -> None:
         self.members.drop(group, user)
         _discard(self.groups_by_user, user, group)
+
+    def key_of(self, user: str) -> tuple[str, AccessKey] | None:
+        """Return the access key that acts under this name, with its group; None for a person, and after its end."""
+        for group in self.groups_by_user.get(user, ()) if is_key_user(user) else ():
+            if (key := self.access_keys.get(group, user)) is not None:
+                return group, key
+        return None
+
+    def maker_of(self, user: str) -> str:
+        """Return who has made an access key. For any other name, that name."""
+        found = self.key_of(user)
+        return user if found is None else found[1].made_by
+
+    def people(self, group: str) -> dict[str, Member]:
+        """Return the members that are no access keys."""
+        keys = self.access_keys.rows(group)
+        return {user: member for user, member in self.members.rows(group).items() if user not in keys}
+
+    def is_writing_person(self, group: str, user: str) -> bool:
+        """Whether the group takes this member's word for copies and for faults: it is neither a reader nor a key."""
+        member = self.members.get(group, user)
+        return member is not None and member.role != "reader" and self.access_keys.get(group, user) is None
 
     def put_join_request(self, group: str, user: str, request: JoinRequest) -> None:
         """Add a request to join. Members make none."""
@@ -239,7 +283,7 @@ class State:
         """Remove the file with all its versions, swarms and claims. Return the manifest ids, sorted."""
         for key in self.claims_to(group, name):
             self.claims.drop(key, name)
-        manifest_ids = self._manifest_ids(group, name)
+        manifest_ids = self.manifest_ids(group, name)
         for manifest_id in manifest_ids:
             self.drop_swarm(swarm_key(group, name, manifest_id))
         for manifest_id in list(self.old_versions.rows(file_key(group, name))):
@@ -258,7 +302,7 @@ class State:
         self.put_file(group, new_name, history[-1])
         for manifest_id, old in self.old_versions.rows(file_key(group, name)).items():
             self.put_old_version(group, new_name, manifest_id, old)
-        for manifest_id in self._manifest_ids(group, name):
+        for manifest_id in self.manifest_ids(group, name):
             for peer_id, holding in self.holdings.rows(swarm_key(group, name, manifest_id)).items():
                 self.put_holding(swarm_key(group, new_name, manifest_id), peer_id, holding)
         self.drop_file(group, name)
@@ -280,7 +324,8 @@ class State:
         keepers = self.keepers.rows(group)
         return [each for each in file.holders if each in keepers and keepers[each].is_accepted]
 
-    def _manifest_ids(self, group: str, name: str) -> list[str]:
+    def manifest_ids(self, group: str, name: str) -> list[str]:
+        """Return the manifests of a file that can have a swarm, sorted."""
         listed = {version.manifest_id for version in self.history(group, name)}
         return sorted(listed.union(self.old_versions.rows(file_key(group, name))))
 
@@ -290,7 +335,7 @@ class State:
         if file is None:
             return []
         earlier = self.versions.rows(file_key(group, name)).values()
-        return [*sorted(earlier, key=lambda version: version.number), file]
+        return [*sorted(earlier, key=attrgetter("number")), file]
 
     def version(self, group: str, name: str, number: int) -> File | None:
         file = self.files.get(group, name)
@@ -335,85 +380,131 @@ class State:
 
     # --- swarms ---------------------------------------------------------------------------------
 
+    def is_void(self, group: str, peer_id: str) -> bool:
+        """Whether a peer's holdings in a group count no more, and only wait to be removed."""
+        return len(self.void_holdings) > 0 and self.void_holdings.get(peer_id, group) is not None
+
+    def holding(self, key: str, peer_id: str) -> Holding | None:
+        """Return a holding, unless it is void."""
+        return None if self.is_void(_group_of(key), peer_id) else self.holdings.get(key, peer_id)
+
+    def holders(self, key: str) -> Iterator[tuple[str, Holding]]:
+        """Yield the peers of a swarm with their holdings, unless these are void. Some of the peers may be off."""
+        group, rows = _group_of(key), self.holdings.rows(key).items()
+        return (row for row in rows if not self.is_void(group, row[0])) if self.void_holdings else iter(rows)
+
+    def is_shown(self, peer_id: str, holding: Holding) -> bool:
+        """Whether a peer offers one of the results of `holding` or `holders` now."""
+        return peer_id in self._running and not holding.hidden
+
     def put_holding(self, key: str, peer_id: str, holding: Holding) -> None:
         """Add the peer to the swarm `key`, or change what it has there."""
         before = self.holdings.get(key, peer_id)
-        if (
-            before is not None
-            and before.complete == holding.complete
-            and not (before.hidden or holding.hidden)
-        ):
-            self.holdings.put(key, peer_id, holding)  # more pieces: the usual case, without effect on counts
-            return
-        is_counted = self.quarantines.get(key[: key.index("/")], peer_id) is None
         if before is None:
             self.swarms_by_peer.setdefault(peer_id, {})[key] = None
+            self._count_holding(key, peer_id, 1)
         else:
+            self._change_swarm_count(key, peer_id, before, -1)
             if before.hidden:
                 _discard(self.hidden_swarms_by_peer, peer_id, key)
-            elif is_counted:
-                self._change_swarm_count(key, before, -1)
         if holding.hidden:
             self.hidden_swarms_by_peer.setdefault(peer_id, {})[key] = None
-        elif is_counted:
-            self._change_swarm_count(key, holding, 1)
+        self._change_swarm_count(key, peer_id, holding, 1)
         self.holdings.put(key, peer_id, holding)
 
     def drop_holding(self, key: str, peer_id: str) -> None:
         """Remove the peer from the swarm `key`. An old version whose swarm is then empty is removed too."""
         holding = self.holdings.drop(key, peer_id)
-        _discard(self.swarms_by_peer, peer_id, key)
-        group, name, manifest_id = split_swarm_key(key)
-        if holding.hidden:
-            _discard(self.hidden_swarms_by_peer, peer_id, key)
-        elif self.quarantines.get(group, peer_id) is None:
-            self._change_swarm_count(key, holding, -1)
-        if not self.holdings.rows(key) and self.old_versions.get(file_key(group, name), manifest_id):
-            self.drop_old_version(group, name, manifest_id)
+        self._change_swarm_count(key, peer_id, holding, -1)
+        self._unindex_holding(key, peer_id, holding)
+        if not self.holdings.rows(key):
+            self._swarm_counts.pop(key, None)
+            group, name, manifest_id = split_swarm_key(key)
+            if self.old_versions.get(file_key(group, name), manifest_id):
+                self.drop_old_version(group, name, manifest_id)
 
     def drop_swarm(self, key: str) -> None:
         for peer_id, holding in self.holdings.rows(key).items():
-            _discard(self.swarms_by_peer, peer_id, key)
-            if holding.hidden:
-                _discard(self.hidden_swarms_by_peer, peer_id, key)
+            self._unindex_holding(key, peer_id, holding)
         self.holdings.drop_all(key)
-        self.swarm_counts.pop(key, None)
+        self._swarm_counts.pop(key, None)
+
+    def _unindex_holding(self, key: str, peer_id: str, holding: Holding) -> None:
+        _discard(self.swarms_by_peer, peer_id, key)
+        if holding.hidden:
+            _discard(self.hidden_swarms_by_peer, peer_id, key)
+        self._count_holding(key, peer_id, -1)
+
+    def _count_holding(self, key: str, peer_id: str, change: int) -> None:
+        group, groups = _group_of(key), self.groups_by_holder.setdefault(peer_id, {})
+        _add(groups, group, change)
+        if not groups:
+            del self.groups_by_holder[peer_id]
+        _add(self.holdings_by_group, group, change)
+        _add(self.holdings_by_file, key.rpartition("/")[0], change)
+        if (peer := self.peers.get(peer_id)) is not None:
+            self._charge_holdings(peer_id, peer.user, change)
+
+    def _charge_holdings(self, peer_id: str, user: str, change: int) -> None:
+        _add(self.holdings_by_user, user, change)
+        if is_key_user(user) and (row := self.key_peers.get(peer_id)) is not None:
+            _add(self.holdings_by_maker, row.maker, change)
+
+    def holdings_used(self, user: str) -> int:
+        """Return how much of a user's or key's quota of holdings is used. The other keys of its maker use it, too."""
+        own = self.holdings_by_user.get(user, 0)
+        if (found := self.key_of(user)) is None:
+            return own
+        return max(own, self.holdings_by_maker.get(found[1].made_by, 0) * 100 // limits.MAKER_QUOTA_PERCENT)
+
+    def put_void(self, group: str, peer_id: str, revision: int) -> None:
+        self.void_holdings.put(peer_id, group, revision)
+        self._end_swarm_counts(peer_id)
 
     def put_quarantine(self, group: str, peer_id: str, quarantine: Quarantine) -> None:
         assert self.quarantines.get(group, peer_id) is None
-        self._change_swarm_counts_in_group(peer_id, group, -1)
         self.quarantines.put(group, peer_id, quarantine)
+        self._end_swarm_counts(peer_id)
 
     def drop_quarantine(self, group: str, peer_id: str) -> None:
         self.quarantines.drop(group, peer_id)
-        self._change_swarm_counts_in_group(peer_id, group, 1)
+        self._end_swarm_counts(peer_id)
 
-    def swarms_in_group(self, peer_id: str, group: str) -> list[str]:
-        """Return the keys of the group's swarms that the peer is in, sorted."""
+    def swarms_of(self, peer_id: str) -> Mapping[str, None]:
+        """Return the keys of a peer's holdings, also of void ones, in no certain order."""
+        return self.swarms_by_peer.get(peer_id, {})
+
+    def swarms_in_group(self, peer_id: str, group: str) -> Iterator[str]:
         prefix = group + "/"
-        return sorted(key for key in self.swarms_by_peer.get(peer_id, ()) if key.startswith(prefix))
+        return (key for key in self.swarms_of(peer_id) if key.startswith(prefix))
 
     def swarm_count(self, key: str) -> SwarmCount:
-        return self.swarm_counts.get(key, NO_COUNT)
+        """Counted when it is asked for, so that the end of a lease need not visit the peer's swarms."""
+        if (count := self._swarm_counts.get(key)) is None:
+            count, quarantined = SwarmCount(), self.quarantines.rows(_group_of(key))
+            for peer_id, holding in self.holders(key):
+                if self.is_shown(peer_id, holding) and peer_id not in quarantined:
+                    count.seeders += holding.complete
+                    count.leechers += not holding.complete
+            if len(self.holdings.rows(key)) > _FEW:
+                self._swarm_counts[key] = count
+        return count
 
-    def _change_swarm_counts_in_group(self, peer_id: str, group: str, change: int) -> None:
-        for key in self.swarms_in_group(peer_id, group):
-            holding = self.holdings.get(key, peer_id)
-            assert holding is not None
-            if not holding.hidden:
-                self._change_swarm_count(key, holding, change)
+    def _change_swarm_count(self, key: str, peer_id: str, holding: Holding, change: int) -> None:
+        if (count := self._swarm_counts.get(key)) is None or not self.is_shown(peer_id, holding):
+            return
+        group = _group_of(key)
+        if self.quarantines.get(group, peer_id) is None and not self.is_void(group, peer_id):
+            count.seeders += change * holding.complete
+            count.leechers += change * (not holding.complete)
+            assert count.seeders >= 0 <= count.leechers, "the count of a swarm's peers is negative"
 
-    def _change_swarm_count(self, key: str, holding: Holding, change: int) -> None:
-        count = self.swarm_counts.get(key)
-        if count is None:
-            count = self.swarm_counts[key] = SwarmCount()
-        if holding.complete:
-            count.seeders += change
-        else:
-            count.leechers += change
-        assert count.seeders >= 0 <= count.leechers, "the count of a swarm's peers is negative"
-        if count.seeders == 0 == count.leechers:
-            del self.swarm_counts[key]
+    def _end_swarm_counts(self, peer_id: str) -> None:
+        if len(keys := self.swarms_of(peer_id)) > _FEW:
+            self._swarm_counts.clear()
+        elif self._swarm_counts:
+            for key in keys:
+                self._swarm_counts.pop(key, None)
 
     # --- peers ----------------------------------------------------------------------------------
 
@@ -421,19 +512,41 @@ class State:
         before = self.peers.get(peer_id)
         if before is None:
             self.peers_by_user.setdefault(peer.user, {})[peer_id] = None
+            self._charge_holdings(peer_id, peer.user, len(self.swarms_of(peer_id)))
         else:
             assert before.user == peer.user, "a peer always belongs to the same user"
         self.peers.put(peer_id, peer)
+
+    def put_key_peer(self, peer_id: str, row: KeyPeer) -> None:
+        """Call it before `put_peer`. `drop_peer` removes the row."""
+        self.key_peers.put(peer_id, row)
+        self.key_peers_by_maker.setdefault(row.maker, {})[peer_id] = None
 
     def peers_of(self, user: str) -> dict[str, Peer]:
         """Return the user's peers in the order of their ids."""
         ids = sorted(self.peers_by_user.get(user, ()))
         return {peer_id: peer for peer_id in ids if (peer := self.peers.get(peer_id)) is not None}
 
+    def put_lease(self, peer_id: str, counter: int) -> None:
+        self.leases.put(peer_id, counter)
+        if peer_id not in self._running:
+            self._running[peer_id] = None
+            self._end_swarm_counts(peer_id)
+
+    def drop_lease(self, peer_id: str) -> None:
+        self.leases.drop(peer_id)
+        del self._running[peer_id]
+        self._end_swarm_counts(peer_id)
+
     def drop_peer(self, peer_id: str) -> None:
-        """Forget a peer that is in no swarm and has no lease."""
-        assert peer_id not in self.swarms_by_peer and peer_id not in self.leases
-        _discard(self.peers_by_user, self.peers.drop(peer_id).user, peer_id)
+        """Forget a peer that has no lease, and whose holdings are all void."""
+        assert peer_id not in self.leases
+        assert all(self.is_void(group, peer_id) for group in self.groups_by_holder.get(peer_id, ()))
+        user = self.peers.drop(peer_id).user
+        _discard(self.peers_by_user, user, peer_id)
+        self._charge_holdings(peer_id, user, -len(self.swarms_of(peer_id)))
+        if peer_id in self.key_peers:
+            _discard(self.key_peers_by_maker, self.key_peers.drop(peer_id).maker, peer_id)
         if peer_id in self.heard_epochs:
             self.heard_epochs.drop(peer_id)
 
@@ -455,7 +568,14 @@ class State:
             self.groups_by_user,
             self.peers_by_user,
             self.swarms_by_peer,
-            self.swarm_counts,
+            self.groups_by_holder,
+            self.holdings_by_user,
+            self.holdings_by_group,
+            self.holdings_by_maker,
+            self.holdings_by_file,
+            self.key_peers_by_maker,
+            self._running,
+            self._swarm_counts,
             self.hidden_swarms_by_peer,
             self.manifest_uses,
             self.numbers_by_swarm,
@@ -469,8 +589,7 @@ class State:
                 yield
 
 
-# Attribute of `State`: type of its rows. Snapshots are written and loaded in this order. Quarantines come
-# before holdings, because `put_holding` counts only peers that are not in quarantine.
+# Attribute of `State`: type of its rows. Snapshots are written and loaded in this order.
 TABLES: Final[dict[str, type[object]]] = {
     "users": User,
     "invitations": Invitation,
@@ -482,6 +601,9 @@ TABLES: Final[dict[str, type[object]]] = {
     "join_requests": JoinRequest,
     "rejections": Rejection,
     "group_links": GroupLink,
+    "access_keys": AccessKey,
+    "key_peers": KeyPeer,
+    "ended_keys": int,
     "group_logs": GroupLog,
     "files": File,
     "versions": File,
@@ -492,8 +614,11 @@ TABLES: Final[dict[str, type[object]]] = {
     "peers": Peer,
     "leases": int,
     "holdings": Holding,
+    "void_holdings": int,
+    "deleted_groups": int,
     "keepers": Keeper,
     "claims": Claim,
+    "followers": FollowerRow,
     "removed_files": RemovedFile,
     "revocations": Revocation,
     "offline_times": OfflineTime,
@@ -508,6 +633,18 @@ TABLES: Final[dict[str, type[object]]] = {
     "tracker_owners": TrackerOwner,
     "invited_users": int,
 }
+
+
+def _group_of(swarm: str) -> str:
+    return swarm.partition("/")[0]
+
+
+def _add(counts: dict[str, int], key: str, change: int) -> None:
+    """Remove the key at zero."""
+    if total := counts.get(key, 0) + change:
+        counts[key] = total
+    else:
+        counts.pop(key, None)
 
 
 def _increment(counts: dict[str, int], key: str) -> None:

@@ -169,13 +169,13 @@ class Peers:
             await self.account(user)
         return await self.add(user, **changes)
 
-    async def add(self, user: str, **changes: object) -> Session:
+    async def add(self, user: str, password: str = PASSWORD, /, **changes: object) -> Session:
         """The same for a user that has an account already, of whatever groups."""
         known = (self.folder / user / "session.json").exists()
         session = await open_session(self.settings(user, **changes))
         self._open.append(session)
         if not known:
-            await session.login(user, PASSWORD)
+            await session.login(user, password)
         return session
 
     async def close(self, session: Session) -> None:

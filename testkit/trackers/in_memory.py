@@ -157,6 +157,19 @@ class Trackers:
         reply = await self.call("PUT", path, body={"change": change}, session=session)
         assert reply.status == 200, reply.body
 
+    async def access_key(self, group: str, admin: str, secret: str, **changes: Any) -> None:
+        body = {"name": "ci", "secret_hash": sha256(secret.encode()).hexdigest()} | changes
+        reply = await self.call("POST", f"/v1/groups/{group}/access-keys", body=body, session=admin)
+        assert reply.status == 200, reply.body
+
+    async def login_with_key(self, group: str, secret: str, computer: str) -> str:
+        """The session of the peer `peer_id(computer)`."""
+        body = {"secret": secret, "peer_id": peer_id(computer), "csr_pem": "", "name": computer}
+        reply = await self.call("POST", f"/v1/groups/{group}/sessions", body=body, key="")
+        assert reply.status == 200, reply.body
+        session: str = reply.json["session"]
+        return session
+
     async def peer(self, name: str, session: str, *, node: int = 0) -> str:
         peer = peer_id(name)
         reply = await self.call(

@@ -87,6 +87,46 @@ async def group_link(world: World) -> Probe:
     )
 
 
+async def _computer_with_key(world: World, name: str) -> tuple[Member, t.KeySessionBody]:
+    """Return a computer that has signed in with a new key of ben, and has a token; and how it signs in."""
+    secret, pod = new_secret(), Member(name, world.folder / "members", world.laptop.ca, [world.url])
+    await world.laptop.trackers.create_access_key(
+        GROUP, t.AccessKeyBody(name=name, secret_hash=hash_of(secret))
+    )
+    world.revokers.append(lambda: world.owner.revoke_access_key(GROUP, name))
+    world.stack.push_async_callback(pod.close)
+    body = t.KeySessionBody(
+        secret=secret, peer_id=pod.peer_id, csr_pem=certificates.peer_request(pod.key), name="pod"
+    )
+    answer = await world.stranger.login_with_key(GROUP, body)
+    (pod.folder / "peer.pem").write_text(answer.certificate_pem)
+    pod.trackers = world.stranger.as_session(answer.session)
+    await pod.renew(GROUP)
+    return pod, body
+
+
+async def access_key(world: World) -> Probe:
+    _, body = await _computer_with_key(world, "key")
+    return lambda: is_accepted(world.stranger.login_with_key(GROUP, body))
+
+
+async def keys_session(world: World) -> Probe:
+    pod, _ = await _computer_with_key(world, "session")
+    return lambda: is_accepted(pod.trackers.whoami())
+
+
+async def keys_token(world: World) -> Probe:
+    pod, _ = await _computer_with_key(world, "token")
+    return lambda: is_served(world, world.ana, pod)
+
+
+async def writing(world: World) -> Probe:
+    body = msgspec.structs.replace(
+        msgspec.convert(world.file, t.FileBody, from_attributes=True), manifest_id="0" * 64
+    )
+    return lambda: is_accepted(world.laptop.trackers.publish_file(GROUP, "notes", body))
+
+
 async def _new_device_link(world: World) -> str:
     secret = new_secret()
     body = t.DeviceLinkBody(secret_hash=hash_of(secret), valid_seconds=3600)
@@ -229,6 +269,10 @@ KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "announcing": announcing,
     "token": token,
     "group link": group_link,
+    "access key": access_key,
+    "key's session": keys_session,
+    "key's token": keys_token,
+    "writing": writing,
     "device link": device_link,
     "computer's password": computers_password,
     "tracker link": tracker_link,

@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 MEMBERSHIP = ("kick", "leave", "group deleted")
 SIGN_IN = ("disable", "password change", "password reset", "peer remove", "operator's link")
-ACTS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "CA rotation", "revoke")
+ACTS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "CA rotation", "revoke", "made reader")
+OF_AN_ADMIN = (*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke", "made reader")  # ends what an admin has made
 
 # Of the peers that serve, at the time of the act.
 STATES = ("running", "off", "signed out")
@@ -27,13 +28,26 @@ TABLE = {
     "session": Row(ends=(*SIGN_IN, "revoke")),
     "announcing": Row(ends=(*SIGN_IN, "revoke")),
     "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=("file removed", "signed out")),
-    "group link": Row(ends=(*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke")),
+    "group link": Row(ends=OF_AN_ADMIN),
+    "access key": Row(ends=OF_AN_ADMIN),
+    "key's session": Row(ends=OF_AN_ADMIN),
+    "key's token": Row(ends=OF_AN_ADMIN, pauses=("file removed", "signed out")),
+    "writing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
     "device link": Row(ends=(*SIGN_IN, "CA rotation", "revoke")),
     "computer's password": Row(ends=SIGN_IN[1:], pauses=("disable",)),
     "tracker link": Row(ends=("CA rotation", "revoke")),
     "invitation": Row(ends=("CA rotation", "revoke")),
     "guest link": Row(
-        ends=(*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "revoke", "signed out")
+        ends=(
+            *MEMBERSHIP,
+            *SIGN_IN,
+            "links off",
+            "file removed",
+            "rename",
+            "revoke",
+            "made reader",
+            "signed out",
+        )
     ),
     "relay connection": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke")),
     "page's token": Row(ends=(*SIGN_IN, "off", "signed out")),

@@ -186,6 +186,9 @@ class World:
             case "revoke":
                 for revoke in self.revokers:
                     await revoke()
+            case "made reader":
+                await self.owner.put_member(GROUP, "ben", "demote")
+                await self.owner.put_member(GROUP, "ben", "reader")
             case _:
                 raise NotImplementedError(act)
 
@@ -197,6 +200,9 @@ class World:
             case "group deleted":
                 await self._create_group()
                 await self._publish()
+            case "made reader":
+                await self.owner.put_member(GROUP, "ben", "member")
+                await self.owner.put_member(GROUP, "ben", "promote")
             case "disable":
                 await self.operator.enable_user("ben")
             case "operator's link":

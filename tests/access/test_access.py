@@ -34,7 +34,7 @@ from trimaran_cli.common_options import CommonOptions
 ALL = list(itertools.product(ACTS, STATES))
 SAMPLE = list(zip(ACTS, itertools.cycle(("off", "signed out", "off", "running", "running"))))
 # A tracker refuses at once. These kinds end a moment later: a running peer must hear of the act first.
-BY_PEERS = {"token", "serving", "guest link"}
+BY_PEERS = {"token", "key's token", "serving", "guest link"}
 BY_NEWS = {"page's token", "relay connection"}  # even if the peer has just started
 
 

@@ -123,6 +123,10 @@ def test_groups(person: MakePerson) -> None:
     ben.refused(4, "group", "kick", "sailors", cho.name)
     ana.ok("group", "promote", "sailors", ben.name)
     ana.ok("group", "demote", "sailors", ben.name)
+    ana.ok("group", "role", "sailors", ben.name, "reader")
+    assert ben.ok("group", "members", "sailors")["role"] == "reader"
+    assert ben.refused(4, "share", __file__, "--group", "sailors")["code"] == "read-only"
+    ana.ok("group", "role", "sailors", ben.name, "member")
     ana.ok("group", "promote", "sailors", ben.name)
     ben.refused(4, "group", "kick", "sailors", ana.name)
     ben.ok("group", "kick", "sailors", cho.name)

@@ -23,16 +23,19 @@ def read(unit: Path) -> configparser.ConfigParser:
     return parser
 
 
-@pytest.mark.parametrize("unit", SERVICES, ids=lambda unit: unit.name)
-def test_systemd_accepts_the_unit(unit: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("name", "drop_in"), [*((unit.name, "") for unit in SERVICES), ("trimaran-peer.service", "follow.conf")]
+)
+def test_systemd_accepts_the_unit(name: str, drop_in: str, tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd is not installed here")
     # The program lies elsewhere on this machine: everything but its path is checked as it is.
     program = tmp_path / "trimaran"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)
-    copy = tmp_path / unit.name
-    copy.write_text(unit.read_text().replace("/opt/trimaran/bin/trimaran", str(program)))
+    copy = tmp_path / name
+    text = "".join((UNITS / each).read_text() for each in (name, drop_in) if each)
+    copy.write_text(text.replace("/opt/trimaran/bin/trimaran", str(program)))
     run = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(copy)],
         capture_output=True,
@@ -40,7 +43,7 @@ def test_systemd_accepts_the_unit(unit: Path, tmp_path: Path) -> None:
         timeout=60,
         check=False,
     )
-    complaints = [line for line in run.stderr.splitlines() if unit.name in line]
+    complaints = [line for line in run.stderr.splitlines() if name in line]
     assert run.returncode == 0, run.stderr
     assert complaints == []
 

@@ -776,13 +776,19 @@ class NaiveModel:
         self.peers[peer_id].counter = None
 
     def off(self, peer_id: str) -> None:
-        """From level 5 on, what it has completely stays known."""
+        """From level 5 on, what it has completely stays known. From level 6 on, only the lease ends."""
+        if self.level >= 6:
+            self.peers[peer_id].counter = None
+            return
         copies = [h for h in self.holdings if h.peer == peer_id and h.complete and self.level >= 5]
         self.holdings = [h for h in self.holdings if h.peer != peer_id or h in copies]
         for h in copies:
             h.hidden = True
         self.forget_empty_versions()
         self.peers[peer_id].counter = None
+
+    def is_shown(self, holding: Record) -> bool:
+        return not holding.hidden and self.peers[holding.peer].counter is not None
 
     def AnnouncePeers(self, x: c.AnnouncePeers) -> None:
         for announcement in x.announcements:
@@ -801,7 +807,7 @@ class NaiveModel:
         if peer.counter is None:
             peer.whole = False
             peer.counter = 0  # it lives; its counter is set below
-        peer.whole = peer.whole or a.whole
+        peer.whole = peer.whole or a.whole or (a.ends_list and self.level >= 6)
         peer.addresses = a.addresses or peer.addresses
         said: dict[tuple[str, str, str], c.Fact] = {}
         for fact in a.facts:
@@ -811,7 +817,15 @@ class NaiveModel:
                 continue
             swarm = [h for h in self.holdings if (h.group, h.name, h.manifest) == key]
             inside = a.peer_id in [h.peer for h in swarm] or (key in said and not said[key].gone)
-            if not fact.gone and not inside and len(swarm) >= limits.SEEDERS_PER_SWARM_MAX:
+            is_full = len(swarm) >= limits.SEEDERS_PER_SWARM_MAX
+            if self.level >= 6:
+                file = self.groups[fact.group].files[fact.name]
+                sharers = [v.by for v in [*file.earlier, file] if v.manifest == fact.manifest_id]
+                of_file = [h for h in self.holdings if (h.group, h.name) == key[:2]]
+                seeds = any(h.complete and self.peers[h.peer].user == a.user for h in swarm)
+                is_first = a.user in sharers[-1:] and fact.complete and not seeds
+                is_full = len(of_file) >= limits.HOLDINGS_PER_FILE_FREE and not is_first
+            if not fact.gone and not inside and is_full:
                 continue
             said[key] = fact
         kept, mine = [], []
@@ -830,7 +844,8 @@ class NaiveModel:
             all_pieces = self.versions(group, name)[manifest]
             now = Record(
                 group=group, name=name, manifest=manifest, peer=a.peer_id, complete=fact.complete,
-                pieces=all_pieces if fact.complete else fact.pieces, hidden=False, witnesses=[], ignored=([], 0),
+                pieces=all_pieces if fact.complete else fact.pieces * (self.level < 6),
+                hidden=False, witnesses=[], ignored=([], 0),
             )  # fmt: skip
             for h in mine:
                 if (h.group, h.name, h.manifest) == (group, name, manifest):
@@ -895,7 +910,7 @@ class NaiveModel:
                 self.log(x, "", "quarantine", x.peer_id)
         elif x.actor in holding.ignored[0] and x.at_ms < holding.ignored[1]:
             return None
-        elif not holding.hidden and x.actor not in holding.witnesses:
+        elif self.is_shown(holding) and x.actor not in holding.witnesses:
             holding.witnesses = [u for u in holding.witnesses if self.member(x.group, u)] + [x.actor]
             if len(holding.witnesses) >= limits.UNREACHABLE_WITNESSES:
                 if self.level >= 2:
@@ -1005,7 +1020,7 @@ class NaiveModel:
             swarms[manifest] = sorted(
                 (h.peer, h.pieces, h.complete, (group, h.peer) in self.quarantine)
                 for h in self.holdings
-                if (h.group, h.name, h.manifest, h.hidden) == (group, name, manifest, False)
+                if (h.group, h.name, h.manifest) == (group, name, manifest) and self.is_shown(h)
             )
         counted = [h for h in swarms[file.manifest] if not h[3]]
         return {

@@ -11,11 +11,12 @@ from state_naive import NaiveModel
 from state_worlds import COMMANDS, HISTORY, SESSIONS, USERS, copy_of, derived, digest_of, run, view
 
 from state_machine import commands as c
-from state_machine import limits, queries
+from state_machine import limits
 from state_machine.events import Change
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
+from state_machine.rules.announcements import plan_announcement
 from state_machine.state.snapshot import StateSnapshot
 from testkit.state_digest import state_digest
 
@@ -29,6 +30,7 @@ SMALL = {
     "JOIN_REQUESTS_PER_GROUP_MAX": 2,
     "FILES_PER_GROUP_MAX": 2,
     "SEEDERS_PER_SWARM_MAX": 3,
+    "HOLDINGS_PER_FILE_FREE": 2,
     "REVOCATIONS_PER_GROUP_MAX": 3,
     "REVOCATIONS_MAX": 6,
     "REJECTED_WAIT_MS": 20,
@@ -50,7 +52,7 @@ class MachineAgainstModel(RuleBasedStateMachine):
         for name, value in self.usual.items():
             setattr(limits, name, value)
 
-    @initialize(populated=st.sampled_from([True, True, True, False]), level=st.sampled_from([1, LEVEL]))
+    @initialize(populated=st.sampled_from([True, True, True, False]), level=st.sampled_from([1, 5, LEVEL]))
     def begin(self, populated: bool, level: int) -> None:
         for command in HISTORY if populated else ():
             self.both(command)
@@ -59,14 +61,14 @@ class MachineAgainstModel(RuleBasedStateMachine):
     def both(self, command: c.AnyCommand) -> None:
         before, seen = self.model.revision, len(self.changes)
         if isinstance(command, c.AnnouncePeers) and len(command.announcements) == 1:
-            value, effect = queries.preview_announcement(self.machine.state, command.announcements[0])
+            value, plan = plan_announcement(self.machine.state, command.announcements[0])
         outcome = run(self.machine, command)
         code = self.model.apply(command)
         assert code == ("" if isinstance(outcome, Applied) else outcome.code), (command, outcome)
         assert outcome.revision == self.model.revision, (command, outcome)
         changed = self.model.revision > before
         if isinstance(command, c.AnnouncePeers) and len(command.announcements) == 1:
-            assert (outcome.value, changed) == ((value,), effect), "the forecast was right"
+            assert (outcome.value, changed) == ((value,), bool(plan)), "the forecast was right"
         assert [change.revision for change in self.changes[seen:]] == [self.model.revision] * changed
 
     @rule(commands=st.lists(COMMANDS, min_size=1, max_size=6))

@@ -92,8 +92,8 @@ def test_a_thinned_version_loses_its_swarm_and_the_event_names_it(world: World) 
         world.ok(version(is_watch=True))
     assert not world.announce("two", fact(first.manifest_id)).dropped
     world.ok(version(is_watch=True))
-    left, replaced = world.changes[-1].events
-    assert (left.type, replaced.value["unlisted_manifest_ids"]) == ("swarm.left", [first.manifest_id])
+    [replaced] = world.changes[-1].events
+    assert replaced.value["unlisted_manifest_ids"] == [first.manifest_id]
     assert world.announce("two", fact(first.manifest_id)).dropped
 
 

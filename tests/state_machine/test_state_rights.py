@@ -13,6 +13,7 @@ from state_machine.events import Change
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import AnnounceValue, Applied, Code, FactDropped, Outcome, Refused
+from state_machine.rules.announcements import plan_announcement
 from testkit.state_digest import state_digest
 
 M0, M1, M2 = MANIFESTS[:3]
@@ -387,7 +388,7 @@ def test_a_lease_expires_only_at_the_counter_that_was_seen(world: World) -> None
     assert renewed > counter
     assert world.ok(c.ExpirePeers(((peer_id, renewed),))) == (peer_id,)
     assert world.counts() == (0, 0)
-    assert world.events() == [("swarm.left", f"/groups/g/files/f/swarm/{peer_id}")]
+    assert world.events() == []
     assert dict(world.state.leases.items()) == {}
     assert world.announce("mem").whole_wanted, "it is to say everything anew"
     again = dict(world.state.leases.items())[peer_id]
@@ -426,8 +427,7 @@ def test_a_removed_members_peers_leave_and_the_right_is_revoked(world: World, en
     assert (revocation.user, revocation.epoch) == ("mem", world.machine.revision)
     assert revocation.epoch > before.epoch
     assert queries.membership(world.state, "g", "mem") is None
-    path = f"/groups/g/files/f/swarm/{world.peer['mem']}"
-    assert world.events() == [("swarm.left", path), ("member.removed", "/groups/g/members/mem")]
+    assert world.events() == [("member.removed", "/groups/g/members/mem")]
     world.ok(c.RequestJoin("g", "mem", 10))
     world.ok(c.AcceptRequest("g", "mem", "own", 10))
     after = queries.membership(world.state, "g", "mem")
@@ -478,10 +478,10 @@ def test_two_members_hide_an_unreachable_peer_until_it_announces(world: World, f
     assert world.counts() == (0, 0)
     assert queries.swarm_peers(world.state, "g", "f", M0) == []
     heartbeat = c.Announcement(world.peer["mem"], "mem", (), ())
-    assert queries.preview_announcement(world.state, heartbeat)[1], "worth a log entry"
+    assert plan_announcement(world.state, heartbeat)[1], "worth a log entry"
     world.ok(c.AnnouncePeers((heartbeat,), 10))
     assert world.counts() == (1, 0)
-    assert not queries.preview_announcement(world.state, heartbeat)[1]
+    assert not plan_announcement(world.state, heartbeat)[1]
 
 
 def test_who_is_not_in_the_swarm_cannot_be_reported(world: World) -> None:

@@ -29,8 +29,9 @@ from state_worlds import (
     view,
 )
 
-from state_machine import codec, queries
+from state_machine import codec, limits, queries
 from state_machine import commands as c
+from state_machine.follower_reports import FollowerNote, FollowerReport
 from state_machine.invites import NodeInvite
 from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
@@ -166,7 +167,7 @@ def test_a_snapshot_outlives_its_replaced_state() -> None:
     assert digest_of(frozen) == digest
 
 
-def test_a_snapshot_holds_the_rows_of_every_table() -> None:
+def test_a_snapshot_holds_the_rows_of_every_table(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = populated()
     first, second = MANIFESTS[:2]
     commands: list[c.AnyCommand] = [
@@ -185,6 +186,7 @@ def test_a_snapshot_holds_the_rows_of_every_table() -> None:
         c.PublishFile("g", "x", "file", 2, 2, 16384, "sha256", MANIFESTS[2], True, "bob", 9, 99),
         c.RenameFile("g", "x", "z", "bob", 9),
         c.PutKeeper("g", PEERS[0], "ann", 9),
+        c.PutFollower("g", PEERS[0], FollowerReport(1, (FollowerNote("v", "failed", "why"),)), 1, "ann"),
         *(
             c.PublishFile("g", name, "file", 2, 2, 16384, "sha256", second, True, "bob", 9, 99)
             for name in "vw"
@@ -218,6 +220,18 @@ def test_a_snapshot_holds_the_rows_of_every_table() -> None:
     for command in commands:
         outcome = run(machine, command)
         assert isinstance(outcome, Applied), outcome
+    monkeypatch.setattr(limits, "HOLDINGS_PER_COMMAND_MAX", 0)
+    for command in (
+        c.LeaveGroup("g", "bob", 9, 99),
+        c.CreateGroup("old", "ann", 9),
+        c.PublishFile("old", "x", "file", 2, 2, 16384, "sha256", second, True, "ann", 9, 99),
+        c.DeleteGroup("old", "ann", 9, 99),
+    ):
+        assert isinstance(run(machine, command), Applied)
+    run(machine, c.CreateAccessKey("g", "old", "6" * 64, False, 0, "ann", 9))
+    run(machine, c.RevokeAccessKey("g", "old", "ann", 9, 99))
+    key = run(machine, c.CreateAccessKey("g", "ci", "6" * 64, False, 0, "ann", 9)).value
+    run(machine, c.PutKeyPeer("k" * 52, key["user"], "pod", 9))
     empty = [name for name in TABLES if not len(getattr(machine.state, name))]
     assert not empty, "this test fills every table"
     loaded = copy_of(machine)

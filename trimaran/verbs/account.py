@@ -19,6 +19,10 @@ class Account(Subject):
     ) -> r.WhoReport:
         """Sign in on this peer. Without `password`, use the one that the home keeps."""
 
+    @verb(repeatable=True, runs=Runs.APART)
+    def use_key(self, key: str) -> None:
+        """Sign in with an access key, unless this home has done so. It keeps the key. The home of a person is refused."""
+
     @verb(repeatable=True)
     def _sign_in(self, user: str, password: str) -> r.WhoReport:
         """The part of `login` that the running peer does."""

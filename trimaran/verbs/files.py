@@ -62,8 +62,11 @@ class Files(Subject):
         """Publish the content of GROUP/NAME@N as a new version. Refused unless a running peer has all of it."""
 
     @verb(repeatable=True)
-    def rename(self, shared: str, new_name: str) -> r.SharedFile:
-        """Give a file another name in its group (who shared it, and admins). Followers rename their copies."""
+    def rename(self, shared: str, new_name: str) -> r.RenamedFile:
+        """Give a file another name in its group (who shared it, and admins). Followers rename their copies.
+
+        Versions get new numbers if the new name has had theirs; see `renumbered`.
+        """
 
     @verb()
     def forget(self, group: str) -> int:

@@ -54,7 +54,8 @@ class Groups(Subject):
 
     @verb(page=True, repeatable=True)
     def kick(self, group: str, user: str) -> r.LinksEnded:
-        """Remove another member, and end all links to the group (admins). Running peers stop sending to that user at once."""
+        """Remove another member, and end all links to the group and that member's access keys (admins). Running peers
+        stop sending to that user at once."""
 
     @verb(repeatable=True)
     def unaware_peers(self, group: str, user: str) -> r.UnawarePeers:
@@ -67,6 +68,10 @@ class Groups(Subject):
     @verb(repeatable=True)
     def demote(self, group: str, user: str) -> r.Done:
         """Make an admin a plain member (owner)."""
+
+    @verb(repeatable=True)
+    def set_role(self, group: str, user: str, role: Literal["member", "reader"]) -> r.Done:
+        """Make a plain member a reader, who downloads and changes nothing; or a reader a plain member (admins)."""
 
     @verb(repeatable=True)
     def transfer(self, group: str, user: str) -> r.Done:
@@ -117,11 +122,18 @@ class Groups(Subject):
 class GroupLinks(Subject):
     @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def create(
-        self, group: str, *, uses: int = 1, valid_seconds: int = WEEK_SECONDS, ask: bool | None = None
+        self,
+        group: str,
+        *,
+        uses: int = 1,
+        valid_seconds: int = WEEK_SECONDS,
+        ask: bool | None = None,
+        read_only: bool = False,
     ) -> r.GroupLink:
         """Make a link with which `uses` people can enter a group (admins).
 
-        With `ask` they only ask to join. That is the default for more than one person.
+        With `ask` they only ask to join. That is the default for more than one person. With `read_only` they become
+        readers, who download and change nothing.
         """
 
     @verb(repeatable=True)
@@ -131,3 +143,23 @@ class GroupLinks(Subject):
     @verb(repeatable=True)
     def list(self, group: str) -> list[r.GroupLink]:
         """List the links to a group that can still be used (admins)."""
+
+
+class Keys(Subject):
+    @verb(asks=Asks.UNAMBIGUOUS_GROUP)
+    def create(
+        self, group: str, name: str, *, write: bool = False, valid_seconds: int | None = None
+    ) -> r.AccessKey:
+        """Make an access key, with which computers download the files of a group (admins). It is shown only this once.
+
+        With `write` they may also share files, and new versions of any file. The key ends when you are no longer an admin,
+        change your password, or remove one of your computers.
+        """
+
+    @verb(repeatable=True)
+    def revoke(self, group: str, name: str) -> r.Done:
+        """End an access key (admins). Running peers stop sending to its computers at once."""
+
+    @verb(repeatable=True)
+    def list(self, group: str) -> list[r.AccessKey]:
+        """List the access keys of a group (admins)."""

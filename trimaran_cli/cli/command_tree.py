@@ -38,6 +38,7 @@ COMMANDS: dict[Group, dict[str, str]] = {
         "open first_steps.page:open_page": "Open this peer's page in a browser: groups, files and transfers.",
         "follow first_steps.follow:follow": "Let the files of a group arrive by themselves, also their new versions.",
         "unfollow first_steps.follow:unfollow": "Stop following a group. The files stay.",
+        "rollout rollout:rollout": "Show which followers have a version, are fetching it, are off, or have failed.",
     },
     Group("Accounts", sort_key=2): {
         "register accounts:register": "Create an account, and sign in with it on this peer.",
@@ -77,6 +78,7 @@ COMMANDS: dict[Group, dict[str, str]] = {
     },
     Group("Groups", sort_key=5): {
         "group groups:app": "Create, join and manage groups.",
+        "key keys:app": "Create, list and revoke access keys, with which computers sign in to a group.",
     },
     Group("Peers and the cluster", sort_key=6): {
         "peer peer:app": "Run a peer, limit its bandwidth, and remove your other computers.",

@@ -1,7 +1,7 @@
 """The entry point of the `trimaran` command: runs a command line, and ends with its exit code.
 
 `trimaran/__main__.py` calls `main`, and the menu calls `dispatch` for each command that the user chooses. A command's
-module is loaded when the command is used (`command_tree.py`). So are the three modules that are imported late here.
+module is loaded when the command is used (`command_tree.py`). So are the four modules that are imported late here.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from trimaran.errors import Exit, TrimaranError, interrupted, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import NO_HOME, has_tracker, is_kept_running
 from trimaran.processes import restart_peer
-from trimaran.settings import from_environment, is_true
+from trimaran.settings import KEY_VARIABLES, HomeOptions, from_environment, is_true, key_in_environment
 from trimaran_cli.common_options import DEFAULTS
 from trimaran_cli.output import Output
 from trimaran_cli.signals import treat_signals_as_ctrl_c
@@ -27,6 +27,8 @@ from trimaran_cli.signals import treat_signals_as_ctrl_c
 from .arguments import command_first, home_of
 from .command_tree import build_app
 from .usage_errors import parser_error
+
+_WITHOUT_ACCOUNT = ("tracker", "cluster", "demo", "send", "stop", "logout", "completion")
 
 
 def main() -> NoReturn:
@@ -65,6 +67,7 @@ def _run(arguments: list[str]) -> int:
         if sys.stdin.isatty() and sys.stdout.isatty():
             from trimaran_cli.menu.main import run_menu  # noqa: PLC0415
 
+            key_in_environment()  # refuses an empty one
             return run_menu(dispatch)
         app.help_print([])
         return 2  # a missing command is a usage error, as it is for `uv`
@@ -77,8 +80,12 @@ def _run(arguments: list[str]) -> int:
     ):
         raise usage_error("This user has no home folder.", "Name a folder with --home DIR, or TRIMARAN_HOME.")
     treat_signals_as_ctrl_c()
+    key = "" if common is None else key_in_environment()
     if common is not None and words[0] == "cluster":
         restart_peer(common)  # it runs the home's tracker
+    if common is not None and key and words[0] not in _WITHOUT_ACCOUNT:
+        _use_key(common, key)
+        return _run(arguments)  # the home's settings name the cluster now
     # `completion` takes the parser.
     result = function(*bound.args, **bound.kwargs, **dict.fromkeys(unparsed, app))
     if inspect.iscoroutine(result):
@@ -86,6 +93,16 @@ def _run(arguments: list[str]) -> int:
 
         result = run_async(result, common.home_folder if common is not None else home_of(words))
     return int(result) if isinstance(result, int) else 0
+
+
+def _use_key(options: HomeOptions, key: str) -> None:
+    """Sign in with the access key of the environment. No process that this one starts gets it."""
+    for variable in KEY_VARIABLES:
+        os.environ.pop(variable, None)
+    from trimaran_cli.client import CommandClient  # noqa: PLC0415
+
+    with CommandClient(options) as client:
+        client.account.use_key(key)
 
 
 def _report(error: BaseException, arguments: Sequence[str]) -> int:

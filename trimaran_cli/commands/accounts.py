@@ -13,7 +13,8 @@ from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
-from .arguments import PasswordFromStdin, UserName
+from .arguments import PasswordFromStdin, UserName, Yes
+from .keys import ending_keys, keys_made_by
 from .passwords import current_password, is_password_given, new_password
 
 
@@ -84,15 +85,22 @@ def whoami(*, common: CommonOptions = DEFAULTS) -> int:
     )
 
 
-def passwd(*, password_stdin: PasswordFromStdin = False, common: CommonOptions = DEFAULTS) -> None:
+def passwd(
+    *, password_stdin: PasswordFromStdin = False, yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
     """Change your password. All other sessions of your account end.
+
+    So do the access keys that you made. If computers run with them, it asks first; without a terminal it then needs `--yes`.
 
     If `trimaran start` or `join` made your account, it has a random password, and you type only the new one.
 
     You type both passwords, or set TRIMARAN_PASSWORD (the current one) and TRIMARAN_NEW_PASSWORD, or use
     --password-stdin with the current one on the first line and the new one on the second.
     """
-    with CommandClient(common) as client:
+    with (
+        CommandClient(common) as client,
+        ending_keys(Output.of(common), keys_made_by(client, yes=yes), yes=yes),
+    ):
         if (saved := client.account.saved()).user is None:
             client.account.whoami()  # says what to do, before a password is typed
         password = None if saved.keeps_password else current_password(password_stdin, "Current password: ")

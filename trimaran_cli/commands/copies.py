@@ -120,8 +120,8 @@ def keeper_lines(report: KeepReport) -> list[str]:
 
 
 def offer_to_keep(client: CommandClient, out: Output, report: JoinReport) -> None:
-    """After `join`. A computer with a tracker is usually on, so its user is asked. Others only get the command."""
-    if out.json or report.asked:
+    """After `join`. A computer with a tracker is usually on, so its user is asked. Others but readers get the command."""
+    if out.json or report.asked or report.role == "reader":
         return
     groups = [report.group] if report.group else report.groups
     kept = set()

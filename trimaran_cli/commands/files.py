@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -30,6 +31,7 @@ from .arguments import (
     check_not_empty,
 )
 from .copies import copies_text
+from .keys import peer_label
 from .questions import confirm
 
 
@@ -279,7 +281,10 @@ def files(
                 folder = "/".join(group.split("/")[:2])
                 out.note(f"To download some of them: {command_line('get', f'{folder}/PATH')}")
             return
-        files = client.files.list(group)
+        files, hint = client.files.list(group), f" To share one: {command_line('share', 'PATH', group=group)}"
+        with suppress(TrimaranError):
+            if not files and not out.json and client.groups.show(group).role == "reader":
+                hint = ""
     out.answer_table(
         files,
         ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "COPIES", "SHARED BY"),
@@ -296,7 +301,7 @@ def files(
             )
             for f in files
         ],
-        empty=f"{group} has no files yet. To share one: {command_line('share', 'PATH', group=group)}",
+        empty=f"{group} has no files yet.{hint}",
     )
     _note_if_old(out, files[0].as_of if files else None)
 
@@ -332,6 +337,9 @@ def versions(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None
     Output.of(common).answer_table(listed, columns, rows, empty=f"{shared} has no versions.")
 
 
+HOLDERS_SHOWN_MAX = 30
+
+
 def info(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Show a shared file and the peers that have it."""
     with CommandClient(common) as client:
@@ -346,21 +354,23 @@ def info(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
             f"manifest {file.manifest_id}",
         )
         out.table(
-            ("PEER", "USER", "PIECES", "COMPLETE"),
-            [
-                (peer.peer_id[:12], peer.user, peer.pieces, "yes" if peer.complete else "no")
-                for peer in file.peers
-            ],
+            ("PEER", "USER", "COMPLETE"),
+            [(peer.peer_id[:12], peer_label(peer), "yes" if peer.complete else "no") for peer in file.peers],
             empty="At the moment no peer has it.",
         )
+        if file.peers and (total := file.seeders + file.leechers) > len(file.peers):
+            out.lines(f"These are {len(file.peers)} of {total} peers. {file.seeders} have all of it.")
         if file.copies is not None:
             kept = f"{file.copies.kept} of {format_count(file.copies.wanted, 'keeper')}"
             out.lines(
                 f"Copies: {copies_text(file.copies)}. {f'Held by {kept}.' if file.copies.wanted else 'No keeper.'}"
             )
-        for each in file.holders:
+        holders = sorted(file.holders, key=lambda each: not each.kept)[:HOLDERS_SHOWN_MAX]
+        for each in holders:
             state = f"off since {format_time(each.off_since)}" if each.off_since else "online"
             out.lines(f"  {each.user}/{each.computer}: {state}{', keeper' if each.kept else ''}")
+        if more := len(file.holders) - len(holders):
+            out.lines(f"  and {more} more; --json has all")
 
     out.answer(file, print_for_people)
     _note_if_old(out, file.as_of)

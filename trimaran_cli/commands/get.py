@@ -20,6 +20,7 @@ from trimaran.hints import command_line
 from trimaran.reports import GetChoices, GetReport, Meeting
 from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
 from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.keys import peer_label
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
@@ -258,7 +259,7 @@ def _print_report(out: Output, report: GetReport) -> None:
     for source in sorted(report.sources, key=lambda source: -source.bytes):
         percentage = f"{source.bytes / max(1, report.received_bytes):.0%}"
         lines.append(
-            f"  from {source.user or source.peer_id[:12]}: {format_size(source.bytes)} ({percentage}), "
+            f"  from {peer_label(source)}: {format_size(source.bytes)} ({percentage}), "
             f"{format_count(source.pieces, 'piece')}"
         )
     if report.sha256:

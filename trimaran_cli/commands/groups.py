@@ -20,6 +20,7 @@ from trimaran_cli.output import Output
 
 from . import copies
 from .arguments import GroupName, UserName, Yes
+from .keys import ending_keys, keys_made_by, keys_of
 from .questions import confirm
 
 R = TypeVar("R")
@@ -92,23 +93,26 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
     """Leave a group.
 
     If you are the owner, the member who has been admin for longest becomes the owner, or the member who joined first
-    if there is no admin. If you are the last member, the group is deleted.
+    if there is no admin. Readers come last. If you are the last member, the group is deleted.
     """
     out = Output.of(common)
     with CommandClient(common) as client:
         copies.warn_of_last_copies(client, out, [group], computer="all")
-        confirm(
-            f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?",
-            yes=yes,
+        question = (
+            f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?"
         )
-        out.answer(client.groups.leave(group), f"You left {group}.")
+        with ending_keys(out, keys_made_by(client, group, yes=yes), yes=yes, question=question):
+            out.answer(client.groups.leave(group), f"You left {group}.")
 
 
 @app.command
 def requests(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """List the users who ask to join (admins)."""
     requests = _call(common, lambda groups: groups.requests(group))
-    rows = [(request.user, format_time(request.requested_at)) for request in requests]
+    rows = [
+        (request.user + (" (to read)" if request.read_only else ""), format_time(request.requested_at))
+        for request in requests
+    ]
     Output.of(common).answer_table(
         requests, ("USER", "ASKED AT"), rows, empty=f"Nobody asks to join {group}."
     )
@@ -159,15 +163,16 @@ def note_unaware_peers(out: Output, unaware: UnawarePeers | None, removed: str) 
 
 
 @app.command
-def kick(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
+def kick(group: GroupName, user: UserName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Remove a member from a group (admins). The other members' running peers stop sending to that user at once.
 
     It names the peers that have not confirmed this. They stop when they reach a tracker, at the latest after the group's
-    offline time.
+    offline time. The member's access keys end; if computers run with them, it asks first.
     """
     out, unaware = Output.of(common), None
     with CommandClient(common) as client:
-        done = client.groups.kick(group, user)
+        with ending_keys(out, keys_made_by(client, group, user, yes=yes), yes=yes):
+            done = client.groups.kick(group, user)
         with suppress(TrimaranError):  # the member is removed anyway
             unaware = client.groups.unaware_peers(group, user)
     out.answer({"revision": done.revision, "unaware": unaware}, f"{user} is no longer a member of {group}.")
@@ -188,10 +193,39 @@ def promote(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFA
 
 
 @app.command
-def demote(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Make an admin a plain member (owner)."""
+def demote(
+    group: GroupName, user: UserName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """Make an admin a plain member (owner).
+
+    The admin's access keys end. If computers run with them, it asks first.
+    """
+    out = Output.of(common)
+    with (
+        CommandClient(common) as client,
+        ending_keys(out, keys_made_by(client, group, user, yes=yes), yes=yes),
+    ):
+        out.answer(client.groups.demote(group, user), f"{user} is a plain member of {group}.")
+
+
+@app.command(name="role")
+def set_role(
+    group: GroupName,
+    user: UserName,
+    role: Annotated[Literal["member", "reader"], Parameter(help="The new role.")],
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Make a plain member a reader, or a reader a plain member (admins).
+
+    A reader downloads and passes pieces on, and changes nothing. A reader's copies do not count, and its keepers end.
+    The links that make members end, too, so that the reader cannot come back with one.
+    """
+    links = " Earlier links that make members do not count any more." * (role == "reader")
     Output.of(common).answer(
-        _call(common, lambda groups: groups.demote(group, user)), f"{user} is a plain member of {group}."
+        _call(common, lambda groups: groups.set_role(group, user, role)),
+        f"{user} is a {role} of {group}.{links}",
     )
 
 
@@ -209,10 +243,12 @@ def transfer(
 @app.command
 def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Delete a group with its list of files (owner). Downloaded copies stay on the members' computers."""
-    confirm(f"Delete the group {group} for all members, with its list of files?", yes=yes)
-    Output.of(common).answer(
-        _call(common, lambda groups: groups.delete(group)), f"The group {group} is deleted."
-    )
+    out, question = Output.of(common), f"Delete the group {group} for all members, with its list of files?"
+    with (
+        CommandClient(common) as client,
+        ending_keys(out, keys_of(client, group, yes=yes), yes=yes, question=question),
+    ):
+        out.answer(client.groups.delete(group), f"The group {group} is deleted.")
 
 
 @app.command

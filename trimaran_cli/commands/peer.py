@@ -24,8 +24,8 @@ from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Y
 from .copies import warn_of_last_copies
 from .first_steps.status import request_line
 from .groups import note_unaware_peers
+from .keys import ending_keys, keys_made_by
 from .links.options import NO_GUEST_OPTIONS, GuestOptions
-from .questions import confirm
 
 app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other computers.")
 
@@ -136,7 +136,7 @@ def remove(
 ) -> None:
     """Remove one of your computers, such as a stolen one. Its session, its password and its transfers end at once.
 
-    So do the homes that were copied from it, except this one, and your unused links. What it has downloaded stays on its
+    So do the homes that were copied from it, except this one, your unused links, and your access keys. What it has downloaded stays on its
     disk. It names the peers that have not confirmed this, and the computers that came from the removed one, which stay. It
     says what to do if that computer ran a tracker.
     """
@@ -148,8 +148,9 @@ def remove(
             removed = next((each for each in client.peers.list() if peer in (each.name, each.peer_id)), None)
             if removed:
                 warn_of_last_copies(client, out, groups, computer=removed.peer_id)
-        confirm(f"Remove the computer {peer}, and the homes that were copied from it?", yes=yes)
-        done = client.peers.remove(peer)
+        question = f"Remove the computer {peer}, and the homes that were copied from it?"
+        with ending_keys(out, keys_made_by(client, yes=yes), yes=yes, question=question):
+            done = client.peers.remove(peer)
         with suppress(TrimaranError):  # the computer is removed anyway
             added = _came_from(removed, client.peers.list()) if removed else None
             after = client.peers.after_removal()

@@ -81,11 +81,22 @@ def rename(
 ) -> None:
     """Give a shared file another name in its group.
 
-    Its history stays. Followers rename their copies, and fetch nothing. Its guest links end.
+    Followers rename their copies, and fetch nothing. Its guest links end.
+
+    Its versions stay, but their numbers may change: a name never gets a number twice. So if you rename a file back, or to
+    the name of an earlier file, `NAME@2` in a script stops working. The command says when that has happened.
     """
     with CommandClient(common) as client:
         file = client.files.rename(shared, new_name)
-    Output.of(common).answer(file, f"{shared} is {file.group}/{file.name} now.")
+    out, renamed = Output.of(common), f"{file.group}/{file.name}"
+    lines = [f"{shared} is {renamed} now."]
+    if file.renumbered:
+        changes = format_names([f"{old} is now {new}" for old, new in reversed(file.renumbered)])
+        lines += [
+            f"Its versions have new numbers, because {renamed} has had the old ones: {changes}.",
+            f"Change the scripts that name a version. To see all numbers: {command_line('versions', renamed)}",
+        ]
+    out.answer(file, lambda: out.lines(*lines))
 
 
 @trash.default

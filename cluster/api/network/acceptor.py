@@ -11,6 +11,7 @@ import asyncio
 import errno
 import ipaddress
 import logging
+import select
 import socket
 import ssl
 import traceback
@@ -24,6 +25,7 @@ T = TypeVar("T")
 # Of the event loop, so that other tasks run while many connections arrive.
 _ACCEPTED_PER_ITERATION: Final = 32
 _PAUSE_SECONDS: Final = 0.1  # when the system has no resources for a new connection
+_ROUND_SECONDS: Final = 0.25  # of handshakes; a client waits at least twice as long for its connection
 
 
 def plain_address(address: str) -> str:
@@ -178,29 +180,41 @@ class Acceptor:
 class HandshakePace:
     """Limits the handshakes that begin in each second, and shares them between networks.
 
-    A handshake keeps the event loop busy for a millisecond. A thousand in a second would leave no time for Raft.
+    A handshake keeps the event loop busy for a millisecond or two. A thousand in a second would leave no time for Raft.
+    They begin in several rounds, because those of a whole second at once could delay a leader until it is deposed.
     """
 
     def __init__(self, per_second: int) -> None:
-        self._per_second = per_second
-        self._begun: dict[str, int] = {}  # by network, in the present second
+        self._per_round = round(per_second * _ROUND_SECONDS)
+        self._begun: dict[str, int] = {}  # by network, in the present round
         self._total = 0
-        self._second = 0.0
+        self._round_ends_at = 0.0
 
-    async def wait_for_turn(self, network: str) -> None:
+    async def wait_for_turn(self, opened: socket.socket, network: str) -> None:
+        """Raises ConnectionResetError if the other side has given up: its turn goes to one that still waits."""
         loop = asyncio.get_running_loop()
-        while True:
+        while not _has_left(opened):
             now = loop.time()
-            if now >= self._second + 1:
+            if now >= self._round_ends_at:
                 self._begun.clear()
-                self._total, self._second = 0, now
+                self._total, self._round_ends_at = 0, now + _ROUND_SECONDS
             begun = self._begun.get(network, 0)
-            share = max(2, self._per_second // (len(self._begun) + 1))
-            if self._total < self._per_second // 2 or begun < share:
+            share = max(1, self._per_round // (len(self._begun) + 1))
+            if self._total < self._per_round // 2 or begun < share:
                 self._begun[network] = begun + 1
                 self._total += 1
                 return
-            await asyncio.sleep(self._second + 1 - now)
+            await asyncio.sleep(self._round_ends_at - now)
+        raise ConnectionResetError("the caller has left")
+
+
+def _has_left(opened: socket.socket) -> bool:
+    """Whether the other side has closed the connection, behind bytes that are not read yet. Only Linux tells that."""
+    if not hasattr(select, "POLLRDHUP"):
+        return False
+    poll = select.poll()
+    poll.register(opened, select.POLLRDHUP)
+    return bool(poll.poll(0))
 
 
 async def shake_hands(

@@ -31,7 +31,7 @@ async def use_ca(service: Service, request: Request) -> t.Done:
     with _rotation(service) as rotation:
         await rotation.use_ca(body.key_pem, publish=body.publish)
     if body.publish and service.machine.log_level >= STOLEN_LINKS_LEVEL:
-        await service.write_idempotent(EndLinksAndInvitations())
+        await service.write_idempotent(EndLinksAndInvitations(service.token_expiry_ms()))
     return t.Done()
 
 

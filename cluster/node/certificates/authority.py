@@ -213,6 +213,7 @@ def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_mode = ssl.CERT_OPTIONAL
     context.set_alpn_protocols(["http/1.1"])
+    context.num_tickets = 0  # peers resume no session
     certificates.load_chain(context, certificate, key)
     certificates.trust(context, ca, certificate)
     return context

@@ -3,26 +3,47 @@
 The handlers in `cluster/http/swarms.py` call `Announcer.announce`. Most announcements change nothing, and only show
 that the peer is alive. This node answers them without the log, and renews the peer's lease with those of other peers
 (`leases.py`). `state_machine/rules/announcements.py` decides what an announcement changes.
+
+Of a large announcement only the changes are written, in small commands, one at a time. So a peer that wakes with the
+files that it had writes almost nothing, and a kick waits behind at most one such command of each node.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final
+from contextlib import AsyncExitStack
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 import msgspec
+from msgspec.structs import replace
 
+from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
-from state_machine import limits, queries
+from state_machine import limits
 from state_machine.commands import Announcement, AnnouncePeers, Fact
+from state_machine.levels import FLEETS_LEVEL
 from state_machine.machine import StateMachine
-from state_machine.outcomes import AnnounceValue
+from state_machine.outcomes import AnnounceValue, FactDropped
+from state_machine.rules.announcements import plan_announcement
 from state_machine.state.rows import split_swarm_key, swarm_key
 
-PART_BYTES_MAX: Final = limits.COMMAND_BYTES_MAX // 2
+TURN_SECONDS_MAX: Final = 5.0  # that a command waits for its turn
+_FREE_CHANGES_MAX: Final = 8  # a command with so few changes needs no turn
+_SLICE_KEYS: Final = 10_000  # that are compared before other tasks may run
 
 Propose = Callable[[AnnouncePeers], Awaitable[tuple[AnnounceValue, ...]]]
-_encoder = msgspec.msgpack.Encoder()
+
+
+class Span(NamedTuple):
+    """The swarm keys for which an announcement lists all that the peer has. "" is an open end."""
+
+    after: str = ""
+    until: str = ""
+
+    def covers(self, key: str) -> bool:
+        return self.after < key and (not self.until or key <= self.until)
 
 
 def _with_advice(problem: ProblemError) -> ProblemError:
@@ -49,63 +70,109 @@ class Announcer:
         self._renew = renew
         self._barrier = barrier
         self._wall_ms = wall_ms
-        self.local = 0  # announcements answered without the log
+        self._turn = asyncio.Lock()
+        # Taken first, so that a user with many peers gets no more turns than a user with one.
+        self._turns_by_user: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self.local = 0  # announcements and parts of them that were answered without the log
         self.logged = 0
 
-    async def announce(self, announcement: Announcement) -> AnnounceValue:
-        """Return the answer to an announcement. Raises `ProblemError` when the cluster cannot carry it out."""
-        value, changes = queries.preview_announcement(self._machine.state, announcement)
-        if not changes and (not value.known or value.dropped):
-            # This node may be behind, and not yet know the peer or the file that another node has confirmed.
-            await self._barrier()
-            value, changes = queries.preview_announcement(self._machine.state, announcement)
-        if not changes:
-            self.local += 1
-            if value.known and not announcement.leaving:
-                self._renew(announcement.peer_id)
-            return value
-        self.logged += 1
-        values = [await self._write(part) for part in self._parts(announcement)]
-        return AnnounceValue(
-            all(value.known for value in values),
-            values[-1].whole_wanted,
-            tuple(fact for value in values for fact in value.dropped),
-        )
+    async def announce(self, announcement: Announcement, span: Span | None = None) -> AnnounceValue:
+        """Return the answer to an announcement. Raises `ProblemError` when the cluster cannot carry it out.
 
-    def _parts(self, announcement: Announcement) -> list[Announcement]:
-        """Split an announcement of thousands of facts into parts that each fit into a command.
-
-        A complete announcement (`whole`) removes the peer from all swarms that it does not list, and so its first
-        part would remove the peer from those in the other parts. For a peer whose files are all known, the parts
-        therefore list the changes instead.
+        With a `span`, the announcement is one of several that make up a complete list.
         """
         state = self._machine.state
-        peer = queries.peer(state, announcement.peer_id)
-        is_large = len(_encoder.encode(announcement)) > PART_BYTES_MAX
-        if is_large and announcement.whole and peer is not None and peer.whole:
-            announced = {swarm_key(fact.group, fact.name, fact.manifest_id) for fact in announcement.facts}
-            gone = tuple(
-                Fact(*split_swarm_key(key), pieces=0, complete=False, gone=True)
-                for key in sorted(state.swarms_by_peer.get(announcement.peer_id, {}).keys() - announced)
-            )
-            facts = (*announcement.facts, *gone)
-            announcement = msgspec.structs.replace(announcement, facts=facts, whole=False)
-        return _split(announcement)
+        rows = len(announcement.facts) + announcement.whole * len(state.swarms_of(announcement.peer_id))
+        if announcement.leaving or (span is None and rows <= limits.HOLDINGS_PER_COMMAND_MAX):
+            return await self._announce_part(announcement)
+        await self._barrier()  # what this node takes for unchanged is not written
+        return await self._announce_in_parts(announcement, span or (Span() if announcement.whole else None))
 
-    async def _write(self, announcement: Announcement) -> AnnounceValue:
+    async def _announce_in_parts(self, announcement: Announcement, span: Span | None) -> AnnounceValue:
+        """What the peer has lost goes first, and the list counts as complete last. Nothing else is ever removed."""
+        empty = replace(announcement, facts=(), whole=False)
+        known = plan_announcement(self._machine.state, empty)[0]
+        if not known.known:
+            return known
+        if announcement.whole and known.whole_wanted and self._machine.log_level < FLEETS_LEVEL:
+            # Before `ends_list`, only one command can make a list complete.
+            if len(msgspec.msgpack.encode(announcement)) <= limits.COMMAND_BYTES_MAX // 2:
+                return await self._announce_part(announcement)
+            await self._announce_part(replace(empty, whole=True))
+        gone = await self._unlisted(announcement, span) if span is not None else []
+        dropped: list[FactDropped] = []
+        size = limits.HOLDINGS_PER_COMMAND_MAX
+        for start in range(0, len(gone), size):
+            keys = gone[start : start + size]
+            facts = tuple(Fact(*split_swarm_key(key), 0, complete=False, gone=True) for key in keys)
+            await self._write_changes(replace(empty, facts=facts))
+        for start in range(0, len(announcement.facts), size):
+            facts = announcement.facts[start : start + size]
+            self._require_swept(announcement, {fact.group for fact in facts})
+            dropped += await self._write_changes(replace(empty, facts=facts))
+        value = await self._announce_part(replace(empty, ends_list=span is not None and not span.until))
+        return replace(value, dropped=tuple(dropped))
+
+    async def _unlisted(self, announcement: Announcement, span: Span) -> list[str]:
+        """Return the peer's swarms within the span that the announcement does not list."""
+        listed = {swarm_key(fact.group, fact.name, fact.manifest_id) for fact in announcement.facts}
+        keys, unlisted = list(self._machine.state.swarms_of(announcement.peer_id)), []
+        for start in range(0, len(keys), _SLICE_KEYS):
+            await asyncio.sleep(0)
+            unlisted += [
+                key for key in keys[start : start + _SLICE_KEYS] if span.covers(key) and key not in listed
+            ]
+        return unlisted
+
+    def _require_swept(self, announcement: Announcement, groups: set[str]) -> None:
+        """Raises `ProblemError` while a member who has come back still has void holdings in one of these groups."""
+        state = self._machine.state
+        for group in groups:
+            if state.is_void(group, announcement.peer_id) and state.members.get(group, announcement.user):
+                message = f"The trackers still remove what this peer had in {group!r} before."
+                raise _with_advice(ProblemError(kinds.OVERLOADED, message, retry_after_seconds=1))
+
+    async def _write_changes(self, part: Announcement) -> tuple[FactDropped, ...]:
+        """Write those facts that change a holding. Return the facts that were not accepted."""
+        await asyncio.sleep(0)
+        value, plan = plan_announcement(self._machine.state, part)
+        changed = {*plan.holdings, *plan.left_swarms}
+        if not changed:
+            return value.dropped
+        facts = tuple(
+            each for each in part.facts if swarm_key(each.group, each.name, each.manifest_id) in changed
+        )
+        written = await self._write(replace(part, facts=facts), len(changed))
+        return tuple(dict.fromkeys((*value.dropped, *written.dropped)))
+
+    async def _announce_part(self, announcement: Announcement) -> AnnounceValue:
+        value, plan = plan_announcement(self._machine.state, announcement)
+        if not plan and (not value.known or value.dropped):
+            # This node may be behind, and not yet know the peer or the file that another node has confirmed.
+            await self._barrier()
+            value, plan = plan_announcement(self._machine.state, announcement)
+        if plan:
+            changes = len(plan.holdings) + len(plan.left_swarms)
+            return await self._write(announcement, max(changes, len(announcement.facts)))
+        self.local += 1
+        if value.known and not announcement.leaving:
+            self._renew(announcement.peer_id)
+        return value
+
+    async def _write(self, announcement: Announcement, changes: int) -> AnnounceValue:
+        self.logged += 1
         try:
-            (value,) = await self._propose(AnnouncePeers((announcement,), self._wall_ms()))
+            async with AsyncExitStack() as turns:
+                if changes > _FREE_CHANGES_MAX:
+                    self._renew(announcement.peer_id)  # it is alive, however long it waits
+                    own_turn = self._turns_by_user.setdefault(announcement.user, asyncio.Lock())
+                    async with asyncio.timeout(TURN_SECONDS_MAX):
+                        await turns.enter_async_context(own_turn)
+                        await turns.enter_async_context(self._turn)
+                (value,) = await self._propose(AnnouncePeers((announcement,), self._wall_ms()))
+        except TimeoutError:
+            message = "Many large announcements wait. A part of this one may have been accepted."
+            raise _with_advice(ProblemError(kinds.OVERLOADED, message, retry_after_seconds=1)) from None
         except ProblemError as problem:
             raise _with_advice(problem) from None
         return value
-
-
-def _split(announcement: Announcement) -> list[Announcement]:
-    """Split the facts in halves until each part fits into a command. Only the first part can be complete (`whole`)."""
-    if len(_encoder.encode(announcement)) <= PART_BYTES_MAX:
-        return [announcement]
-    half = len(announcement.facts) // 2
-    assert half, "a single fact fits into a command"
-    first = msgspec.structs.replace(announcement, facts=announcement.facts[:half])
-    last = msgspec.structs.replace(announcement, facts=announcement.facts[half:], whole=False)
-    return [*_split(first), *_split(last)]

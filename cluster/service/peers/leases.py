@@ -22,7 +22,7 @@ from msgspec import Struct
 from state_machine.commands import ExpirePeers, RenewPeers
 
 PEERS_PER_COMMAND_MAX: Final = 8_192
-EXPIRED_PER_COMMAND_MAX: Final = 512  # fewer, because each of these peers must be removed from its swarms
+EXPIRED_PER_COMMAND_MAX: Final = 512  # fewer, because the end of a lease changes the peer's row, too
 SLICE_SECONDS: Final = 0.002  # the longest time that a round works before other tasks may run
 ROUNDS_PER_LEASE: Final = 10
 

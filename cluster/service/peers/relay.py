@@ -109,7 +109,7 @@ class Relay:
         """Whether the peer still has the right to the relay, and its user some quota."""
         return peer.is_allowed() and self._users[peer.user].has_quota(asyncio.get_running_loop().time())
 
-    def sweep(self) -> None:
+    def tidy(self) -> None:
         """End the connections of the peers that are no longer served. Call it several times a second."""
         ended = {peer for peer in set(self._joined.values()) if not self.serves(peer)}
         for peer in ended:

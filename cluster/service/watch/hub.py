@@ -2,19 +2,17 @@
 
 The state machine calls `publish` once for each revision, in order (`state_machine/events.py` lists the events). The
 hub sends each event to the watchers that asked for a prefix of its path and may see it. A watcher is one open stream;
-`cluster/http/watch.py` gives each a `Sink`. The path determines the users who may see an event:
-
-    /groups/{g}                       all who may see the group (`may_see_group`); its deletion, also its last members
-    /groups/{g}/join-requests/{u}     the admins of the group, and u
-    /groups/{g}/members/{u}           the members, and u, who may have been removed
-    /groups/{g}/...                   the members
-    /users/{u}/...                    u
-    /keys/...                         everyone
+`cluster/http/watch.py` gives each a `Sink`. `views.py` says who may see an event.
 
 The hub checks this while the event is applied. So the stream of a removed member shows the removal, and no later
 event of the group. When a session ends, its streams end too.
 
-`history.py` keeps the latest events for watchers that connect again. A user sees only
+An event is written at once to the watchers that keep up. A watcher falls *behind* when its connection is full, and all
+do in a burst, when writing each event to each watcher would take all of the node's time. `catch_up` then gives them the
+events from `history.py`, in order, many in one write, and only as fast as they read. Revocations are also sent *ahead* of
+that order, so they wait for no burst. A stream ends for slowness only if it is not read, or its events are no longer kept.
+
+Watchers that connect again begin behind. A user sees only
 events since the present membership began. So a new member does not see what happened in the group before, and the owner of
 a new group does not see what happened in a deleted group of the same name.
 
@@ -25,8 +23,9 @@ stops the node.
 from __future__ import annotations
 
 import logging
+import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Protocol
 
@@ -34,11 +33,13 @@ import orjson
 
 from cluster.api.tokens import SessionClaims
 from cluster.service.settings import ServiceSettings
+from cluster.service.watch.frames import Batch, frame
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
+from cluster.service.watch.swarm_rate import SwarmRate
+from cluster.service.watch.views import Scope, View, prefixes_of, rights_path
 from state_machine import queries
-from state_machine.events import Change, Event
+from state_machine.events import Change
 from state_machine.machine import StateMachine
-from state_machine.rules.tracker_owners import may_see_group
 
 log = logging.getLogger("cluster.service")
 
@@ -52,8 +53,11 @@ _HINTS: Final[dict[Cut, str]] = {
     "then watch.",
     "stopping": "This node is stopping. Watch from the last revision at another node.",
 }
-_HISTORY_QUEUES_MAX: Final = 8  # a stream may begin with this many times `watch_queue_bytes_max` of history
-_HISTORY_HEARTBEATS: Final = 240  # within which a watcher must have read the history, a minute by default
+CATCH_UP_SECONDS: Final = 0.2  # between two calls of `catch_up` while it has nothing to do
+_AT_ONCE_WATCHERS_MAX: Final = 2_000  # that are looked at for new events within that time; more is a burst
+_BATCH_EVENTS_MAX: Final = 100  # for one watcher in one call of `catch_up`
+_CATCH_UP_EVENTS_MAX: Final = 20_000  # that one call encodes or checks
+_CATCH_UP_BYTES_MAX: Final = 16 << 20  # that one call writes
 
 
 class Sink(Protocol):
@@ -78,9 +82,11 @@ class Watcher:
     prefixes: frozenset[str]
     sink: Sink
     revision: int  # all events up to this revision were written
-    queue_bytes_max: int  # larger for a stream that began with much history; falls with each heartbeat
-    history_bytes: int  # with which the stream began
+    ahead_revision: int  # the revocations up to this revision were written, too
+    full_heartbeats: int = 0  # in a row, at which its connection was full
     has_ended: bool = False
+    heartbeat_rounds: int = 1  # it gets a heartbeat in one of so many rounds, and in its first round
+    rounds: int = 0
 
     @property
     def user(self) -> str:
@@ -102,23 +108,22 @@ def normal_prefix(prefix: str) -> str | None:
     return prefix.rstrip("/")
 
 
-def frame(revision: int, events: Iterable[Event]) -> bytes:
-    """Encode the events of one revision as a server-sent event (WHATWG HTML, 9.2.5)."""
-    document = {
-        "revision": revision,
-        "events": [{"type": e.type, "path": e.path, "value": e.value} for e in events],
-    }
-    return b"id: %d\ndata: %b\n\n" % (revision, orjson.dumps(document))
-
-
 class WatchHub:
     """All watchers of this node, and the history for new ones."""
 
-    def __init__(self, machine: StateMachine, settings: ServiceSettings) -> None:
+    def __init__(
+        self,
+        machine: StateMachine,
+        settings: ServiceSettings,
+        monotonic: Callable[[], float] = time.monotonic,
+    ) -> None:
         self._machine = machine
         self._settings = settings
         self._history = WatchHistory(settings, machine.revision)
         self._watchers: set[Watcher] = set()
+        self._current: set[Watcher] = set()  # those that are not behind
+        self._at_once_left = _AT_ONCE_WATCHERS_MAX
+        self.swarm_rate = SwarmRate(monotonic)
         self._by_prefix: dict[str, set[Watcher]] = {}
         self._by_user: dict[str, set[Watcher]] = {}
         self._ending: set[Sink] = set()  # of streams that this hub has ended, until they are closed
@@ -137,10 +142,6 @@ class WatchHub:
         """The revision after which all events are kept."""
         return self._history.floor
 
-    def count_events_after(self, revision: int) -> int:
-        """Return how many events `add` would look at for a stream from that revision. Raises `HistoryGoneError`."""
-        return sum(len(change.events) for change in self._history.after(revision))
-
     def on_revision_change(self, callback: Callable[[], None]) -> None:
         """Call `callback` after each new revision."""
         self._on_revision = callback
@@ -151,9 +152,11 @@ class WatchHub:
         """Deliver the events of a new revision. The state machine calls this when the state has just changed."""
         if change.events:
             try:
-                self._history.add(change)
-                if self._watchers:
-                    self._deliver(change)
+                if events := tuple(filter(self.swarm_rate.admits, change.events)):
+                    change = Change(change.revision, events)
+                    self._history.add(change)
+                    if self._watchers:
+                        self._deliver(change)
             except Exception:  # such as a MemoryError; raised here, it would stop the node
                 log.exception(
                     "the events of revision %s could not be delivered; all streams end", change.revision
@@ -178,24 +181,22 @@ class WatchHub:
     ) -> Watcher:
         """Start a stream after revision `since`, by default the present one. The node must have reached `since`.
 
-        Writes the history since then at once, followed by an event id with the present revision. Raises
-        `HistoryGoneError`.
+        Writes the first events since then at once, followed by an event id. Raises `HistoryGoneError`.
         """
         revision = self._machine.revision
         if since is None:
             since = revision
         assert since <= revision, "the caller has waited until this node reached the revision"
-        prefixes = frozenset(prefixes)
-        self._send_history(session.user, prefixes, sink, self._history.after(since))
-        history_bytes = sink.queued_bytes()
-        queue_bytes_max = self._settings.watch_queue_bytes_max + history_bytes
-        watcher = Watcher(session, prefixes, sink, revision, queue_bytes_max, history_bytes)
-        sink.write(b"id: %d\n\n" % revision)
+        if since < self._history.floor:
+            raise HistoryGoneError
+        watcher = Watcher(session, frozenset(prefixes), sink, since, since)
         self._watchers.add(watcher)
         self._by_user.setdefault(watcher.user, set()).add(watcher)
         for prefix in prefixes:
             self._by_prefix.setdefault(prefix, set()).add(watcher)
-        self._count_unsent(history_bytes)
+        self._catch_up([watcher])
+        if not watcher.has_ended:
+            sink.write(b"id: %d\n\n" % watcher.revision)
         return watcher
 
     def remove(self, watcher: Watcher) -> None:
@@ -204,6 +205,7 @@ class WatchHub:
         if watcher not in self._watchers:
             return
         self._watchers.remove(watcher)
+        self._current.discard(watcher)
         _discard(self._by_user, watcher.user, watcher)
         for prefix in watcher.prefixes:
             _discard(self._by_prefix, prefix, watcher)
@@ -233,15 +235,16 @@ class WatchHub:
     def heartbeat(self) -> None:
         """Tell all watchers that this node has a quorum, and which revision they have reached. End slow streams."""
         revision = self._machine.revision
-        data = b": hb\nid: %d\n\n" % revision
+        full_heartbeats_max = self._settings.unread_seconds / self._settings.heartbeat_seconds
         for watcher in list(self._watchers):
-            if watcher.sink.queued_bytes() > watcher.queue_bytes_max:
+            watcher.full_heartbeats = watcher.full_heartbeats + 1 if self._is_full(watcher) else 0
+            if watcher.full_heartbeats > full_heartbeats_max:
                 self.cut(watcher, "slow")
-                continue
-            if watcher.queue_bytes_max > self._settings.watch_queue_bytes_max:
-                watcher.queue_bytes_max -= watcher.history_bytes // _HISTORY_HEARTBEATS + 1
-            watcher.revision = revision
-            watcher.sink.write(data)
+            elif watcher.rounds % watcher.heartbeat_rounds == 0:
+                if watcher in self._current:
+                    watcher.revision = revision
+                watcher.sink.write(b": hb\nid: %d\n\n" % watcher.revision)
+            watcher.rounds += 1
         self._limit_unsent()
 
     def _count_unsent(self, size: int) -> None:
@@ -278,87 +281,108 @@ class WatchHub:
 
     # --- delivery -------------------------------------------------------------------------------
 
-    def _send_history(
-        self, user: str, prefixes: frozenset[str], sink: Sink, changes: Sequence[Change]
-    ) -> None:
-        free_bytes = _HISTORY_QUEUES_MAX * self._settings.watch_queue_bytes_max - sink.queued_bytes()
-        frames: list[bytes] = []
-        for change in changes:
-            events = [
-                event
-                for event in change.events
-                if _is_watched(prefixes, event.path)
-                and (user in event.former_members or self._may_see(user, event.path, change.revision))
-            ]
-            if events:
-                frames.append(frame(change.revision, events))
-                free_bytes -= len(frames[-1])
-                if free_bytes < 0:
-                    raise HistoryGoneError
-        if frames:
-            sink.write(b"".join(frames))
+    def _is_full(self, watcher: Watcher) -> bool:
+        return watcher.sink.queued_bytes() > self._settings.watch_queue_bytes_max
 
-    def _may_see(self, user: str, path: str, revision: int) -> bool:
-        """Whether the user may see an event of this revision."""
-        parts = path.split("/", 4)
-        match parts:
-            case ["", "groups", group]:
-                return may_see_group(self._machine.state, user, group)
-            case ["", "groups", group, "join-requests", subject]:
-                return subject == user or self._was_member(group, user, revision, is_admin=True)
-            case ["", "groups", group, "links", _]:
-                return self._was_member(group, user, revision, is_admin=True)
-            case ["", "groups", _, "members", subject] if subject == user:
-                return True
-            case ["", "groups", group, *_]:
-                return self._was_member(group, user, revision)
-            case ["", "users", subject, *_]:
-                return subject == user
-            case ["", "keys", *_]:
-                return True
-        return False
+    def _write(self, watcher: Watcher, data: bytes) -> bool:
+        """Return whether the stream goes on."""
+        try:
+            if data:
+                watcher.sink.write(data)
+        except Exception:
+            log.exception("a stream could not be written, and ends")
+            self.cut(watcher, "history-lost")
+        self._count_unsent(len(data))
+        return not watcher.has_ended
 
-    def _was_member(self, group: str, user: str, revision: int, *, is_admin: bool = False) -> bool:
-        """Whether the user's present membership had begun at that revision. With `is_admin`, the user must be admin."""
-        member = self._machine.state.members.get(group, user)
-        return member is not None and member.epoch <= revision and not (is_admin and member.role == "member")
+    def catch_up(self) -> bool:
+        """Give the watchers that are behind their next events. Return whether some could take more at once."""
+        behind = self._watchers - self._current if len(self._current) < len(self._watchers) else ()
+        # The nearest are first, so that streams which begin far back on purpose hold up no others.
+        has_more = self._catch_up(sorted(behind, key=lambda watcher: -watcher.revision))
+        if not has_more:
+            self._at_once_left = _AT_ONCE_WATCHERS_MAX
+        return has_more
+
+    def _catch_up(self, watchers: Iterable[Watcher]) -> bool:
+        present, has_more = self._machine.revision, False
+        batches: dict[int, Batch] = {}  # by the revision after which they begin
+        revocations: dict[int, Batch] = {}
+        events_left, bytes_left = _CATCH_UP_EVENTS_MAX, _CATCH_UP_BYTES_MAX
+        for watcher in watchers:
+            if watcher.revision < self._history.floor:
+                self.cut(watcher, "slow")
+            if watcher.has_ended:
+                continue
+            is_full = self._is_full(watcher)
+            if not is_full and events_left > 0 and bytes_left > 0:
+                if (batch := batches.get(watcher.revision)) is None:
+                    changes, is_all = self._history.after(watcher.revision, _BATCH_EVENTS_MAX)
+                    batch = Batch(changes, present if is_all else changes[-1].revision)
+                    batches[watcher.revision] = batch
+                checked_before = batch.checked_events
+                data = self._encoded(batch, watcher)
+                events_left -= batch.checked_events - checked_before
+                bytes_left -= len(data)
+                if not self._write(watcher, data):
+                    continue
+                watcher.revision, watcher.full_heartbeats = batch.revision, 0
+                if batch.revision == present:
+                    self._current.add(watcher)
+                    continue
+            has_more |= not is_full
+            after = max(watcher.revision, watcher.ahead_revision)
+            if after not in revocations:
+                revocations[after] = Batch(self._history.revocations_after(after), present, is_ahead=True)
+            self._write(watcher, self._encoded(revocations[after], watcher))
+            watcher.ahead_revision = present
+        return has_more
+
+    def _encoded(self, batch: Batch, watcher: Watcher) -> bytes:
+        if not (prefixes := watcher.prefixes & batch.prefixes):
+            return b""
+        return batch.encoded(batch.scope.view_of(self._machine.state, watcher.user), prefixes)
 
     def _deliver(self, change: Change) -> None:
+        if self._at_once_left <= 0:
+            for watcher in list(self._current):
+                self._fall_behind(watcher, change)
         for watcher, data in self._frames(change):
             if watcher.has_ended:
                 continue
-            if watcher.sink.queued_bytes() + len(data) > watcher.queue_bytes_max:
-                self.cut(watcher, "slow")  # it can begin again with the history, or list the resources
-                continue
-            try:
-                watcher.sink.write(data)
-            except Exception:
-                log.exception("a stream could not be written, and ends")
-                self.cut(watcher, "history-lost")
-                continue
-            watcher.revision = change.revision
-            self._count_unsent(len(data))
+            if self._is_full(watcher):
+                self._fall_behind(watcher, change)
+            elif self._write(watcher, data):
+                watcher.revision = change.revision
         for event in change.events:
             if event.type in ("user.sessions_voided", "session.revoked"):
                 for watcher in list(self._by_user.get(event.path.split("/")[2], ())):
                     if not self._is_valid(watcher.session):
                         self.cut(watcher, "session-ended")
 
-    def _frames(self, change: Change) -> Iterator[tuple[Watcher, bytes]]:
-        """Yield each watcher that gets events of a change, with these events encoded.
+    def _fall_behind(self, watcher: Watcher, change: Change) -> None:
+        self._current.discard(watcher)
+        watcher.revision = change.revision - 1
 
-        An announcement can have thousands of events. So rights are checked once for each topic, and not for each event.
+    def _frames(self, change: Change) -> Iterator[tuple[Watcher, bytes]]:
+        """Yield each current watcher that gets events of a change, with these events encoded.
+
+        A change can have thousands of events. So rights are checked once for each topic, and not for each event.
         """
         numbers: defaultdict[_Topic, list[int]] = defaultdict(list)  # of the events
         for number, event in enumerate(change.events):
-            for prefix in _prefixes_of(event.path):
+            for prefix in prefixes_of(event.path):
                 if prefix in self._by_prefix:
-                    numbers[_Topic(prefix, _rights_path(event.path), event.former_members)].append(number)
+                    numbers[_Topic(prefix, rights_path(event.path), event.former_members)].append(number)
         topics: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
-        for topic in numbers:
-            for watcher in self._by_prefix[topic.prefix]:
-                user = watcher.user
-                if user in topic.former_members or self._may_see(user, topic.rights_path, change.revision):
+        examples = {topic: change.events[each[0]] for topic, each in numbers.items()}
+        scope, views = Scope(examples.values(), change.revision), dict[str, View]()
+        for topic, example in examples.items():
+            for watcher in self._by_prefix[topic.prefix] & self._current:
+                self._at_once_left -= 1
+                if (view := views.get(watcher.user)) is None:
+                    view = views[watcher.user] = scope.view_of(self._machine.state, watcher.user)
+                if view.may_see(example, change.revision):
                     topics[watcher].append(topic)
         watchers: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
         for watcher, seen in topics.items():
@@ -373,25 +397,6 @@ class WatchHub:
         return queries.is_session_valid(
             self._machine.state, session.user, session.session_id, session.epoch, session.expires_at_ms
         )
-
-
-def _rights_path(path: str) -> str:
-    """Return a path that the same users may see: one for all files and swarms of a group."""
-    match path.split("/", 4):
-        case ["", "groups", group, "files", _]:
-            return f"/groups/{group}/files"
-    return path
-
-
-def _prefixes_of(path: str) -> Iterator[str]:
-    while path:
-        yield path
-        path = path.rpartition("/")[0]
-    yield ""
-
-
-def _is_watched(prefixes: frozenset[str], path: str) -> bool:
-    return any(prefix in prefixes for prefix in _prefixes_of(path))
 
 
 def _discard(index: dict[str, set[Watcher]], key: str, watcher: Watcher) -> None:

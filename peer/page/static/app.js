@@ -3,7 +3,7 @@
 
 import { html, render, useEffect, useMemo, useRef, useState } from "/preact.js";
 import { act, enter, follow } from "/peer.js";
-import { Group } from "/group.js";
+import { Group, isKey } from "/group.js";
 import { NewGroup, Settings, Trackers, Transfers } from "/views.js";
 import { Icon, Speeds, Trouble, time, useAction } from "/parts.js";
 
@@ -88,7 +88,7 @@ function App({ refusal }) {
   const view = () => {
     const other = elsewhere.find(({ home, group }) => place === `elsewhere/${group}/${home}` || (place === `group/${group}` && !groups.has(group)));
     if (other && account) return html`<${Elsewhere} key=${place} ...${other}/>`;
-    if (kind === "transfers") return html`<${Transfers} rows=${[...below("transfer/").values()]} files=${files} problems=${below("problem/")} me=${me}/>`;
+    if (kind === "transfers") return html`<${Transfers} rows=${[...below("transfer/").values()]} files=${files} problems=${below("problem/")} followed=${below("followed/")} me=${me}/>`;
     if (kind === "trackers") return html`<${Trackers} trackers=${trackers}/>`;
     if (kind === "settings") return html`<${Settings} limits=${documents.get("limits") || {}} me=${me}
       reachability=${([...rows.values()][0] || {}).reachability}/>`;
@@ -107,7 +107,7 @@ function App({ refusal }) {
     <div class="layout"><nav aria-label="Views">
         ${names.map((each) => link(`group/${each}`, each, "", groups.get(each) ? groups.get(each).requests.length : 0))}
         ${elsewhere.map(({ home, group }) => link(`elsewhere/${group}/${home}`, groups.has(group) ? `${group} (other cluster)` : group))}
-        ${link("new", "New group", "plus")}<hr/>
+        ${!isKey(me) && link("new", "New group", "plus")}<hr/>
         ${link("transfers", "Transfers", "transfers")}${link("trackers", "Trackers", "trackers")}${link("settings", "Settings", "settings")}</nav>
       ${view()}</div>`;
 }

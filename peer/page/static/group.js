@@ -5,10 +5,13 @@ import { act, copyFile } from "/peer.js";
 import { Icon, PieceMap, Ring, Trouble, counted, day, sized, speed, time, timeLeft, useAction } from "/parts.js";
 
 const FILES_SHOWN = 100;
+export const failureOf = (followed, name) => followed?.command_failures.find((each) => each.name === name)?.why;
+export const isKey = (user) => /^key:.+:[0-9]+$/.test(user);
 const isAdmin = (group) => group.role === "owner" || group.role === "admin";
 
-/** Say in a few words where a file is. `row` is its row of `ps`, `start` a download that has no row yet. */
-export function situation(file, row, start) {
+/** Say in a few words where a file is. `row` is its row of `ps`, `start` a download that has no row yet,
+ * and `failure` why the command of `follow --exec` has failed for it. */
+export function situation(file, row, start, failure) {
   const isOld = row && file && row.manifest_id !== file.manifest_id;
   if (!row || (isOld && row.state === "complete")) {
     if (start) return { tone: "waiting", text: start.reason ? `Waiting: ${start.reason}` : "Starting…", isActive: true };
@@ -21,6 +24,7 @@ export function situation(file, row, start) {
   const rate = row.rate_bytes_per_second;
   switch (row.state) {
     case "complete": {
+      if (failure) return { tone: "bad", text: `On this computer, but ${failure}`, share: 1 };
       const sending = row.upload_bytes_per_second > 0 && `sending ${speed(row.upload_bytes_per_second)}`;
       return { tone: "good", text: sending ? `On this computer · ${sending}` : "On this computer", share: 1, icon: "done" };
     }
@@ -35,13 +39,13 @@ export function situation(file, row, start) {
   }
 }
 
-export function File({ file, row, start, problem, me, showGroup }) {
+export function File({ file, row, start, problem, failure, me, showGroup }) {
   const [isOpen, setOpen] = useState(false);
   const [busy, error, run, forget] = useAction();
   return useMemo(() => {
     const { group, name, size_bytes } = file || row;
     const at = { shared: `${group}/${name}` };
-    const now = situation(file, row, start);
+    const now = situation(file, row, start, failure);
     const isDownload = Boolean(row && row.piece_map && row.state !== "complete");
     const from = file && (file.shared_by === me ? "from you" : `from ${file.shared_by}`);
     return html`<li class="file">
@@ -63,7 +67,7 @@ export function File({ file, row, start, problem, me, showGroup }) {
       ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
       ${isOpen && html`<${Details} file=${file} row=${row} run=${run} isDownload=${isDownload}/>`}
     </li>`;
-  }, [file, row, start, problem, isOpen, busy, error]);
+  }, [file, row, start, problem, failure, isOpen, busy, error]);
 }
 
 function Details({ file, row, run, isDownload }) {
@@ -78,7 +82,7 @@ function Details({ file, row, run, isDownload }) {
   return html`<div class="details">
     ${error && html`<${Trouble} error=${error}/>`}
     ${file && html`<h4>Who has it</h4>`}
-    ${peers && (peers.length ? html`<ul class="plain">${peers.map((peer) => html`<li key=${peer.peer_id}>${peer.user}: <span class="quiet">${peer.complete ? "all of it" : `${Math.floor(peer.pieces * 100 / file.pieces)} %`}</span></li>`)}</ul>`
+    ${peers && (peers.length ? html`<ul class="plain">${peers.map((peer) => html`<li key=${peer.peer_id}>${peer.user}${peer.computer && `/${peer.computer}`}: <span class="quiet">${peer.complete ? "all of it" : "a part"}</span></li>`)}</ul>`
       : html`<p class="quiet">Nobody who is online now.</p>`)}
     ${file && file.kind === "folder" && html`<${Folder} at=${at} run=${run}/>`}
     ${row && html`<h4>On this computer</h4><p class="path">${row.path}</p>`}
@@ -111,21 +115,21 @@ export function Group({ group, files, rows, starts, problems, followed, me }) {
   const shown = isAll ? found : found.slice(0, FILES_SHOWN);
   return html`<main>
     <div class="title"><h2>${group.name}</h2>
-      <button onClick=${() => setInviting(!isInviting)} aria-expanded=${isInviting}><${Icon} name="people"/>Invite</button></div>
+      ${group.role !== "reader" && !isKey(me) && html`<button onClick=${() => setInviting(!isInviting)} aria-expanded=${isInviting}><${Icon} name="people"/>Invite</button>`}</div>
     ${isInviting && html`<${Invite} group=${group}/>`}
     ${group.requests.map((request) => html`<${Request} key=${request.user} group=${group.name} user=${request.user}/>`)}
     ${group.role === null ? html`<div class="card empty"><h3>You asked to join</h3><p>An admin of ${group.name} has to let you in. This page then shows its files.</p></div>` : html`
       <section class="card" aria-label="Files">
         ${files.length > 8 && html`<input class="search" type="search" id="search" placeholder=${`Search ${files.length} files`} aria-label="Search files" value=${search} onInput=${(event) => setSearch(event.target.value)}/>`}
         ${shown.length ? html`<ul class="files">${shown.map((file) => html`<${File} key=${file.name} file=${file} row=${rows.get(file.name)}
-            start=${starts.get(file.name)} problem=${problems.get(file.name)} me=${me}/>`)}</ul>`
+            start=${starts.get(file.name)} problem=${problems.get(file.name)} failure=${failureOf(followed, file.name)} me=${me}/>`)}</ul>`
           : html`<div class="empty"><h3>${search ? "No file has this name" : "Nothing is shared here yet"}</h3>
-              ${!search && html`<p>Drop a file below, and everybody in ${group.name} can have it.</p>`}</div>`}
+              ${!search && group.role !== "reader" && html`<p>Drop a file below, and everybody in ${group.name} can have it.</p>`}</div>`}
         ${found.length > shown.length && html`<button class="wide" onClick=${() => setAll(true)}>Show all ${found.length}</button>`}
       </section>
       ${[...rows.values()].filter((row) => row.is_source && !row.manifest_id).map((row) => html`<div class="note" role="status" key=${row.name}><span><strong>${row.name}</strong> is ${row.reason}</span></div>`)}
       <${Follow} group=${group.name} followed=${followed}/>
-      <${Drop} group=${group.name} files=${files}/>
+      ${group.role === "reader" ? html`<p class="quiet">You can download the files of ${group.name}, and change nothing.</p>` : html`<${Drop} group=${group.name} files=${files}/>`}
       <${People} group=${group} me=${me}/>`}
   </main>`;
 }
@@ -165,7 +169,8 @@ function Follow({ group, followed }) {
   const held = followed ? followed.held_back : [];
   return html`<section class="card" aria-label="Follow">
     <div class="row"><span class="grow">${followed ? html`New files arrive by themselves in <span class="path">${followed.folder}</span>` : "You choose which files you get."}</span>
-      ${followed ? html`<button disabled=${busy} onClick=${() => run(() => act("client.unfollow", { group }))}>Stop following</button>`
+      ${followed && (followed.command || followed.mirror) ? html`<span class="quiet">It ${followed.command ? "runs a command" : "is a mirror"}. To stop it: <code>trimaran unfollow ${group}</code></span>`
+        : followed ? html`<button disabled=${busy} onClick=${() => run(() => act("client.unfollow", { group }))}>Stop following</button>`
         : html`<button disabled=${busy} onClick=${start}>Get all files, and new ones</button>`}</div>
     ${followed && followed.reason && html`<p class="quiet" role="status">Nothing arrives now: ${followed.reason}.</p>`}
     ${held.length > 0 && html`<details><summary>${counted(held.length, "file")} held back</summary>

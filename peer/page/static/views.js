@@ -2,20 +2,21 @@
 
 import { html, useState } from "/preact.js";
 import { act } from "/peer.js";
-import { File } from "/group.js";
+import { File, failureOf } from "/group.js";
 import { Ring, Trouble, counted, useAction } from "/parts.js";
 
 const ROWS_SHOWN = 100;
 const ORDER = ["downloading", "waiting", "verifying", "queued", "hashing", "failed", "paused", "changed", "missing", "complete"];
 
-export function Transfers({ rows, files, problems, me }) {
+export function Transfers({ rows, files, problems, followed, me }) {
   const [isAll, setAll] = useState(false);
   const sorted = [...rows].sort((one, other) => ORDER.indexOf(one.state) - ORDER.indexOf(other.state)
     || other.upload_bytes_per_second - one.upload_bytes_per_second);
   const shown = isAll ? sorted : sorted.slice(0, ROWS_SHOWN);
   return html`<main><div class="title"><h2>Transfers</h2></div><section class="card" aria-label="Transfers">
     ${shown.length ? html`<ul class="files">${shown.map((row) => html`<${File} key=${`${row.group}/${row.name}/${row.manifest_id}`} showGroup row=${row}
-        file=${files.get(`${row.group}/${row.name}`)} problem=${problems.get(`${row.group}/${row.name}`)} me=${me}/>`)}</ul>`
+        file=${files.get(`${row.group}/${row.name}`)} problem=${problems.get(`${row.group}/${row.name}`)}
+        failure=${failureOf(followed.get(row.group), row.name)} me=${me}/>`)}</ul>`
       : html`<div class="empty"><h3>This computer has no files of a group yet</h3><p>Choose a group, and get or share a file.</p></div>`}
     ${sorted.length > shown.length && html`<button class="wide" onClick=${() => setAll(true)}>Show all ${sorted.length}</button>`}</section></main>`;
 }

@@ -66,12 +66,14 @@ def request_join(state: State, command: RequestJoin, draft: Draft) -> None:
     add_request(state, draft, group, actor, command.at_ms)
 
 
-def add_request(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
+def add_request(
+    state: State, draft: Draft, group: str, user: str, at_ms: int, *, is_read_only: bool = False
+) -> None:
     """Add a request to join. It replaces the oldest one of too many, or many accounts could keep others from asking."""
     requests = state.join_requests.rows(group)
     if len(requests) >= limits.JOIN_REQUESTS_PER_GROUP_MAX:
         drop_request(state, draft, group, min(requests, key=lambda each: requests[each].revision), "too many")
-    state.put_join_request(group, user, JoinRequest(at_ms, draft.revision))
+    state.put_join_request(group, user, JoinRequest(at_ms, draft.revision, is_read_only))
     value = {"user": user, "requested_at": rfc3339(at_ms)}
     draft.emit("request.added", f"/groups/{group}/join-requests/{user}", value)
 
@@ -115,8 +117,9 @@ def accept_request(state: State, command: AcceptRequest, draft: Draft) -> Any:
             Code.OVER_LIMIT, f"{quoted(group)} has {limits.MEMBERS_PER_GROUP_MAX} members already", "user"
         )
 
+    is_read_only = state.join_requests.rows(group)[user].is_read_only
     drop_request(state, draft, group, user, "accepted")
-    add_member(state, draft, group, user, command.at_ms)
+    add_member(state, draft, group, user, command.at_ms, is_read_only=is_read_only)
     log_action(state, draft, group, command.at_ms, command.actor, "accept", user)
     return {"epoch": draft.revision}
 

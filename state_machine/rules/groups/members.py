@@ -4,7 +4,7 @@
 
 A group has one owner and any number of admins. When the owner leaves, the member who has been admin for longest
 becomes the owner; without admins, the member who joined first. When the last member leaves, the group is deleted.
-Disabled users come last. These times are compared as revisions, so no two are equal.
+Disabled users come after them, and readers last. Access keys do not count. These times are compared as revisions, so no two are equal.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from state_machine.commands import (
     KickMember,
     LeaveGroup,
     PromoteMember,
+    SetRole,
     TransferGroup,
 )
 from state_machine.draft import Draft
@@ -33,6 +34,7 @@ from state_machine.rules.permissions import (
     RANKS,
     change_fallback_secret,
     check_name,
+    end_access_keys,
     end_group_links,
     require_admin,
     require_member,
@@ -40,8 +42,18 @@ from state_machine.rules.permissions import (
     require_user,
     revoke_tokens,
 )
-from state_machine.rules.swarms import remove_user_from_group_swarms
-from state_machine.state.rows import Group, GroupLog, LogEntry, Member, Revocation, Role, revocation_key
+from state_machine.rules.swarms import drop_keeper, remove_user_from_group_swarms
+from state_machine.rules.sweeps import remove_files
+from state_machine.state.rows import (
+    Group,
+    GroupLog,
+    LogEntry,
+    Member,
+    Revocation,
+    Role,
+    group_link_id,
+    revocation_key,
+)
 from state_machine.state.state import State
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
@@ -72,7 +84,8 @@ def _put_member(state: State, draft: Draft, type_: str, group: str, user: str, m
 def _change_role(state: State, draft: Draft, group: str, user: str, role: Role) -> None:
     member = state.members.get(group, user)
     assert member is not None
-    changed = replace(member, role=role, role_epoch=draft.revision)
+    reader_epoch = draft.revision if role == "reader" else member.reader_epoch
+    changed = replace(member, role=role, role_epoch=draft.revision, reader_epoch=reader_epoch)
     _put_member(state, draft, "member.changed", group, user, changed)
 
 
@@ -81,7 +94,7 @@ SEE_MEMBERS = f"See its members and their roles: {command_line('group members', 
 
 def _find_member(state: State, draft: Draft, group: str, user: str) -> Member:
     member = state.members.get(group, user)
-    if member is None:
+    if member is None or user in state.access_keys.rows(group):
         raise draft.refusal(
             Code.NOT_FOUND, f"group {quoted(group)} has no member {quoted(user)}", "user", SEE_MEMBERS
         )
@@ -107,6 +120,9 @@ def create_group(state: State, command: CreateGroup, draft: Draft) -> Any:
         raise draft.refusal(
             Code.CONFLICT, f"the group name {quoted(group)} is taken", "name", "Choose another name."
         )
+    if group in state.deleted_groups:
+        message = f"a large group with the name {quoted(group)} was just deleted"
+        raise draft.refusal(Code.CONFLICT, message, "name", "Try again in a minute, or choose another name.")
     _check_owned_groups(state, draft, actor)
     if len(state.groups) >= limits.GROUPS_MAX:
         raise draft.refusal(Code.OVER_LIMIT, f"the cluster has {limits.GROUPS_MAX} groups already", "name")
@@ -138,6 +154,7 @@ def _remove_group(state: State, draft: Draft, group: str, token_expiry_ms: int) 
     assert row is not None
     members = frozenset(state.members.rows(group))
     state.drop_group(group)
+    remove_files(state, draft, group)
     value = {"group_id": row.group_id, "epoch": draft.revision}
     draft.emit("group.deleted", f"/groups/{group}", value, members)
 
@@ -147,22 +164,21 @@ def delete_group(state: State, command: DeleteGroup, draft: Draft) -> None:
     _remove_group(state, draft, command.group, command.token_expiry_ms)
 
 
-def add_member(state: State, draft: Draft, group: str, user: str, at_ms: int) -> None:
+def add_member(state: State, draft: Draft, group: str, user: str, at_ms: int, *, is_read_only: bool) -> None:
     if state.rejections.get(group, user) is not None:
         state.rejections.drop(group, user)
-    member = Member("member", at_ms, draft.revision, draft.revision)
+    member = Member("reader" if is_read_only else "member", at_ms, draft.revision, draft.revision)
     _put_member(state, draft, "member.added", group, user, member)
 
 
-def _remove_member(
-    state: State, draft: Draft, group: str, user: str, token_expiry_ms: int, reason: str
-) -> None:
-    remove_user_from_group_swarms(state, draft, group, user, reason)
+def _remove_member(state: State, draft: Draft, group: str, user: str, token_expiry_ms: int) -> None:
+    remove_user_from_group_swarms(state, draft, group, user)
     state.drop_member(group, user)
     revoke_tokens(state, draft, group, user=user, expires_ms=token_expiry_ms)
     value = {"user": user, "epoch": draft.revision}
     draft.emit("member.removed", _member_path(group, user), value)
     change_fallback_secret(state, draft, group)
+    end_access_keys(state, draft, group, token_expiry_ms, made_by=user)
 
 
 def _can_own(state: State, user: str) -> bool:
@@ -181,7 +197,8 @@ def _check_enabled(state: State, draft: Draft, user: str) -> None:
 
 
 def _successor(state: State, group: str, owner: str) -> str:
-    others = [(user, row) for user, row in state.members.rows(group).items() if user != owner]
+    others = [(user, row) for user, row in state.people(group).items() if user != owner]
+    others = [(user, row) for user, row in others if row.role != "reader"] or others
     others = [(user, row) for user, row in others if _can_own(state, user)] or others
     admins = [(row.role_epoch, user) for user, row in others if row.role == "admin"]
     _, successor = min(admins or [(row.epoch, user) for user, row in others])
@@ -191,6 +208,7 @@ def _successor(state: State, group: str, owner: str) -> str:
 def leave_group(state: State, command: LeaveGroup, draft: Draft) -> Any:
     group, actor = command.group, command.actor
     require_member(state, draft, group, actor)
+    _find_member(state, draft, group, actor)
 
     return {"owner": take_leave(state, draft, group, actor, command.at_ms, command.token_expiry_ms)}
 
@@ -201,12 +219,12 @@ def take_leave(
     """Let a member leave the group. Return the group's owner, or None if the group was deleted with its last member."""
     member = state.members.get(group, user)
     assert member is not None
-    if len(state.members.rows(group)) == 1:
+    if len(state.members.rows(group)) - len(state.access_keys.rows(group)) == 1:
         assert member.role == "owner", "a group always has an owner"
         _remove_group(state, draft, group, token_expiry_ms)
         return None
     successor = _successor(state, group, user) if member.role == "owner" else None
-    _remove_member(state, draft, group, user, token_expiry_ms, "left the group")
+    _remove_member(state, draft, group, user, token_expiry_ms)
     end_group_links(state, draft, group, made_by=user)
     log_action(state, draft, group, at_ms, user, "leave", user)
     if successor is not None:
@@ -240,7 +258,7 @@ def kick_member(state: State, command: KickMember, draft: Draft) -> Any:
             "Ask the owner of the group.",
         )
 
-    _remove_member(state, draft, group, user, command.token_expiry_ms, "removed from the group")
+    _remove_member(state, draft, group, user, command.token_expiry_ms)
     ended = end_group_links(state, draft, group)  # else the removed member could come back with one
     log_action(state, draft, group, command.at_ms, command.actor, "kick", user)
     return {"epoch": draft.revision} | ({"links_ended": ended} if ended else {})
@@ -250,7 +268,10 @@ def promote_member(state: State, command: PromoteMember, draft: Draft) -> None:
     group, user = command.group, command.user
     require_owner(state, draft, group, command.actor, "promote a member to admin")
     member = _find_member(state, draft, group, user)
-    if member.role != "member":
+    if member.role == "reader":
+        hint = f"Make them a plain member first: {command_line('group role', group, user, 'member')}"
+        raise draft.refusal(Code.CONFLICT, f"{quoted(user)} is a reader", "user", hint)
+    if member.is_admin:
         raise draft.refusal(Code.CONFLICT, f"{quoted(user)} is already {member.role}", "user", SEE_MEMBERS)
     _change_role(state, draft, group, user, "admin")
     log_action(state, draft, group, command.at_ms, command.actor, "promote", user)
@@ -260,7 +281,7 @@ def demote_member(state: State, command: DemoteMember, draft: Draft) -> None:
     """Make an admin a plain member. The owner may demote every admin; an admin, only oneself."""
     group, user = command.group, command.user
     actor = require_member(state, draft, group, command.actor)
-    if actor.role == "member" or (actor.role == "admin" and user != command.actor):
+    if not actor.is_admin or (actor.role == "admin" and user != command.actor):
         raise draft.refusal(
             Code.DENIED,
             f"only the owner of group {quoted(group)} may demote another admin",
@@ -275,7 +296,29 @@ def demote_member(state: State, command: DemoteMember, draft: Draft) -> None:
         raise draft.refusal(Code.CONFLICT, f"{quoted(user)} is not an admin", "user", SEE_MEMBERS)
     _change_role(state, draft, group, user, "member")
     end_group_links(state, draft, group, made_by=user)
+    end_access_keys(state, draft, group, command.token_expiry_ms, made_by=user)
     log_action(state, draft, group, command.at_ms, command.actor, "demote", user)
+
+
+def set_role(state: State, command: SetRole, draft: Draft) -> None:
+    """A new reader's keepers end, because the group no longer takes their word."""
+    group, user = command.group, command.user
+    require_admin(state, draft, group, command.actor, "choose who only reads")
+    member = _find_member(state, draft, group, user)
+    if member.is_admin:
+        hint = f"The owner can make an admin a plain member: {command_line('group demote', group, 'USER')}"
+        raise draft.refusal(
+            Code.CONFLICT, f"{quoted(user)} is {member.role} of {quoted(group)}", "user", hint
+        )
+    if member.role != command.role:
+        _change_role(state, draft, group, user, command.role)
+        for peer_id in sorted(state.peers_by_user.get(user, ())):
+            drop_keeper(state, draft, group, peer_id)
+        log_action(state, draft, group, command.at_ms, command.actor, f"make {command.role}", user)
+    if command.role == "reader":  # or the reader could leave, and come back as a member
+        for secret_hash, link in sorted(state.group_links.rows(group).items()):
+            if not link.is_read_only:
+                end_group_links(state, draft, group, link_id=group_link_id(secret_hash))
 
 
 def transfer_group(state: State, command: TransferGroup, draft: Draft) -> None:
@@ -297,7 +340,7 @@ def assign_group(state: State, command: AssignGroup, draft: Draft) -> None:
     """An operator makes a member the owner. The quota does not count, so that a group can always get a new owner."""
     group, user = command.group, command.user
     row = state.groups.get(group)
-    if row is None or state.members.get(group, user) is None:
+    if row is None or user not in state.people(group):
         raise draft.refusal(
             Code.NOT_FOUND,
             f"there is no group {quoted(group)} with the member {quoted(user)}",

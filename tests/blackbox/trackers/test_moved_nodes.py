@@ -37,8 +37,7 @@ def test_nodes_whose_addresses_change_are_found_again(tmp_path: Path) -> None:
             "two addresses",
         )
         # The last node starts under a leader that was not told its address.
-        operator = ("--operator", str(nodes.folder("n1")))
-        nodes.ok("cluster", "transfer", "n2", *operator, TRIMARAN_TRACKERS=f"https://127.0.0.6:{nodes.port}")
+        wait_for(lambda: _hand_over(nodes, "n2"), "n2 as the leader")
         nodes.start("n3")
         wait_for(
             lambda: all("//127.0.0.6:" in url for url in _addresses(nodes, "127.0.0.6").values()),
@@ -60,6 +59,16 @@ def test_a_node_takes_its_address_back_from_a_copy_that_ran_for_a_while(tmp_path
         nodes.stop("copy")
         nodes.start("n3")
         wait_for(lambda: _addresses(nodes, "127.0.0.1")["n3"] == nodes.url("n3"), "the node's own address")
+
+
+def _hand_over(nodes: Nodes, node_id: str) -> bool:
+    """Return whether the node leads. It may lose the election, because a node that has moved is dialled anew."""
+    operator = ("--operator", str(nodes.folder("n1")))
+    done = nodes.run(
+        "cluster", "transfer", node_id, *operator, TRIMARAN_TRACKERS=f"https://127.0.0.6:{nodes.port}"
+    )
+    assert done.code == 0 or "lost the election" in done.err or "cannot be reached" in done.err, done
+    return done.code == 0
 
 
 def _addresses(nodes: Nodes, host: str) -> dict[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import uuid
+from collections import Counter
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -28,6 +29,24 @@ def test_every_tracker_is_always_in_the_order_once(happenings: list[tuple[str, b
         else:
             nodes.failed(url, now)
         assert sorted(nodes.ranked(now)) == URLS
+
+
+def test_the_computers_of_a_fleet_spread_over_all_trackers_also_after_a_failure() -> None:
+    first: Counter[str] = Counter()
+    after_failure: Counter[str] = Counter()
+    for seed in range(300):
+        nodes = Candidates(["a", "b"], random.Random(seed))
+        nodes.spread()
+        nodes.learn(URLS)
+        order = nodes.ranked(0.0)
+        nodes.learn(URLS)
+        assert nodes.ranked(0.0) == order
+        first[order[0]] += 1
+        nodes.failed("a", 0.0)
+        after_failure[nodes.ranked(0.0)[0]] += 1
+    assert min(first[url] for url in URLS) > 75
+    assert min(after_failure["b"], after_failure["c"]) > 120
+    assert not after_failure["a"]
 
 
 def test_the_one_that_failed_is_last_and_comes_back() -> None:

@@ -78,6 +78,29 @@ async def test_a_dead_and_a_frozen_tracker_are_passed_over_and_remembered(
     assert len(good.seen) == 21
 
 
+async def test_after_several_requests_at_once_one_connection_is_enough_again(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    """Used by turns, none of them would ever be idle for long enough to close."""
+    connections: list[object] = []
+    are_three_open = asyncio.Event()
+
+    async def note(request: web.Request, body: bytes) -> web.StreamResponse:
+        connections.append(request.transport)
+        if len(connections) == 3:
+            are_three_open.set()
+        await are_three_open.wait()
+        return await done(request, body)
+
+    trackers = client(await tracker(note))
+    await trackers.status()  # otherwise the client would ask for it in the background
+    await asyncio.gather(*(trackers.create_group(name) for name in "abc"))
+    for name in "defg":
+        await trackers.create_group(name)
+    assert len(set(connections[:3])) == 3
+    assert len(set(connections[-4:])) == 1
+
+
 async def test_one_key_for_one_write_across_trackers_and_retries(
     tracker: StartTracker, client: MakeClient
 ) -> None:

@@ -77,7 +77,7 @@ async def test_resumes_on_another_tracker_without_gap_or_repeat(
     assert starts == [5, 8]
 
 
-async def test_a_second_of_silence_makes_it_move_on(tracker: StartTracker, client: MakeClient) -> None:
+async def test_silence_makes_it_move_on(tracker: StartTracker, client: MakeClient) -> None:
     silent = await tracker(stream(range(1, 3), then="silence"))
     living = await tracker(stream(range(1, 5), then="beat"))
     begin = time.monotonic()
@@ -87,6 +87,30 @@ async def test_a_second_of_silence_makes_it_move_on(tracker: StartTracker, clien
                 assert begin <= item.arrived_at <= time.monotonic()
                 break
     assert time.monotonic() - begin > 0.9
+
+
+async def test_a_client_that_stood_still_keeps_a_stream_whose_heartbeat_has_arrived(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    is_waiting = asyncio.Event()
+
+    async def beat_and_stall(request: web.Request, body: bytes) -> web.StreamResponse:
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        await response.prepare(request)
+        await response.write(b": hb\n\n")
+        await is_waiting.wait()
+        await response.write(b": hb\n\n")
+        time.sleep(1.1)
+        await asyncio.sleep(3600)
+        return response
+
+    only = await tracker(beat_and_stall)
+    async with aclosing(client(only).watch(["/"], 0, silence_seconds=1.0)) as changes:
+        await anext(changes)
+        streams = len(only.seen)
+        is_waiting.set()
+        await anext(changes)
+    assert len(only.seen) == streams
 
 
 async def test_goes_on_trying_while_all_are_away(

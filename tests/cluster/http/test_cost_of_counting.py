@@ -58,6 +58,18 @@ async def test_counts_end_when_their_rows_are_used_up(trackers: Trackers, path: 
     assert (await trackers.call("GET", "/v1/groups/crew", session=eve)).status == 200
 
 
+async def test_a_rename_pays_for_the_holdings_that_it_moves(trackers: Trackers) -> None:
+    eve = await trackers.user("eve")
+    await trackers.group("crew", eve)
+    await trackers[0].service.write_idempotent(
+        PublishFile("crew", "a", "file", 32768, 2, 16384, "sha256", "a" * 64, True, "eve", 0, 0)
+    )
+    trackers[0].machine.state.holdings_by_file.update({"crew/a": BURST_ROWS, "crew/b": BURST_ROWS})
+    for name, status in (("a", 200), ("b", 503)):
+        path = f"/v1/groups/crew/files/{name}/rename"
+        assert (await trackers.call("POST", path, body={"new_name": "b"}, session=eve)).status == status
+
+
 @pytest.mark.parametrize("are_complete", [True, False])
 async def test_a_count_reads_few_copies_of_followers_and_few_at_a_time(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch, are_complete: bool

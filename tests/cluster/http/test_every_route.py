@@ -11,7 +11,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from cluster.api.routes import BY_NAME, ROUTES, Access, Route
+from cluster.api.routes import BY_NAME, KEY_ROUTES, ROUTES, Access, Route
 from cluster.api.tokens import Claims, SessionClaims, sign_session
 from cluster.http.dispatcher import build_routers
 from state_machine.commands import RetireSigningKey
@@ -36,7 +36,7 @@ class Sample:
 
 FACT = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a"), "pieces": 2, "complete": True}
 ANNOUNCEMENT = {"addresses": ["http://h:1"], "facts": []}
-SEEDER = {"manifest_id": manifest_id("a"), "pieces": 2, "complete": True, "addresses": ["http://h:1"]}
+
 REPORT = {"name": "hull.bin", "manifest_id": manifest_id("a"), "peer_id": ANNAS, "fault": "bad_piece"}
 NODE = {"id": "n9", "raft": "h:1", "http": "https://h:2", "key_fingerprint": ""}
 JOIN = {"id": "n9", "secret": "guess", "raft": "h:1", "http": "h:2", "csr_pem": "", "peer_ca_csr_pem": ""}
@@ -110,6 +110,14 @@ SAMPLES: dict[str, Sample] = {
         "/v1/groups/boats/accounts", {"user": "new", "password": PASSWORD, "secret": "invented"}
     ),
     "group_log": Sample("/v1/groups/boats/log"),
+    "list_access_keys": Sample("/v1/groups/boats/access-keys"),
+    "create_access_key": Sample("/v1/groups/boats/access-keys", {"name": "ci", "secret_hash": "0" * 64}),
+    "revoke_access_key": Sample("/v1/groups/boats/access-keys/ci"),
+    "login_with_key": Sample(
+        "/v1/groups/boats/sessions",
+        {"secret": "invented", "peer_id": BENS, "csr_pem": "", "name": "pc"},
+        stranger=401,
+    ),
     "list_files": Sample("/v1/groups/boats/files"),
     "show_file": Sample("/v1/groups/boats/files/hull.bin"),
     "publish_file": Sample("/v1/groups/boats/files/hull.bin", file_body()),
@@ -124,6 +132,10 @@ SAMPLES: dict[str, Sample] = {
     "show_risk": Sample("/v1/groups/boats/copies"),
     "count_last_copies": Sample("/v1/groups/boats/last-copies"),
     "set_copies": Sample("/v1/groups/boats/copies", {"copies": 3}),
+    "put_follower": Sample(
+        f"/v1/groups/boats/followers/{ANNAS}", {"report": {"seen_revision": 1}, "after_revision": 1}
+    ),
+    "show_rollout": Sample("/v1/groups/boats/files/hull.bin/rollout"),
     "list_keepers": Sample("/v1/groups/boats/keepers"),
     "put_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}"),
     "accept_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}/accepted"),
@@ -134,8 +146,6 @@ SAMPLES: dict[str, Sample] = {
     "restore_file": Sample("/v1/groups/boats/removed/hull.bin", {"file_id": None}),
     "purge_file": Sample("/v1/groups/boats/removed/hull.bin"),
     "show_swarm": Sample("/v1/groups/boats/files/hull.bin/swarm"),
-    "put_seeder": Sample(f"/v1/groups/boats/files/hull.bin/seeders/{ANNAS}", SEEDER),
-    "delete_seeder": Sample(f"/v1/groups/boats/files/hull.bin/seeders/{ANNAS}"),
     "check_peer": Sample(f"/v1/peers/{ANNAS}/check", {"addresses": []}),
     "relay_peer": Sample(f"/v1/peers/{ANNAS}/relay"),
     "report_peer": Sample("/v1/groups/boats/reports", REPORT),
@@ -145,7 +155,7 @@ SAMPLES: dict[str, Sample] = {
     "list_revocations": Sample("/v1/groups/boats/revocations"),
     "list_unaware_peers": Sample("/v1/groups/boats/members/carl/unaware-peers"),
     "note_heard": Sample(f"/v1/peers/{ANNAS}/heard", {"epoch": 1}),
-    "list_keys": Sample("/v1/keys", stranger=200),
+    "list_signing_keys": Sample("/v1/keys", stranger=200),
     "list_peers": Sample("/v1/peers", stranger=200),
     "remove_peer": Sample(f"/v1/peers/{ANNAS}", stranger=404),
     "create_device_link": Sample(f"/v1/peers/{ANNAS}/links", DEVICE_LINK),
@@ -352,6 +362,44 @@ async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who:
             del same["revision"]
             assert same.items() <= other.json.items(), f"{route.name} tells that the group exists"
     assert trackers[0].machine.revision == before, "a refused request changed something"
+
+
+# The routes with a session that are not in `KEY_ROUTES`. A new route belongs into one of the two.
+ONLY_FOR_PEOPLE = """
+    logout change_password create_group delete_group put_member remove_member allow_guest_links set_editors
+    set_offline_time list_join_requests request_join reject_all_requests delete_join_request list_links create_link
+    revoke_link enter_group group_log list_access_keys create_access_key revoke_access_key remove_file rename_file
+    remove_version set_copies put_keeper accept_keeper remove_keeper list_duties change_claims restore_file purge_file
+    lift_quarantine list_unaware_peers remove_peer create_device_link revoke_device_links
+"""
+
+
+async def test_an_access_key_uses_only_its_routes_and_speaks_for_no_sibling(trackers: Trackers) -> None:
+    with_session = {route.name for route in ROUTES if route.access is Access.SESSION}
+    assert with_session == KEY_ROUTES | set(ONLY_FOR_PEOPLE.split())
+    await trackers.access_key("boats", trackers.anna, "secret", write=True)
+    session, sibling = await trackers.login_with_key("boats", "secret", "pod"), peer_id("sibling")
+    await trackers.login_with_key("boats", "secret", "sibling")
+    before = trackers[0].machine.revision
+    for name in ONLY_FOR_PEOPLE.split():
+        reply = await _try(trackers, BY_NAME[name], session)
+        assert (reply.status, reply.json["detail"]) == (403, "An access key may not do this."), name
+    for route in (BY_NAME[name] for name in KEY_ROUTES):
+        sample = SAMPLES[route.name]
+        if "{peer_id}" in route.path or route.name == "issue_token":
+            body = {"peer_id": sibling} if route.name == "issue_token" else sample.body
+            path = sample.path.replace(ANNAS, sibling)
+            _check(
+                route, await trackers.call(route.method, path, body=body, session=session), 403, "a sibling"
+            )
+        elif route.in_group:
+            path = sample.path.replace("boats", "ships")
+            reply = await trackers.call(route.method, path, body=sample.body, session=session)
+            assert reply.status in (403, 404), route.name
+    assert trackers[0].machine.revision == before
+    groups = (await trackers.call("GET", "/v1/groups", session=session)).json["groups"]
+    peers = (await trackers.call("GET", "/v1/peers", session=session)).json["peers"]
+    assert ([each["name"] for each in groups], [each["name"] for each in peers]) == (["boats"], ["pod"])
 
 
 async def test_operators_routes_need_a_certificate(trackers: Trackers) -> None:

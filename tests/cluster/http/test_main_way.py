@@ -49,6 +49,7 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
             "pieces": 2,
             "complete": True,
             "quarantined": False,
+            "computer": "",
         }
     ]
     reply = await trackers.call("GET", "/v1/groups/boats/files", session=ben)

@@ -11,13 +11,12 @@ import pytest
 from cluster.api.group_links import hash_of, new_secret
 from cluster.api.routes import ROUTES
 from state_machine import commands as c
-from testkit.trackers.in_memory import Reply, Trackers, file_body, manifest_id, peer_id, running
+from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, running
 
 AS_THAT_PEER: dict[str, dict[str, Any] | None] = {
     "announce": {"addresses": [], "facts": [], "whole": True},
-    "put_seeder": {"manifest_id": manifest_id("a"), "pieces": 1, "complete": False, "addresses": []},
-    "delete_seeder": None,
     "put_keeper": None,
+    "put_follower": {"report": {"seen_revision": 1}, "after_revision": 1},
     "list_duties": {"names": []},
     "change_claims": {},
     "note_heard": {"epoch": 1},

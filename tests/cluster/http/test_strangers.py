@@ -7,6 +7,7 @@ import json
 import resource
 import socket
 import ssl
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -14,6 +15,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from cluster.api.network.acceptor import HandshakePace
 from cluster.client.client import TrackerClient
 from cluster.http.server import LimitedSite, connections_max
 from cluster.node.certificates.authority import ClusterAuthority, https_context
@@ -73,14 +75,12 @@ async def test_large_requests_of_one_user_are_limited_and_small_ones_are_not(tmp
         ann = await trackers.user("ann")
         await trackers.group("boats", ann)
         await trackers.peer("anns", ann)
-        since = trackers[0].machine.revision
         for number in range(300):
             await trackers[0].service.write_idempotent(
                 PublishFile("boats", f"f{number}", "file", 1, 1, 16384, "sha256", "a" * 64, True, "ann", 0, 0)
             )
         for expected in (200, 503):
             assert (await trackers.call("GET", "/v1/groups/boats/files", session=ann)).status == expected
-        assert (await trackers.call("GET", f"/v1/watch?since={since}", session=ann)).status == 410
         fact = {"group": "boats", "name": "f0", "manifest_id": "a" * 64, "pieces": 1, "complete": True}
         for count, expected in ((300, 503), (3, 200)):
             body = {"addresses": [], "facts": [fact] * count}
@@ -133,6 +133,27 @@ async def test_silent_connections_keep_no_user_out(tmp_path: Path) -> None:
         finally:
             for connection in opened:
                 connection.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="optional: only Linux tells that a caller has left")
+async def test_callers_that_have_given_up_take_no_turn_for_a_handshake() -> None:
+    """After a tracker has failed, thousands of peers call the others, and many do not wait."""
+    pace = HandshakePace(200)
+
+    async def gets_turn(*, leaves: bool) -> bool:
+        opened, caller = socket.socketpair()
+        with opened, caller:
+            caller.send(b"the greeting of TLS")
+            if leaves:
+                caller.close()
+            try:
+                await pace.wait_for_turn(opened, "one network")
+            except ConnectionResetError:
+                return False
+            return True
+
+    turns = await asyncio.gather(*(gets_turn(leaves=n % 3 > 0) for n in range(90)))
+    assert turns == [True, False, False] * 30
 
 
 @pytest.mark.parametrize(

@@ -47,8 +47,8 @@ async def test_the_life_of_a_history(trackers: Trackers, anna: TrackerClient) ->
     with pytest.raises(ApiProblem, match="running peer"):
         await anna.revert_file("boats", "hull", 1)
     peer = await trackers.peer("anna's", trackers.anna)
-    seeder = t.SeederBody(manifest_id=manifest_id("a"), pieces=0, complete=True, addresses=["http://h:1"])
-    await anna.put_seeder("boats", "hull", peer, seeder)
+    fact = t.FactBody(group="boats", name="hull", manifest_id=manifest_id("a"), pieces=0, complete=True)
+    await anna.announce(peer, t.AnnounceBody(addresses=["http://h:1"], facts=[fact]))
     third = (await anna.revert_file("boats", "hull", 1, message="back")).file
     assert (third.version, third.manifest_id, third.format, third.seeders) == (3, manifest_id("a"), 1, 1)
     assert (await anna.show_file("boats", "hull", version=2)).file == second

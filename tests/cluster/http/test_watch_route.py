@@ -124,6 +124,17 @@ async def test_heartbeats_stop_without_a_quorum_and_come_back(trackers: Trackers
         await until(lambda: opened.heartbeats > before)
 
 
+async def test_a_caller_that_asks_for_fewer_heartbeats_gets_the_first_at_once(trackers: Trackers) -> None:
+    async with (
+        stream(trackers, trackers.ben, "?heartbeat_ms=10000") as patient,
+        stream(trackers, trackers.ben) as other,  # its heartbeats count the rounds
+    ):
+        await until(lambda: other.heartbeats >= 5)
+        await publish(trackers, "last")
+        await until(lambda: patient.messages and other.messages)
+        assert 1 <= patient.heartbeats <= 1 + other.heartbeats // 100
+
+
 async def test_a_node_that_is_behind_catches_up_first_or_refuses(trackers: Trackers) -> None:
     trackers[2].consensus.lagging = True
     revision = await publish(trackers, "new")
@@ -175,7 +186,7 @@ async def test_readers_who_leave_are_forgotten(trackers: Trackers) -> None:
 
 
 async def test_a_reader_who_does_not_read_is_cut_off(tmp_path: Path) -> None:
-    changes = {"watch_queue_bytes_max": 100_000, "heartbeat_seconds": 0.05}
+    changes = {"watch_queue_bytes_max": 100_000, "watch_kept_changes_max": 100}
     async with running(tmp_path, changes=changes) as trackers:
         anna = await trackers.user("anna")
         await trackers.group("boats", anna)
@@ -194,6 +205,7 @@ async def test_a_reader_who_does_not_read_is_cut_off(tmp_path: Path) -> None:
                     f"{number:064x}", True, "anna", 0, 0,
                 )
             )  # fmt: skip
+            service.hub.catch_up()
         assert service.hub.cuts["slow"] == 1
         said = b""
         while part := await reader.read(1 << 16):

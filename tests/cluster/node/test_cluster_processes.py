@@ -214,10 +214,12 @@ async def test_a_node_that_is_behind_sends_no_one_away(trackers: Trackers) -> No
     assert len(await group_names(late)) == 200
 
 
-async def test_one_process_for_one_folder(tmp_path: Path) -> None:
-    trackers = Trackers(tmp_path / "cluster", 1)
+async def test_one_process_for_one_folder_which_raises_its_limit_of_open_files(tmp_path: Path) -> None:
+    trackers = Trackers(tmp_path / "cluster", 1, prefix=("sh", "-c", 'ulimit -Sn 256 && exec "$@"', "sh"))
     try:
         await trackers.start()
+        if sys.platform == "linux":  # where the metrics have the limit
+            assert "process_max_fds 256.0" not in await trackers.client(operator=True).metrics()
         second = subprocess.run(
             [sys.executable, "-m", "cluster.node.node", str(trackers.nodes["n1"].folder)],
             stdin=subprocess.PIPE,

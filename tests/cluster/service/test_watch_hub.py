@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-import timeit
+import itertools
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -11,16 +10,18 @@ from typing import Any
 import msgspec
 import orjson
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from cluster.api.tokens import SessionClaims
 from cluster.service.settings import ServiceSettings
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from cluster.service.watch.hub import Watcher, WatchHub, normal_prefix
+from cluster.service.watch.views import View
 from state_machine import codec
 from state_machine import commands as c
 from state_machine.events import Change, Event
+from state_machine.levels import FLEETS_LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
 
@@ -37,6 +38,7 @@ class Remembering:
     ended: bool = False
     left: bool = False
     writes: int = 0
+    read_parts: int = 0
 
     def write(self, data: bytes) -> None:
         assert not self.ended
@@ -44,7 +46,13 @@ class Remembering:
         self.writes += 1
 
     def queued_bytes(self) -> int:
-        return sum(map(len, self.parts)) if self.stuck else 0
+        return sum(map(len, self.parts[self.read_parts :])) if self.stuck else 0
+
+    def ahead(self) -> list[tuple[str, str]]:
+        """(type, path) of the revocations that were sent ahead."""
+        start = b"event: ahead\ndata: "
+        messages = [orjson.loads(part.removeprefix(start)) for part in self.parts if part.startswith(start)]
+        return [(event["type"], event["path"]) for message in messages for event in message["ahead"]]
 
     def is_closed(self) -> bool:
         return self.left
@@ -193,8 +201,11 @@ def test_a_slow_reader_is_cut_off_and_told() -> None:
     _, quick = world.watch("anna")
     for number in range(20):
         world.publish("boats", f"file{number}", "anna")
-    assert slow.ended
     assert len(b"".join(slow.parts)) < 3_000, "the queue is bounded"
+    for _ in range(round(SETTINGS.unread_seconds / SETTINGS.heartbeat_seconds) + 1):
+        assert not slow.ended
+        world.hub.catch_up()
+        world.hub.heartbeat()
     assert slow.last_words["reason"] == "slow"
     assert slow.last_words["revision"] == slow.messages()[-1]["revision"] == watcher.revision
     assert "again" in slow.last_words["hint"]
@@ -203,12 +214,64 @@ def test_a_slow_reader_is_cut_off_and_told() -> None:
     assert slow.events() + resumed.events() == quick.events()
 
 
-def test_a_revision_larger_than_the_queue_is_not_queued() -> None:
+def test_a_revision_larger_than_the_queue_cuts_no_stream() -> None:
     world = World(watch_queue_bytes_max=300)
     world.group("boats", "anna")
-    _, sink = world.watch("anna")
+    _, sink = world.watch("anna", sink=Remembering(stuck=True))
     world.publish("boats", "hull", "anna")
-    assert sink.ended and sink.last_words["reason"] == "slow"
+    world.hub.heartbeat()
+    assert len(sink.events()) == 1 and not sink.ended
+
+
+def test_a_revocation_passes_a_burst_and_a_slow_reader_gets_all_in_order() -> None:
+    world = World()
+    world.group("boats", "anna", "ben")
+    since = world.machine.revision
+    _, slow = world.watch("anna", sink=Remembering(stuck=True))
+    _, stranger = world.watch("carl", sink=Remembering(stuck=True, parts=[b"\n" * 50_000]))
+    for number in range(3_000):  # more than a megabyte
+        world.publish("boats", f"file{number}", "anna")
+    for number in range(200):
+        world.do(c.RemoveFile("boats", f"file{number}", "anna", 0, 0))
+    world.do(c.KickMember("boats", "ben", "anna", 0, 0))
+    world.hub.catch_up()
+    _, resumed = world.watch("anna", since=since)
+    for sink in (slow, resumed):
+        assert sink.ahead()[:2] == [
+            ("member.removed", "/groups/boats/members/ben"),
+            ("file.removed", "/groups/boats/files/file199"),
+        ]
+        assert len(b"".join(sink.parts)) < 64_000
+    assert not stranger.ahead()
+    for _ in range(40):
+        slow.read_parts = len(slow.parts)
+        world.hub.catch_up()
+        world.hub.heartbeat()
+    expected = [
+        (change.revision, event.type, event.path)
+        for change in world.changes
+        for event in change.events
+        if change.revision > since
+    ]
+    assert slow.events() == resumed.events() == expected
+    assert not slow.ended
+
+
+def test_a_burst_costs_few_writes_for_each_of_many_watchers_and_each_sees_only_its_own() -> None:
+    world = World()
+    world.group("boats", "anna")
+    sinks = [world.watch(user)[1] for user in USERS * 400]
+    for number in range(500):
+        world.publish("boats", f"file{number}", "anna")
+        if number == 450:
+            world.do(c.RequestJoin("boats", "ben", 0))
+            world.do(c.AcceptRequest("boats", "ben", "anna", 0))
+    while world.hub.catch_up():
+        pass
+    assert max(sink.writes for sink in sinks) < 12
+    assert [len(sink.events()) for sink in sinks[:3] + sinks[-3:]] == [503, 52, 0] * 2
+    world.publish("boats", "calm", "anna")
+    assert sinks[0].events()[-1][2] == "/groups/boats/files/calm"
 
 
 def test_unsent_data_of_all_streams_together_is_bounded() -> None:
@@ -244,7 +307,7 @@ def test_a_failure_of_the_hub_ends_streams_and_not_the_node(monkeypatch: pytest.
     world = World()
     world.group("boats", "anna")
     _, sink = world.watch("anna")
-    monkeypatch.setattr("cluster.service.watch.hub._prefixes_of", lambda path: 1 / 0)
+    monkeypatch.setattr("cluster.service.watch.hub.prefixes_of", lambda path: 1 / 0)
     world.publish("boats", "hull", "anna")
     assert sink.ended and sink.last_words["reason"] == "history-lost"
     assert world.hub.floor == world.machine.revision, "the next stream begins with a new list"
@@ -312,40 +375,28 @@ def test_history_is_bounded_and_what_is_older_is_gone() -> None:
         world.watch("anna", since=floor - 1)
 
 
-def test_too_much_of_the_past_is_not_told_at_once() -> None:
-    world = World(watch_queue_bytes_max=1_000)
-    world.group("boats", "anna")
-    begun = world.machine.revision
-    for number in range(30):
-        world.publish("boats", f"file{number}", "anna")
-    with pytest.raises(HistoryGoneError):
-        world.watch("anna", since=begun)
-    watcher, sink = world.watch("anna", since=begun + 15, sink=Remembering(stuck=True))
-    assert 1_000 < len(b"".join(sink.parts)) < watcher.queue_bytes_max
-    world.publish("boats", "next", "anna")
-    assert not sink.ended, "who began with much may have that much waiting"
-
-
-def test_coming_back_after_a_moment_costs_nothing_of_the_history() -> None:
+def test_the_history_is_read_in_parts() -> None:
     history = WatchHistory(SETTINGS, floor=0)
-    for revision in range(1, 10_001):
+    for revision in range(1, 1_001):
         history.add(Change(revision, (Event("t", "/groups/g", None),)))
-    assert len(history.after(9_999)) == 1
-
-    def cpu_seconds(revision: int) -> float:
-        return min(timeit.repeat(lambda: history.after(revision), timer=time.thread_time, number=10))
-
-    assert cpu_seconds(9_999) < cpu_seconds(0) / 20
+    for revision, expected in ((0, ([1, 2], False)), (999, ([1_000], True)), (1_000, ([], True))):
+        changes, is_all = history.after(revision, 2)
+        assert ([change.revision for change in changes], is_all) == expected
 
 
-def test_a_large_change_costs_little_for_each_watcher() -> None:
+def test_a_large_change_costs_little_for_each_watcher(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     world.group("boats", "anna")
     sinks = [world.watch(user)[1] for user in ("anna", "ben") * 1_000]
-    events = tuple(Event("swarm.changed", f"/groups/boats/files/f{n}/swarm/p", None) for n in range(5_000))
-    began = time.thread_time()
+    events = tuple(Event("file.published", f"/groups/boats/files/f{n}", None) for n in range(5_000))
+    checks, may_see = itertools.count(), View.may_see
+
+    def counted(view: View, event: Event, revision: int) -> bool:
+        assert next(checks) < len(sinks), "rights are checked for each watcher, and not for each event"
+        return may_see(view, event, revision)
+
+    monkeypatch.setattr(View, "may_see", counted)
     world.hub.publish(Change(world.machine.revision + 1, events))
-    assert time.thread_time() - began < 1.5, "checking each event for each watcher takes ten seconds"
     assert [len(sink.events()) for sink in sinks[:2]] == [5_000, 0]
 
 
@@ -506,6 +557,40 @@ def test_streams_against_a_naive_reading(
     assert [e for e in resumed.events() if e in told] == [e for e in told if _visible(e[2], user, roles)], (
         "resumed, nothing that is still one's to see is missing"
     )
+
+
+@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(
+    steps=_STEPS,
+    watchers=st.lists(st.tuples(st.sampled_from([*USERS, "key"]), _PREFIXES, st.booleans()), max_size=8),
+    is_closed=st.booleans(),
+)
+@example([("create", "gg", "carl", "carl")], [("ben", ["/"], True), ("key", ["/"], True)], False)
+def test_each_of_any_watchers_gets_what_it_would_get_alone(
+    steps: list[tuple[str, str, str, str]], watchers: list[tuple[str, list[str], bool]], is_closed: bool
+) -> None:
+    def streams(chosen: list[tuple[str, list[str], bool]]) -> list[list[bytes]]:
+        world = World()
+        world.do(c.RaiseLevel(FLEETS_LEVEL))
+        world.group("g", "anna", "ben")
+        assert world.do(c.SetRole("g", "ben", "reader", "anna", 0))
+        assert world.do(c.CreateAccessKey("g", "ci", "6" * 64, False, 0, "anna", 0))
+        [key] = world.machine.state.access_keys.rows("g")
+        if is_closed:
+            world.do(c.ClaimTracker("n1", "anna", True, None))
+        sinks = [Remembering(stuck=is_behind, parts=[b"\n" * 50_000]) for _, _, is_behind in chosen]
+        for (user, prefixes, _), sink in zip(chosen, sinks, strict=True):
+            world.watch(key if user == "key" else user, *prefixes, sink=sink)
+        for step in steps:
+            world.do(_command(*step))
+        world.hub.catch_up()  # only the revocations
+        for sink in sinks:
+            sink.stuck = False
+        while world.hub.catch_up():
+            pass
+        return [sink.parts[1:] for sink in sinks]
+
+    assert streams(watchers) == [streams([each])[0] for each in watchers]
 
 
 def _visible(path: str, user: str, roles: dict[str, str]) -> bool:

@@ -64,26 +64,23 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
     for session, folder in ((ben, "bens"), (cleo, "cleos")):
         await get(session, "hull.bin", tmp_path / folder)
     assert ada.engine is not None and ben.engine is not None and cleo.engine is not None
-    me = ada.engine.peer_id
-    gone: list[str] = []
-    peer_left = ada.engine.peer_left
-
-    def noted(group: str, manifest_id: str, peer_id: str) -> None:
-        gone.append(peer_id)
-        peer_left(group, manifest_id, peer_id)
-
-    monkeypatch.setattr(ada.engine, "peer_left", noted)
+    me, announcer = ada.engine.peer_id, ada.engine.agent.announcer
+    was_hidden, confirm = asyncio.Event(), announcer.confirm
+    monkeypatch.setattr(announcer, "confirm", was_hidden.set)
     body = t.ReportBody(name="hull.bin", manifest_id=row.manifest_id, peer_id=me, fault="unreachable")
     for other in (ben.engine, cleo.engine):
         await other.client.report_peer("boats", body)
-    await until(lambda: me in gone)
 
-    async with asyncio.timeout(20):
-        while True:
-            told = await ben.engine.client.show_swarm("boats", "hull.bin", format=FORMAT)
-            if me in {peer.peer_id for peer in told.peers}:
-                break
-            await asyncio.sleep(0.05)
+    client = ben.engine.client
+
+    async def is_named() -> bool:
+        told = await client.show_swarm("boats", "hull.bin", format=FORMAT)
+        return me in {peer.peer_id for peer in told.peers}
+
+    await until(was_hidden.is_set, 20.0)
+    assert not await is_named()
+    confirm()
+    await until(is_named, 20.0)
 
 
 async def test_a_report_of_an_unreachable_peer_is_given_up_soon(

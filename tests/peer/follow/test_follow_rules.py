@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.follow.rules import GroupFile, Local, Rules
+from peer.follow.rules import GroupFile, Held, Kind, Local, Rules
 from peer.settings import FollowOptions
 
 
@@ -28,21 +28,28 @@ def test_patterns_and_sizes_decide_by_the_name() -> None:
     ]
     plan = Rules(options).plan(files)
     assert plan.coming == ["photos", "plan.odt"]
-    assert [(each.name, each.why) for each in plan.held_back] == [
+    assert [(name, each.why) for name, each in plan.held_back.items()] == [
         ("draft.odt", "excluded"),
         ("film.mkv", "not among the files to take"),
         ("large.odt", "too large"),
     ]
-    assert all(each.is_chosen for each in plan.held_back)
+    assert all(each.is_chosen for each in plan.held_back.values())
 
 
 def test_what_the_user_chose_is_told_from_what_stands_in_the_way() -> None:
     files = [
         GroupFile(name="deleted", size_bytes=1, was_here=True),
-        GroupFile(name="earlier", size_bytes=1, was_shared_before=True, obstacle="no peer"),
+        GroupFile(
+            name="earlier", size_bytes=1, was_shared_before=True, obstacle=Held(Kind.WAITING, "no peer")
+        ),
         GroupFile(name="watched", size_bytes=1, local=Local.WATCHED),
-        GroupFile(name="waiting", size_bytes=1, obstacle="no peer"),
+        GroupFile(name="waiting", size_bytes=1, obstacle=Held(Kind.WAITING, "no peer")),
     ]
     plan = Rules(FollowOptions()).plan(files)
     assert not plan.coming
-    assert [each.name for each in plan.held_back if each.is_chosen] == ["deleted", "earlier"]
+    assert {name: each.kind for name, each in plan.held_back.items()} == {
+        "deleted": Kind.DELETED,
+        "earlier": Kind.UNWANTED,
+        "waiting": Kind.WAITING,
+        "watched": Kind.FAILED,
+    }

@@ -8,12 +8,14 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from peer.download import activity, room, runner
 from peer.follow import follower
+from peer.follow.rules import Rules
 from peer.settings import FollowOptions
 from peer.storage import trash
 from testkit.peers.sessions import Peers, Session, get, ignore, names, share
@@ -482,3 +484,30 @@ async def test_a_new_group_of_the_same_name_is_not_followed(peers: Peers, plan: 
     await ben.start_engine(resume=True)
     await reported(ben, lambda report: "another group" in report.reason)
     assert names(tmp_path / "crew") == {".trimaran"}
+
+
+async def test_in_a_large_group_a_change_costs_only_its_own_file(
+    peers: Peers, tmp_path: Path, plan: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower, "SMALL_GROUP_FILES_MAX", 0)
+    monkeypatch.setattr(follower, "LOOK_SECONDS", 600)
+    ana, folder = await peers.open("ana"), tmp_path / "followed"
+    for number in range(6):
+        (path := tmp_path / f"f{number}").write_text(str(number))
+        await share(ana, path)
+    await follows(peers, folder, exclude=("f?",))  # the end of their downloads would have them decided again
+    await share(ana, plan)
+    await arrives(folder / plan.name, "first")
+    decided: set[str] = set()
+    decide = Rules.plan
+
+    def counted(rules: Rules, files: Any) -> Any:
+        files = list(files)
+        decided.update(file.name for file in files)
+        return decide(rules, files)
+
+    monkeypatch.setattr(Rules, "plan", counted)
+    plan.write_text("second")
+    await share(ana, plan, replace=True)
+    await arrives(folder / plan.name, "second")
+    assert decided == {plan.name}

@@ -104,7 +104,7 @@ async def _is_member(peers: Peers) -> None:
         pytest.param(("group", "delete", "boats"), _nothing, marks=pytest.mark.long),
         (("group", "leave", "boats"), _nothing),
         (("register", "yan"), _nothing),
-        (("passwd",), _nothing),
+        (("passwd", "--yes"), _nothing),
     ],
     ids=lambda each: "-".join(each[:2]) if isinstance(each, tuple) else "",
 )

@@ -747,7 +747,7 @@ async def test_a_keeper_with_as_many_versions_as_a_peer_may_have_is_full(
     await crew.keeper("ben")
     await crew.share(write(crew.folder / "first", notes=b"1"))
     await crew.do("ana", "files.unshare", shared="boats/first")
-    monkeypatch.setattr(limits, "FACTS_PER_ANNOUNCE_MAX", 1)
+    monkeypatch.setattr(limits, "HOLDINGS_PER_PEER_MAX", 1)
     await crew.share(write(crew.folder / "second", notes=b"2"), wait=False)
     await crew.rounds("ben")
     assert [each.why for each in (await crew.report("ben")).held_back] == [keeper.TOO_MANY]

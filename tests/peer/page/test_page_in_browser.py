@@ -9,6 +9,7 @@ import os
 import re
 from pathlib import Path
 
+from peer.settings import FollowOptions
 from peer.storage.trash import TRASH
 from peer.verbs.groups import list_groups
 from testkit.browser import Browser, take_picture
@@ -154,6 +155,10 @@ async def test_a_group_is_followed_by_a_click(
     await page.get_by_role("button", name="Stop following").click()
     await page.get_by_text("You choose which files you get.").wait_for()
     assert (folder / "notes.txt").read_text() == "mine"
+    await ben.follow("boats", folder, FollowOptions(command="exit 3"))
+    for _ in ("the group", "the transfers"):
+        await page.get_by_text("On this computer, but the command failed with exit code 3").wait_for()
+        await page.get_by_role("link", name="Transfers").click()
 
 
 async def test_limits_are_set_on_the_page(peers: Peers, browser: Browser) -> None:

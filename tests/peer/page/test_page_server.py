@@ -16,6 +16,7 @@ import pytest
 
 from peer.page.access import is_of_this_user
 from peer.page.welcome import welcome
+from peer.settings import FollowOptions
 from testkit.peers.sessions import Peers, Session, host_of, share
 from testkit.waiting import until
 from trimaran.verbs.verb import VERBS
@@ -174,6 +175,16 @@ async def test_the_page_obeys_the_rules_of_the_commands(
         "POST", "/api/do/client.share", json={"path": str(tmp_path / "note"), "group": "new"}
     )
     assert answer["result"]["is_group_new"]
+    mirror = {"group": "boats", "to": str(tmp_path / "mirror"), "mirror": True}
+    assert (await page.ask("POST", "/api/do/client.follow", json=mirror))[0] == 400
+    elsewhere = {"group": "boats", "to": str(tmp_path / "elsewhere")}
+    assert (await page.ask("POST", "/api/do/client.follow", json=elsewhere | {"command": "id"}))[0] == 400
+    for options in (FollowOptions(command="true"), FollowOptions(mirror=True)):
+        await ana.follow("boats", tmp_path / "followed", options)
+        assert (await page.ask("POST", "/api/do/client.follow", json=elsewhere))[0] == 400
+        assert (await page.ask("POST", "/api/do/client.unfollow", json={"group": "boats"}))[0] == 400
+    await ana.follow("boats", tmp_path / "followed", FollowOptions())
+    assert (await page.ask("POST", "/api/do/client.unfollow", json={"group": "boats"}))[0] == 200
 
 
 async def test_wrong_arguments_are_refused(ana: Session, http: aiohttp.ClientSession) -> None:

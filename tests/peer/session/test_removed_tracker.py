@@ -31,7 +31,7 @@ async def test_another_tracker_signs_the_session(tmp_path: Path, monkeypatch: py
         client = trackers.client().as_session(load_sign_in(tmp_path / "ada").session)
         await client.create_group("boats")
         await share(ada, Path(__file__))
-        nodes = {key.key_id: key.node_id for key in (await client.list_keys()).keys}
+        nodes = {key.key_id: key.node_id for key in (await client.list_signing_keys()).keys}
 
         def signer() -> str:
             return nodes[jwt.get_unverified_header(load_sign_in(tmp_path / "ada").session)["kid"]]

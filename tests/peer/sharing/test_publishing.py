@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from testkit.peers.sessions import Peers, get, share
+from cluster.api.group_links import AccessKey, new_secret
+from state_machine.names import ANY_KEY
+from testkit.peers.sessions import Peers, Session, get, share
 from trimaran.errors import Exit, TrimaranError
 
 
@@ -35,11 +37,21 @@ async def test_a_name_from_a_mac_is_shared_in_the_form_that_the_trackers_store(
     assert (tmp_path / "there/caf\u00e9.txt").read_bytes() == b"menu"
 
 
-async def test_a_changed_own_file_is_called_a_new_version(peers: Peers, tmp_path: Path) -> None:
+async def with_key(peers: Peers) -> Session:
+    await peers.account("ada")
+    key = AccessKey("https://unused:1", "boats", new_secret(), new_secret())
+    await peers.trackers.access_key("boats", peers.owner, key.secret, write=True)
+    return await peers.add(ANY_KEY, str(key))
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+async def test_a_changed_own_file_is_called_a_new_version(
+    peers: Peers, tmp_path: Path, has_key: bool
+) -> None:
     source = tmp_path / "photos"
     source.mkdir()
     (source / "a").write_bytes(b"a")
-    ada = await peers.open("ada")
+    ada = await (with_key(peers) if has_key else peers.open("ada"))
     assert (await share(ada, source)).files == 1
     (source / "b").write_bytes(b"b")
     with pytest.raises(TrimaranError, match="You share other content") as refused:

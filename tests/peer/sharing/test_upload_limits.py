@@ -18,10 +18,10 @@ async def test_the_upload_limit_holds_for_all_downloaders_together(seeder: Seede
     seeder.server.uploads.limiter.set_rate(1 << 20, loop.time())
     began = loop.time()
     lines = [await Line.open(seeder) for _ in range(4)]
-    for line, who in zip(lines, "bcde", strict=True):
-        line.feed(seeder.piece(1, token=seeder.token(who)))
-    for line in lines:
-        assert (await line.answer())[2] == seeder.data(1)
+    for index, (line, who) in enumerate(zip(lines, "bcde", strict=True)):
+        line.feed(seeder.piece(index, token=seeder.token(who)))
+    for index, line in enumerate(lines):
+        assert (await line.answer())[2] == seeder.data(index)
     assert loop.time() - began >= 0.9 * (4 * PIECE - (64 << 10)) / (1 << 20)
 
 

@@ -9,7 +9,7 @@ from peer.chunks import hash_of
 from peer.home.records import Mode, Selection
 from peer.paths import PART_BYTES_MAX
 from peer.storage.index import FOLDER, Reason, Row, Signature
-from peer.storage.plan import OTHER, Found, Plan, Selector, Wanted, beside, make_plan, wanted_of
+from peer.storage.plan import OTHER, Found, LocalChanges, Plan, Selector, Wanted, beside, make_plan, wanted_of
 from testkit.peers.manifests import Content, Shared
 
 ALL = Selector(Selection())
@@ -45,7 +45,8 @@ def plan_of(old: Content, disk: Content, new: Content, mode: Mode, selector: Sel
         known = (FOLDER, want and want.content, path in rows and rows[path].content)
         return Found(there[path] if there[path] in known else OTHER, SIGNATURE) if path in there else None
 
-    return make_plan(wanted(new, selector), rows, look, mode, selector)
+    local = LocalChanges(there.keys() - flat(new).keys() if mode is Mode.MIRROR else ())
+    return make_plan(wanted(new, selector), rows, look, mode, selector, local=local)
 
 
 @given(old=contents, new=contents, mode=st.sampled_from(Mode))
@@ -72,7 +73,9 @@ def test_something_of_the_user_is_moved_only_by_replace_and_then_as_a_local_chan
     plan, before, there, after = plan_of(old, disk, new, mode), flat(old), flat(disk), flat(new)
     assert len({step.path for step in plan.puts}) == len(plan.puts)
     for step in (*plan.drops, *plan.puts):
-        if step.old and there[step.path] != before.get(step.path):
+        if mode is Mode.MIRROR and step.path not in after and there[step.path] != before.get(step.path):
+            assert step.reason is Reason.CHANGED or there[step.path] == FOLDER  # which must be empty by then
+        elif step.old and there[step.path] != before.get(step.path):
             assert mode is not Mode.FOLLOW and step.reason is Reason.CHANGED and step.path in after
         if there.get(step.path, FOLDER) != FOLDER:
             assert step.path in plan.obstacles  # for which a plain `get` refuses
@@ -82,6 +85,16 @@ def test_something_of_the_user_is_moved_only_by_replace_and_then_as_a_local_chan
 def test_with_replace_the_version_wins(old: Content, disk: Content, new: Content) -> None:
     plan = plan_of(old, disk, new, Mode.REPLACE)
     assert {step.path: step.new.content for step in (*plan.keeps, *plan.puts) if step.new} == flat(new)
+    assert not plan.conflicts
+
+
+@given(old=contents, disk=contents, new=contents)
+def test_a_mirror_has_the_version_and_nothing_else(old: Content, disk: Content, new: Content) -> None:
+    plan, there = plan_of(old, disk, new, Mode.MIRROR), flat(disk)
+    for step in plan.drops:
+        assert not any(path.startswith(f"{step.path}/") for path in there)
+        del there[step.path]
+    assert there | {step.path: step.new.content for step in plan.puts if step.new} == flat(new)
     assert not plan.conflicts
 
 

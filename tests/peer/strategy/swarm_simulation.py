@@ -1,10 +1,13 @@
 """A simulated swarm: hundreds of peers in one process, on a clock that jumps from event to event.
 
-Each peer has a real `PieceScheduler`, `SeedPicker` and `UploadSlots`. The simulation replaces the rest:
+Each peer has the product's `PieceScheduler`, `Swarm`, `PeerExchange`, `UploadSlots` and `ConnectionSlots`, with the product's
+limits. The simulation replaces the rest:
 
 - the network: each peer has an upload rate, a download rate and a delay, and divides its rates evenly among its transfers;
-- the tracker: it lists peers, issues tokens, and may be down;
-- the check of hashes, which takes a fixed time;
+- the tracker: it names a sample of the peers to one that asks, tells all of the first few peers and seeders, issues tokens,
+  and may be down;
+- TLS handshakes and the check of hashes, which take a fixed time;
+- the manifest, which has no size;
 - faults: peers may fail, never answer, or send wrong pieces.
 
 No data is sent. A piece is only a number. The same seed gives the same run, so nothing here may depend on the order of a set.
@@ -13,21 +16,37 @@ No data is sent. A piece is only a number. The same seed gives the same run, so 
 from __future__ import annotations
 
 import heapq
+import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from functools import partial
 
+import msgspec
+
+from cluster.api.network.acceptor import ConnectionSlots
+from cluster.api.types import SWARM_SAMPLE_PEERS
 from peer.bitfield import full_mask, without
+from peer.download.peer_discovery import FIND_SECONDS_MIN, SAMPLE_SECONDS, SAMPLE_SECONDS_MAX
+from peer.home.records import GroupKey
 from peer.manifest import piece_bytes_for
+from peer.sharing import listener
+from peer.sharing.fetcher import RETRY_SECONDS, asking_order
+from peer.sharing.server import QUEUE_SECONDS_MAX
 from peer.strategy import events as ev
 from peer.strategy.events import Failure
-from peer.strategy.peer_list import accepts_connection
+from peer.strategy.head_start import RETRY_AFTER_SECONDS
 from peer.strategy.scheduler import PieceScheduler
-from peer.strategy.seed_picker import SeedPicker
 from peer.strategy.upload_slots import Busy, UploadSlots
+from peer.swarm.connections import MAINTENANCE_SECONDS
+from peer.swarm.peer_exchange import PeerExchange
 from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, urgent_peers
+from peer.swarm.swarm import Swarm as SwarmState
+from state_machine.rules.swarm_news import FEW_PEERS_MAX
 
+ADDRESSES = ("x",)
+HANDSHAKES_MAX = listener.CONNECTIONS_MAX // 8  # as `LimitedServer` divides its slots
+ACCEPTED_MAX = listener.CONNECTIONS_MAX - 2 * HANDSHAKES_MAX
 UNLIMITED = 1e12
 HASH_BYTES_PER_SECOND = 1.5e9
 PROGRESS_SECONDS = 0.2
@@ -35,25 +54,36 @@ HEADER_BYTES = 300
 TOKEN_RETRY_SECONDS = 10.0  # while no tracker answers
 
 
-def known_peers(download: PieceScheduler) -> list[tuple[str, tuple[str, ...], bool]]:
-    """Return (peer_id, addresses, is_complete) of every peer that other peers should hear of."""
-    return [
-        (source.peer_id, source.all_addresses, source.is_complete)
-        for source in download.peers.sources.values()
-        if source.all_addresses
-        and (source.is_connected or (source.is_listed and not source.connect_failures))
-    ]
+@dataclass(eq=False, slots=True)
+class Line:
+    """A TLS connection. It carries a swarm connection, or one request at a time."""
+
+    caller: SimPeer
+    server: SimPeer
+    then: Callable[[Line | None], None]  # is called after the handshake; with None if it failed
+    flow: Flow | None = None
+    is_link: bool = False
 
 
-class ConnectedPeer(NamedTuple):
-    """What a peer knows of the other end of a connection."""
+@dataclass(eq=False, slots=True)
+class Link:
+    """One end of a swarm connection, in place of a `SwarmConnection`."""
 
-    name: str
-    announced: int
+    own: SimPeer
+    other: SimPeer
+    line: Line
+    peer_id: str
     have: int
+    announced: int
+    addresses: tuple[str, ...] = ADDRESSES
+    is_introduced: bool = False
+
+    def send(self, frame: bytes) -> None:
+        sim = self.own.sim
+        sim.at(sim.now + self.own.delay + self.other.delay, sim.pex_arrives, self.other, frame)
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Flow:
     """One request, and the transfer that answers it."""
 
@@ -66,7 +96,8 @@ class Flow:
     remaining: float = 0.0
     rate: float = 0.0
     updated_at: float = 0.0
-    version: int = 0
+    ends_at: float = 0.0
+    line: Line | None = None
     reported: float = 0.0
     state: str = "queued"  # queued, moving, over
 
@@ -88,7 +119,17 @@ class SimPeer:
     alive: bool = True
     joined_at: float = 0.0
     done_at: float | None = None
-    connections: set[str] = field(default_factory=set)
+    is_started: bool = False  # it has the manifest
+    heard_of: list[SimPeer] = field(default_factory=list)  # from the tracker, while it has no manifest
+    asked_tracker_at: float = float("-inf")
+    sample_seconds: float = 0.0
+    sample_due_at: float = 0.0
+    sampled_at_bytes: int = 0
+    handshakes: list[Line] = field(default_factory=list)  # the oldest first
+    handshake_count: int = 0
+    idle: dict[str, list[Line]] = field(default_factory=dict)  # by server
+    opening: set[str] = field(default_factory=set)
+    sent_at: float | None = None  # when the next of its transfers ends
     sending: list[Flow] = field(default_factory=list)
     receiving: list[Flow] = field(default_factory=list)
     asked: dict[int, Flow] = field(default_factory=dict)
@@ -98,10 +139,9 @@ class SimPeer:
     waits: list[ev.WaitReason] = field(default_factory=list)
     reports: list[ev.ReportPeer] = field(default_factory=list)
     drive_planned: bool = False
-    wake_version: int = 0
+    wake_at: float | None = None
     token_until: float = float("inf")
     planned_news: set[float] = field(default_factory=set)  # the delays
-    announced: dict[str, int] = field(default_factory=dict)  # by connected peer
     frames: int = 0  # sent `have` frames
 
     def __post_init__(self) -> None:
@@ -115,7 +155,16 @@ class SimPeer:
             budget_pieces=max(2, sim.memory_bytes // sim.piece_bytes),
             rng=random.Random(f"{sim.seed}/{self.name}"),
         )
-        self.choice = SeedPicker(self.name, f"manifest{sim.seed}", sim.pieces, self.have)
+        self.state = SwarmState(self.name, GroupKey("crew", 0), f"manifest{sim.seed}", sim.pieces)
+        self.state.add_pieces(self.have)
+        self.choice = self.state.seed_picker
+        self.connections: dict[str, Link] = self.state.connections  # type: ignore[assignment]
+        self.exchange = PeerExchange(lambda seconds, *call: sim.at(sim.now + seconds, *call), sim.rng)
+        self.accepted: ConnectionSlots[Line] = ConnectionSlots(ACCEPTED_MAX)
+
+    @property
+    def complete(self) -> bool:
+        return self.done_at is not None
 
 
 class Swarm:
@@ -130,8 +179,10 @@ class Swarm:
         memory_bytes: int = 128 << 20,
         token_seconds: float = 0.0,
         listing_seconds: float = 0.0,
+        handshake_seconds: float = 0.0,
     ) -> None:
-        """Tokens are valid for `token_seconds`; 0: for ever. The tracker lists a new peer after `listing_seconds`."""
+        """Tokens are valid for `token_seconds`; 0: for ever. The tracker lists a new peer after `listing_seconds`.
+        A peer accepts one connection in `handshake_seconds`."""
         self.size_bytes = size_bytes
         self.piece_bytes = piece_bytes or piece_bytes_for(size_bytes)
         self.pieces = -(-size_bytes // self.piece_bytes)
@@ -139,6 +190,9 @@ class Swarm:
         self.memory_bytes = memory_bytes
         self.token_seconds = token_seconds
         self.listing_seconds = listing_seconds
+        self.handshake_seconds = handshake_seconds
+        self.all_pieces = full_mask(self.pieces)
+        self.samples = 0  # that the tracker gave
         self.rng = random.Random(seed)
         self.now = 0.0
         self.peers: dict[str, SimPeer] = {}
@@ -147,6 +201,8 @@ class Swarm:
         self.late_bytes = 0.0  # sent to peers whose token had expired
         self.unfinished = 0  # running peers that lack pieces
         self._heap: list[tuple[float, int, Callable[..., None], tuple[object, ...]]] = []
+        self._leechers: list[SimPeer] = []
+        self._seeders: list[SimPeer] = []
         self._sequence = 0
         self._tickets = 0
         self._flows_by_ticket: dict[int, Flow] = {}
@@ -188,6 +244,7 @@ class Swarm:
         down: float = UNLIMITED,
         delay: float = 0.0002,
         have: int = 0,
+        has_manifest: bool = True,
         **traits: bool,
     ) -> SimPeer:
         peer = SimPeer(self, name, up, down, delay, have, **traits)
@@ -197,28 +254,111 @@ class Swarm:
         self.peers[name] = peer
         if self.token_seconds:
             self._renew(peer)
-        self._announce(peer)
-        self._drive_soon(peer)
+        if has_manifest:
+            self._start(peer, None, [])
+        else:
+            self._fetch_manifest(peer, self._sample())
         return peer
 
     def add_seeder(self, name: str, *, up: float, **more: object) -> SimPeer:
         return self.add(name, up=up, have=full_mask(self.pieces), **more)  # type: ignore[arg-type]
 
     def _announce(self, peer: SimPeer) -> None:
-        if not self.tracker_up:
-            return
-        self._list_for(peer)
-        self.at(self.now + self.listing_seconds, self._list, peer)
+        if self.tracker_up:
+            if self.listing_seconds:
+                self.at(self.now + self.listing_seconds, self._list, peer)
+            else:
+                self._list(peer)
 
     def _list(self, peer: SimPeer) -> None:
-        for other in self.peers.values():
-            if other is not peer and other.alive and peer.alive and not other.download.is_complete:
-                self._feed(other, ev.PeerJoined(peer.name, ("x",), peer.download.is_complete))
+        listed = self._seeders if peer.complete else self._leechers
+        if not peer.alive or peer in listed:
+            return
+        if peer.complete and peer in self._leechers:
+            self._leechers.remove(peer)
+        listed.append(peer)
+        if len(self._seeders) + (0 if peer.complete else len(self._leechers)) <= FEW_PEERS_MAX:
+            for other in self.peers.values():
+                other.heard_of.append(peer)
+                self._tell(other, [peer])
 
-    def _list_for(self, peer: SimPeer) -> None:
-        for other in self.peers.values():
-            if other is not peer and other.alive and other.joined_at + self.listing_seconds <= self.now:
-                self._feed(peer, ev.PeerJoined(other.name, ("x",), other.download.is_complete))
+    def _sample(self) -> list[SimPeer]:
+        """As `SwarmSamples`: half are seeders, if there are so many."""
+        if not self.tracker_up:
+            return []
+        self.samples += 1
+        count = max(SWARM_SAMPLE_PEERS // 2, SWARM_SAMPLE_PEERS - len(self._leechers))
+        seeders = self.rng.sample(self._seeders, min(len(self._seeders), count))
+        count = min(len(self._leechers), SWARM_SAMPLE_PEERS - len(seeders))
+        return seeders + self.rng.sample(self._leechers, count)
+
+    def _tell(self, peer: SimPeer, others: list[SimPeer]) -> None:
+        """As `PeerDiscovery.add_peers`."""
+        if len(others) >= SWARM_SAMPLE_PEERS:
+            peer.sample_seconds = min(2 * peer.sample_seconds, SAMPLE_SECONDS_MAX) or SAMPLE_SECONDS
+            peer.sample_due_at = self.now + peer.sample_seconds
+        for other in others:
+            self._feed(peer, ev.PeerJoined(other.name, ADDRESSES, other.complete))
+
+    def _find_peers(self, peer: SimPeer) -> None:
+        """As `PeerDiscovery.find`."""
+        has_source = peer.download.wait_reason in (None, ev.WaitReason.BUSY, ev.WaitReason.REFUSED)
+        if peer.sample_seconds:
+            if self.now < peer.sample_due_at:
+                return
+            before_bytes, peer.sampled_at_bytes = peer.sampled_at_bytes, peer.download.received_bytes
+            if (
+                has_source
+                and peer.sampled_at_bytes > before_bytes
+                and peer.download.peers.connection_count > 1
+            ):
+                peer.sample_due_at = self.now + SAMPLE_SECONDS
+                return
+        if peer.asked_tracker_at <= self.now:
+            peer.asked_tracker_at = max(self.now, peer.asked_tracker_at + FIND_SECONDS_MIN)
+            self.at(peer.asked_tracker_at, lambda: peer.complete or self._tell(peer, self._sample()))
+
+    def _fetch_manifest(self, peer: SimPeer, sample: list[SimPeer]) -> None:
+        """As `Fetcher`, but it asks one peer at a time, and keeps its first sample."""
+        sample = list(dict.fromkeys(sample + peer.heard_of))
+        self.rng.shuffle(sample)
+        left = iter(asking_order(sample))  # type: ignore[arg-type]
+
+        def ask_next(line: Line | None = None) -> None:
+            if line is not None:
+                self._keep(line)
+                line.server.state.head_start.count(peer.name, self.now)
+                self._start(peer, line.server, sample)
+            elif (other := next(left, None)) is not None:
+                self._dial(peer, other, ask_next)  # type: ignore[arg-type]
+            else:
+                self.at(
+                    self.now + RETRY_SECONDS * self.rng.uniform(0.75, 1.25),
+                    self._fetch_manifest,
+                    peer,
+                    sample,
+                )
+
+        ask_next()
+
+    def _start(self, peer: SimPeer, answered: SimPeer | None, sample: list[SimPeer]) -> None:
+        """As `DownloadRunner`. `answered` has sent the manifest."""
+        peer.is_started = True
+        if not peer.complete:
+            peer.state.head_start.end()
+            if answered is not None and answered.complete:
+                self._feed(peer, ev.Connected(answered.name, self.all_pieces, ADDRESSES))
+                self._open(peer, answered)
+            self._tell(peer, sample or self._sample())
+            self._find_peers(peer)
+            self._drive_soon(peer)
+        self._announce(peer)
+        self._maintain(peer)
+
+    def _maintain(self, peer: SimPeer) -> None:
+        if peer.alive:
+            peer.exchange.introduce_newcomers(peer.state)
+            self.at(self.now + MAINTENANCE_SECONDS * self.rng.uniform(0.8, 1.2), self._maintain, peer)
 
     def _renew(self, peer: SimPeer) -> None:
         """Give a peer a new token, and renew it after half of its time. While the tracker is down, try again regularly."""
@@ -251,20 +391,15 @@ class Swarm:
         """Stop a peer. Its connections and transfers end at once."""
         self.unfinished -= peer.done_at is None
         peer.alive = False
-        for name in sorted(peer.connections):
-            other = self.peers[name]
-            other.connections.discard(peer.name)
-            other.choice.peer_disconnected(peer.name)
-            self._feed(other, ev.Disconnected(peer.name, leaving=graceful))
-        peer.connections.clear()
+        for listed in (self._leechers, self._seeders):
+            if graceful and peer in listed:  # the tracker does not notice in time that a peer has failed
+                listed.remove(peer)
+        for link in list(peer.connections.values()):
+            self._disconnect(peer, link.other, leaving=graceful)
         for flow in list(peer.sending) + self._queued_at(peer):
             self._break(flow, Failure.DISCONNECTED)
         for flow in list(peer.asked.values()):
             self._cancel_at_server(flow)
-        if self.tracker_up:
-            for other in self.peers.values():
-                if other.alive:
-                    self._feed(other, ev.PeerLeft(peer.name))
 
     def _queued_at(self, server: SimPeer) -> list[Flow]:
         return [
@@ -277,7 +412,7 @@ class Swarm:
     # ---- the driver of a peer ---------------------------------------------------------------------------------------
 
     def _feed(self, peer: SimPeer, event: ev.Event) -> None:
-        if peer.alive and peer.download.feed(event, self.now):
+        if peer.done_at is None and peer.is_started and peer.alive and peer.download.feed(event, self.now):
             self._drive_soon(peer)
 
     def _drive_soon(self, peer: SimPeer) -> None:
@@ -285,8 +420,9 @@ class Swarm:
             peer.drive_planned = True
             self.at(self.now, self._drive, peer)
 
-    def _wake(self, peer: SimPeer, version: int) -> None:
-        if version == peer.wake_version and peer.alive:
+    def _wake(self, peer: SimPeer, wake_at: float) -> None:
+        if wake_at == peer.wake_at:
+            peer.wake_at = None
             self._drive(peer)
 
     def _drive(self, peer: SimPeer) -> None:
@@ -299,99 +435,144 @@ class Swarm:
                     server = self.peers[action.peer_id]
                     flow = Flow(peer, server, action.request, action.index)
                     peer.asked[action.request] = flow
-                    self.at(self.now + self._one_way(peer, server), self._request_arrives, flow)
+                    self._request(flow)
                 case ev.RequestNext():
                     server = self.peers[action.peer_id]
                     flow = Flow(peer, server, action.request, -1, action.want)
                     peer.asked[action.request] = flow
-                    self.at(self.now + self._one_way(peer, server), self._request_arrives, flow)
+                    self._request(flow)
                 case ev.CancelRequest():
                     flow = peer.asked.pop(action.request, None)  # type: ignore[assignment]
                     if flow is not None:
                         self.at(self.now + self._one_way(peer, flow.server), self._cancel_at_server, flow)
                 case ev.PushHave():
-                    peer.choice.add_own_pieces(action.pieces)
+                    peer.state.add_pieces(action.pieces)
                     if peer.confirms:
                         for delay in sorted({URGENT_SECONDS, LATER_SECONDS} - peer.planned_news):
                             peer.planned_news.add(delay)
                             self.at(self.now + delay, self._announce_pieces, peer, delay)
                 case ev.Connect():
-                    other = self.peers[action.peer_id]
-                    self.at(self.now + 2 * self._one_way(peer, other), self._connected, peer, other)
+                    self._open(peer, self.peers[action.peer_id])
                 case ev.DropPeer():
-                    self._disconnect(peer, self.peers[action.peer_id])
+                    self._disconnect(peer, self.peers[action.peer_id], is_dropped=True)
                 case ev.ReportPeer():
                     peer.reports.append(action)
                 case ev.FindPeers():
-                    if self.tracker_up:
-                        self._list_for(peer)
+                    self._find_peers(peer)
                 case ev.Done():
                     self.unfinished -= peer.done_at is None
                     peer.done_at = self.now
+                    self._announce(peer)
         if peer.download.wait_reason is not None:
             peer.waits.append(peer.download.wait_reason)
-        peer.wake_version += 1
         wake_at = peer.download.wake_at
-        if wake_at is not None:
+        if wake_at is not None and wake_at != peer.wake_at:
             assert wake_at >= self.now
-            self.at(max(wake_at, self.now + 0.0001), self._wake, peer, peer.wake_version)
+            self.at(max(wake_at, self.now + 0.0001), self._wake, peer, wake_at)
+        peer.wake_at = wake_at
 
     def _one_way(self, one: SimPeer, other: SimPeer) -> float:
         return one.delay + other.delay
 
-    def _connected(self, peer: SimPeer, other: SimPeer) -> None:
+    # ---- connections, as `LimitedServer` and `SwarmConnections` make them ---------------------------------------------
+
+    def _dial(self, peer: SimPeer, server: SimPeer, then: Callable[[Line | None], None]) -> None:
+        line = Line(peer, server, then)
+        if not self.handshake_seconds:
+            self.at(self.now, then, line if server.alive else None)
+            return
+        server.handshakes.append(line)
+        server.handshake_count += 1
+        if len(server.handshakes) > HANDSHAKES_MAX:
+            self.at(self.now, server.handshakes.pop(0).then, None)
+        elif len(server.handshakes) == 1:
+            self.at(self.now + self.handshake_seconds, self._shake_hands, server)
+
+    def _shake_hands(self, server: SimPeer) -> None:
+        line = server.handshakes.pop(0)
+        self.at(self.now + 4 * self._one_way(line.caller, server), line.then, line if server.alive else None)
+        if server.handshakes:
+            self.at(self.now + self.handshake_seconds, self._shake_hands, server)
+
+    def _prove(self, line: Line) -> None:
+        """All peers are of one user."""
+        line.server.accepted.release(line)
+        loser = line.server.accepted.take(line, "user/links" if line.is_link else "user")
+        if loser is None:
+            return
+        if loser.is_link:
+            self._disconnect(loser.caller, loser.server)
+        elif (flow := loser.flow) is None:
+            loser.caller.idle[loser.server.name].remove(loser)
+        elif flow.state != "over":
+            flow.line = None
+            self._cancel_at_server(flow)
+            self._answer(flow, ev.PieceFailed(flow.request, Failure.DISCONNECTED))
+        else:
+            flow.line = None
+
+    def _keep(self, line: Line) -> None:
+        line.flow = None
+        line.caller.idle.setdefault(line.server.name, []).append(line)
+        self._prove(line)
+
+    def _open(self, peer: SimPeer, other: SimPeer) -> None:
+        if other.name not in peer.opening:
+            peer.opening.add(other.name)
+            greeting_seconds = 2 * self._one_way(peer, other)
+            self._dial(
+                peer, other, lambda line: self.at(self.now + greeting_seconds, self._greet, peer, other, line)
+            )
+
+    def _greet(self, peer: SimPeer, other: SimPeer, line: Line | None) -> None:
+        peer.opening.remove(other.name)
         if not peer.alive:
             return
-        if not other.alive or other.download.peers.is_banned(peer.name):
-            self._feed(peer, ev.Disconnected(other.name, reached=False))
-            return
         if other.name in peer.connections:
-            self._feed(peer, ev.Connected(other.name, other.download.have))
-            return
-        leechers = sum(not self.peers[name].download.is_complete for name in other.connections)
-        if not accepts_connection(complete=other.download.is_complete, leechers=leechers):
+            self._feed(peer, ev.Connected(other.name, peer.connections[other.name].have, ADDRESSES))
+        elif line is None or not other.alive:
+            self._feed(peer, ev.Disconnected(other.name, reached=False))
+        elif other.download.peers.is_banned(peer.name) or not other.state.accepts_connection(peer.name):
             self._feed(peer, ev.Disconnected(other.name, reached=True))
-            return
-        for one, two in ((peer, other), (other, peer)):
-            one.connections.add(two.name)
-            one.announced[two.name] = one.download.have
-            one.choice.peer_connected(two.name, two.download.have)
-            self._feed(one, ev.Connected(two.name, two.download.have))
-        for one, two in ((peer, other), (other, peer)):  # peer exchange
-            for known, addresses, complete in known_peers(two.download)[:50]:
-                if known != one.name:
-                    self._feed(one, ev.PeerJoined(known, addresses, complete, unverified=True))
+        else:
+            line.is_link = True
+            self._prove(line)
+            for one, two in ((peer, other), (other, peer)):
+                one.connections[two.name] = Link(one, two, line, two.name, two.state.have, one.state.have)
+                one.choice.peer_connected(two.name, two.state.have)
+                self._feed(one, ev.Connected(two.name, two.state.have, ADDRESSES))
+            other.exchange.welcome(other.state, other.connections[peer.name])  # type: ignore[arg-type]
 
-    def _disconnect(self, peer: SimPeer, other: SimPeer) -> None:
-        for one, two in ((peer, other), (other, peer)):
-            if two.name in one.connections:
-                one.connections.discard(two.name)
+    def _disconnect(
+        self, peer: SimPeer, other: SimPeer, *, leaving: bool = False, is_dropped: bool = False
+    ) -> None:
+        for one, two, is_leaving in ((peer, other, is_dropped), (other, peer, leaving)):
+            if (link := one.connections.pop(two.name, None)) is not None:
+                link.line.server.accepted.release(link.line)
                 one.choice.peer_disconnected(two.name)
-                if one is other:
-                    self._feed(one, ev.Disconnected(two.name))
+                self._feed(one, ev.Disconnected(two.name, leaving=is_leaving))
+
+    def pex_arrives(self, peer: SimPeer, frame: bytes) -> None:
+        _, named = msgspec.msgpack.decode(frame)  # the product's decoder wants real ids, not names
+        for name, _, complete in named:
+            self._feed(peer, ev.PeerJoined(name, ADDRESSES, complete, unverified=True))
 
     def _have_arrives(self, sender: SimPeer, peer: SimPeer, pieces: int) -> None:
-        if peer.alive and sender.name in peer.connections:
+        if (link := peer.connections.get(sender.name)) is not None:
+            link.have |= pieces
             peer.choice.peer_has(sender.name, pieces)
             self._feed(peer, ev.Have(sender.name, pieces))
+            if link.have == self.all_pieces:
+                peer.exchange.introduce_second_seeder(peer.state, link)  # type: ignore[arg-type]
 
     def _announce_pieces(self, peer: SimPeer, delay: float) -> None:
         peer.planned_news.remove(delay)
-        have = peer.download.have
-        connected = [
-            ConnectedPeer(name, peer.announced[name], self.peers[name].announced[peer.name])
-            for name in sorted(peer.connections)
-        ]
-        for name, announced, _ in (
-            connected if delay == LATER_SECONDS else urgent_peers(have, full_mask(self.pieces), connected)
-        ):
-            other = self.peers[name]
-            if have != announced:
-                peer.announced[name] = have
+        have, links = peer.state.have, list(peer.connections.values())
+        for link in links if delay == LATER_SECONDS else urgent_peers(have, self.all_pieces, links):
+            if new := without(have, link.announced):
+                link.announced = have
                 peer.frames += 1
-                self.at(
-                    self.now + self._one_way(peer, other), self._have_arrives, peer, other, have & ~announced
-                )
+                self.at(self.now + self._one_way(peer, link.other), self._have_arrives, peer, link.other, new)
 
     # ---- requests and transfers -----------------------------------------------------------------------------------------
 
@@ -399,9 +580,28 @@ class Swarm:
         self.at(self.now + self._one_way(flow.asker, flow.server), self._answered, flow, event)
 
     def _answered(self, flow: Flow, event: ev.Event) -> None:
+        if flow.line is not None and isinstance(event, ev.PieceFailed | ev.PieceArrived):
+            line, flow.line = flow.line, None
+            self._keep(line)
         if isinstance(event, ev.PieceFailed | ev.PieceVerified | ev.PieceWrong):
             flow.asker.asked.pop(flow.request, None)
         self._feed(flow.asker, event)
+
+    def _request(self, flow: Flow) -> None:
+        if idle := flow.asker.idle.get(flow.server.name):
+            self._send_request(flow, idle.pop())
+        else:
+            self._dial(flow.asker, flow.server, partial(self._send_request, flow))
+
+    def _send_request(self, flow: Flow, line: Line | None) -> None:
+        if flow.state == "over":
+            return
+        if line is None:
+            self._break(flow, Failure.DISCONNECTED)
+            return
+        flow.line, line.flow = line, flow
+        self._prove(line)
+        self.at(self.now + self._one_way(flow.asker, flow.server), self._request_arrives, flow)
 
     def _request_arrives(self, flow: Flow) -> None:
         server = flow.server
@@ -421,31 +621,40 @@ class Swarm:
         self._tickets += 1
         flow.ticket = self._tickets
         self._flows_by_ticket[flow.ticket] = flow
-        answer = server.queue.request(flow.asker.name, flow.ticket, self.now)
+        answer = server.queue.request(flow.asker.name, flow.ticket, self.now, user="user")
         if isinstance(answer, Busy):
             flow.state = "over"
             del self._flows_by_ticket[flow.ticket]
             self._answer(flow, ev.PieceFailed(flow.request, Failure.BUSY, answer.retry_after_seconds))
         elif answer:
             self._begin(flow)
+        else:
+            self.at(self.now + QUEUE_SECONDS_MAX, self._waited_too_long, flow)
+
+    def _waited_too_long(self, flow: Flow) -> None:
+        if flow.state == "queued":
+            self._refuse(flow, Failure.BUSY, flow.server.queue.retry_after_seconds(flow.asker.name, self.now))
+
+    def _refuse(self, flow: Flow, failure: Failure, retry_after_seconds: float = 0.0) -> None:
+        flow.state = "over"
+        self._answer(flow, ev.PieceFailed(flow.request, failure, retry_after_seconds))
+        # As an event: hundreds of requests may wait, and a call for each would nest.
+        self.at(self.now, self._slot_free, flow)
 
     def _begin(self, flow: Flow) -> None:
         server, asker = flow.server, flow.asker
         if asker.token_until <= self.now:  # the request may have waited
-            flow.state = "over"
-            self._answer(flow, ev.PieceFailed(flow.request, Failure.REFUSED))
-            self.at(self.now, self._slot_free, flow)
+            self._refuse(flow, Failure.REFUSED)
             return
         if flow.index < 0:
             index = server.choice.pick(asker.name, flow.want, self.now)
             if index is None:
-                flow.state = "over"
-                self._answer(flow, ev.PieceFailed(flow.request, Failure.NOTHING_TO_CHOOSE))
-                self.at(
-                    self.now, self._slot_free, flow
-                )  # as an event: hundreds of requests may wait, and a call for each would nest
+                self._refuse(flow, Failure.NOTHING_TO_CHOOSE)
                 return
             flow.index = index
+        if not server.state.head_start.may_send(asker.name, flow.index, self.now):
+            self._refuse(flow, Failure.BUSY, RETRY_AFTER_SECONDS)
+            return
         length = min(self.piece_bytes, self.size_bytes - flow.index * self.piece_bytes)
         server.choice.send_started(
             asker.name, flow.index, self.now, length * (len(server.sending) + 1) / server.up
@@ -463,24 +672,40 @@ class Swarm:
 
     def _share(self, changed: Flow) -> None:
         """Divide the rates of both peers again after a transfer began, ended or changed."""
-        touched = list(changed.server.sending)
+        touched = changed.server.sending
         if changed.asker.down < UNLIMITED:
-            touched += [flow for flow in changed.asker.receiving if flow.server is not changed.server]
+            touched = touched + changed.asker.receiving
+        servers = {changed.server: None}
         for flow in touched:
             server, asker = flow.server, flow.asker
-            self._move(flow)
             rate = min(server.up / len(server.sending), asker.down / len(asker.receiving))
-            if rate != flow.rate or flow is changed:
-                flow.rate = rate
-                flow.version += 1
-                self.at(self.now + flow.remaining / rate, self._sent, flow, flow.version)
+            if rate != flow.rate:
+                self._move(flow)
+                flow.rate, flow.ends_at = rate, self.now + flow.remaining / rate
+                servers[server] = None
+        for server in servers:  # one event for each peer, not for each transfer
+            ends_at = min([flow.ends_at for flow in server.sending], default=None)
+            if ends_at is not None and (server.sent_at is None or ends_at < server.sent_at):
+                server.sent_at = ends_at
+                self.at(ends_at, self._next_sent, server, ends_at)
+
+    def _next_sent(self, server: SimPeer, planned_at: float) -> None:
+        if planned_at != server.sent_at:
+            return
+        server.sent_at = None
+        if server.sending:
+            flow = min(server.sending, key=lambda each: each.ends_at)
+            if flow.ends_at <= self.now:
+                self._sent(flow)
+            else:
+                server.sent_at = flow.ends_at
+                self.at(flow.ends_at, self._next_sent, server, flow.ends_at)
 
     def _move(self, flow: Flow) -> None:
         moved = min(flow.rate * (self.now - flow.updated_at), flow.remaining)
         flow.remaining -= moved
         flow.reported += moved
         flow.server.sent_bytes += moved
-        flow.server.queue.add_bytes(int(moved), self.now)
         if self.now > flow.asker.token_until:
             self.late_bytes += moved
         flow.updated_at = self.now
@@ -494,9 +719,7 @@ class Swarm:
             flow.reported = 0.0
         self.at(self.now + PROGRESS_SECONDS, self._progress, flow)
 
-    def _sent(self, flow: Flow, version: int) -> None:
-        if flow.state != "moving" or version != flow.version:
-            return
+    def _sent(self, flow: Flow) -> None:
         self._move(flow)
         flow.server.sent_bytes += flow.remaining
         self._leave(flow)
@@ -512,10 +735,7 @@ class Swarm:
         flow.state = "over"
         flow.server.sending.remove(flow)
         flow.asker.receiving.remove(flow)
-        if flow.server.sending or flow.asker.receiving:
-            for other in (next(iter(flow.server.sending), None), next(iter(flow.asker.receiving), None)):
-                if other is not None:
-                    self._share(other)
+        self._share(flow)
 
     def _slot_free(self, flow: Flow) -> None:
         self._flows_by_ticket.pop(flow.ticket, None)
@@ -531,6 +751,9 @@ class Swarm:
         self._answer(flow, ev.PieceFailed(flow.request, failure))
 
     def _cancel_at_server(self, flow: Flow) -> None:
+        if flow.line is not None:  # a cancelled request closes its connection
+            flow.server.accepted.release(flow.line)
+            flow.line = None
         if flow.state == "over":
             return
         if flow.state == "moving":
@@ -543,9 +766,10 @@ class Swarm:
 
     # ---- results ----------------------------------------------------------------------------------------
 
-    def finish_seconds(self) -> float:
-        """Return when the last running peer had the whole file."""
-        return max(peer.done_at or 0.0 for peer in self.peers.values() if peer.alive)
+    def finish_seconds(self, share: float = 1.0) -> float:
+        """Return when this share of the running peers had the whole file."""
+        times = sorted(peer.done_at or 0.0 for peer in self.peers.values() if peer.alive)
+        return times[math.ceil(share * len(times)) - 1]
 
     def bound_seconds(self) -> float:
         """Return the shortest possible time in which all peers can get the file (Kumar and Ross, 2006)."""

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from peer.bitfield import full_mask, indices_of
 from peer.strategy import events as ev
 from peer.strategy.events import Failure, Fault, WaitReason
-from peer.strategy.peer_list import UNVERIFIED_PEERS_MAX
+from peer.strategy.peer_list import CONNECTIONS_MAX, CROWD_PEERS, UNVERIFIED_PEERS_MAX
 from peer.strategy.scheduler import PieceScheduler
 
 PIECE = 1 << 18
@@ -399,7 +399,7 @@ def test_under_a_low_download_limit_one_piece_is_requested_at_a_time() -> None:
     download.feed(ev.PieceStarted(asked.request, 0), 0.0)
     for second in range(1, PIECE // 8000):
         download.feed(ev.BytesArrived(asked.request, 8000), second)
-        assert not download.actions(second)
+        assert all(isinstance(action, ev.FindPeers) for action in download.actions(second))
     several = scheduler(16)
     several.feed(ev.BudgetChanged(32, 8000.0), 0.0)
     for peer in PEERS:
@@ -424,6 +424,18 @@ def test_a_waiting_download_has_a_reason_and_continues_when_the_reason_ends() ->
     download.feed(ev.TokenRenewed(), 4.0)
     assert of(ev.RequestPiece, download.actions(4.0))
     assert download.wait_reason is None
+
+
+def test_in_a_crowd_a_peer_that_does_not_answer_is_not_reported() -> None:
+    download = scheduler()
+    for number in range(CROWD_PEERS):
+        download.feed(ev.PeerJoined(f"peer{number}", ("x",), complete=not number), 0.0)
+    for now in range(0, 300, 60):
+        actions = download.actions(now)
+        assert of(ev.Connect, actions)
+        assert not of(ev.ReportPeer, actions)
+        for attempt in of(ev.Connect, actions):
+            download.feed(ev.Disconnected(attempt.peer_id, reached=False), now)
 
 
 def test_an_unreachable_peer_is_tried_less_and_less_often_and_reported_once() -> None:
@@ -555,3 +567,37 @@ def test_a_download_with_many_connections_opens_further_ones_one_at_a_time() -> 
         download.feed(ev.Connected(f"connected{number}", full_mask(1000)), 0.0)
         download.feed(ev.PeerJoined(f"further{number}", ("https://further:1",), True), 0.0)
     assert [len(of(ev.Connect, download.actions(now))) for now in (0.0, 0.1, 0.3, 0.6)] == [1, 0, 1, 1]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_seeders_that_send_nothing_hold_no_download(is_silent: bool) -> None:
+    """They take all connections, and answer that they are busy, or not at all."""
+    download = scheduler()
+    for number in range(CONNECTIONS_MAX):
+        download.feed(ev.Connected(f"idle{number}", full_mask(16), ("idle:1",)), 0.0)
+    seen: list[ev.Action] = []
+    for tenths in range(1200):
+        seen += (actions := download.actions(now := tenths / 10))
+        for action in actions:
+            if isinstance(action, ev.FindPeers):
+                download.feed(ev.PeerJoined("true", ("true:1",), True), now)
+            elif isinstance(action, ev.RequestPiece | ev.RequestNext) and not is_silent:
+                download.feed(ev.PieceFailed(action.request, Failure.BUSY, 1.0), now)
+    assert [action.peer_id for action in of(ev.Connect, seen)] == ["true"]
+
+
+def test_a_download_leaves_room_for_later_peers_until_it_has_its_first_pieces() -> None:
+    """When each newcomer of a crowd opened six connections, some of the last were left with one."""
+    download = scheduler(1000)
+    download.feed(ev.Connected("seeder", full_mask(1000)), 0.0)
+    requests = of(ev.RequestPiece, download.actions(0.0))
+    for number in range(20):
+        download.feed(ev.PeerJoined(f"leecher{number}", ("https://leecher:1",), False), 0.0)
+    opened = [len(of(ev.Connect, download.actions(0.0)))]
+    for now in (0.1, 0.2, 0.3, 0.4, 0.5):
+        request = requests.pop()
+        deliver(download, request.request, getattr(request, "index", round(10 * now) + 500), now)
+        actions = download.actions(now)
+        requests += of(ev.RequestNext, actions)
+        opened.append(len(of(ev.Connect, actions)))
+    assert opened == [4, 0, 0, 0, 4, 0]

@@ -1,19 +1,22 @@
 """Whole swarms on a simulated network (`swarm_simulation.py`).
 
 Several tests compare the time of a download with the shortest possible time (`Swarm.bound_seconds`). `make swarm` sets
-TRIMARAN_SWARM=long: it adds a swarm of 500 peers, and repeats the others with more random seeds.
+TRIMARAN_SWARM=long: it adds fleets of 500 and 3,000 peers, prints their figures, and repeats the others with more random seeds.
 """
 
 from __future__ import annotations
 
 import os
+from functools import partial
+from itertools import permutations
 
 import pytest
 from swarm_simulation import Swarm
 
 from peer.bitfield import full_mask
+from peer.strategy import head_start
 from peer.strategy.events import Fault, PeerJoined, WaitReason
-from peer.strategy.peer_list import LEECHER_CONNECTIONS_ACCEPTED_MAX
+from peer.strategy.peer_list import FIRST_LEECHER_CONNECTIONS_MAX, LEECHER_CONNECTIONS_ACCEPTED_MAX
 
 MIB = 1 << 20
 LONG = os.environ.get("TRIMARAN_SWARM") == "long"
@@ -68,7 +71,8 @@ def test_leechers_that_arrive_one_after_the_other_do_not_all_connect_to_the_firs
         swarm.at(1.0 + 0.02 * number, lambda name=f"leecher{number}": swarm.add(name, up=5e6))
     assert not swarm.run(lambda: False, 4.0)
     connections = sorted(len(peer.connections) for peer in swarm.peers.values())
-    assert connections[-2] <= LEECHER_CONNECTIONS_ACCEPTED_MAX + 1, "only the seeder may have more"
+    opened_max = FIRST_LEECHER_CONNECTIONS_MAX + 1  # a peer may be opening these while it accepts the others
+    assert connections[-2] <= LEECHER_CONNECTIONS_ACCEPTED_MAX + opened_max, "only the seeder may have more"
     assert swarm.run_until_done(60)
     assert swarm.finish_seconds() - 1.0 <= 1.45 * swarm.size_bytes / 5e6
 
@@ -293,14 +297,89 @@ def test_files_with_one_piece_and_with_none() -> None:
     assert empty.run_until_done(10)
 
 
-@pytest.mark.skipif(not LONG, reason="optional: about a minute; `make swarm` runs it")
+LINE_BYTES_PER_SECOND = 125e6
+FLEET_SEEDS = range(3) if LONG else range(1)
+
+
+def fleet(peers: int, seed: int, changed_pieces: int = 256) -> Swarm:
+    """Return a fleet that has begun to get a version of 256 pieces. Its peers begin within a second, without the manifest."""
+    swarm = Swarm(1024 * MIB, seed=seed, listing_seconds=0.1, handshake_seconds=0.005)
+    assert swarm.pieces == 256
+    swarm.add_seeder("seeder", up=LINE_BYTES_PER_SECOND)
+    swarm.run(lambda: False, 0.1)  # the tracker lists it
+    swarm.now = 0.0
+    line = {"up": LINE_BYTES_PER_SECOND, "down": LINE_BYTES_PER_SECOND}
+    add = partial(swarm.add, have=swarm.all_pieces >> changed_pieces, has_manifest=False, **line)
+    for number in range(peers):
+        swarm.at(swarm.rng.random(), add, f"leecher{number}")
+    swarm.run(lambda: len(swarm.peers) > peers, 1.0)
+    return swarm
+
+
+def copies_sent(swarm: Swarm, changed_pieces: int = 256) -> float:
+    """Pieces that the sharer sent only in part count too."""
+    return len(swarm.peers["seeder"].sent) / changed_pieces
+
+
 @pytest.mark.timeout(1200)
-def test_500_leechers_that_start_together() -> None:
-    swarm = Swarm(8 * MIB)
-    crowd(swarm, 500, 5e6)
-    bound = swarm.bound_seconds()
-    assert swarm.run_until_done(120)
-    assert swarm.finish_seconds() <= 6 * bound  # with only 32 pieces, most of the time is the slow start
+@pytest.mark.parametrize("seed", FLEET_SEEDS)
+def test_a_fleet_ends_within_one_and_a_half_times_the_bound(seed: int) -> None:
+    swarm = fleet(500 if LONG else 50, seed)
+    assert swarm.run_until_done(60)
+    last, most = (swarm.finish_seconds(share) / swarm.bound_seconds() for share in (1.0, 0.99))
+    print(f"last: {last:.2f} times the bound; 99 %: {most:.2f}; copies: {copies_sent(swarm):.2f}")
+    assert copies_sent(swarm) <= 1.5
+    assert not any(peer.reports for peer in swarm.peers.values())
+    assert last <= 1.5
+
+
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("changed_pieces", [4, 32])
+def test_the_sharer_sends_a_change_to_16_followers_about_once(changed_pieces: int, seed: int) -> None:
+    swarm = fleet(16, seed, changed_pieces)
+    assert swarm.run_until_done(5)
+    assert copies_sent(swarm, changed_pieces) <= 1.5
+
+
+@pytest.mark.timeout(1200)
+def test_a_fleet_that_is_too_large_for_its_sharer_gets_a_change_and_reports_nobody() -> None:
+    peers = 3000 if LONG else 300
+    swarm = fleet(peers, 0, changed_pieces=4)
+    assert swarm.run_until_done(10)
+    handshakes = swarm.peers["seeder"].handshake_count
+    print(f"{swarm.finish_seconds():.1f} s; copies: {copies_sent(swarm, 4):.2f}; handshakes: {handshakes}")
+    assert not any(peer.reports for peer in swarm.peers.values())
+    assert copies_sent(swarm, 4) <= 1.5
+    assert handshakes <= 2 * peers
+    assert swarm.samples <= 3 * peers
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_an_island_of_peers_that_the_sharer_has_refused_finds_the_others(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each of the island has all the connections that it wants, and none of them leads to a piece."""
+    monkeypatch.setattr("peer.swarm.swarm.CONNECTIONS_PER_SWARM_MAX", 9)
+    swarm = Swarm(16 * MIB, seed=seed)
+    crowd(swarm, 9, 1e6)
+    swarm.run(lambda: False, 1.0)
+    swarm.tracker(False)
+    island = [swarm.add(f"islander{number}", up=1e6) for number in range(FIRST_LEECHER_CONNECTIONS_MAX + 1)]
+    for peer, other in permutations(island, 2):
+        peer.download.feed(PeerJoined(other.name, ("x",)), swarm.now)
+    swarm.run(lambda: False, 2.0)
+    assert all(set(peer.connections) == {each.name for each in island} - {peer.name} for peer in island)
+    swarm.tracker(True)
+    assert swarm.run(lambda: all(peer.download.have for peer in island), 16), "before the others are complete"
+    assert swarm.run_until_done(60)
+
+
+def test_followers_that_cannot_pass_pieces_on_wait_only_for_the_head_start() -> None:
+    swarm = Swarm(4 * MIB)
+    swarm.add_seeder("seeder", up=1e9)
+    for number in range(20):
+        swarm.add(f"leecher{number}", up=1e6, confirms=False, mute=True)
+    assert swarm.run_until_done(head_start.SECONDS_MAX + 2)
 
 
 def test_100_leechers_that_start_together() -> None:

@@ -85,3 +85,11 @@ def test_no_ticket_is_lost_and_no_slot_is_given_twice(steps: list[tuple[bool, in
             assert slots.release(waiting.pop(who % len(waiting)), ticket / 10) == []
         assert len(sending) <= slot_count
         assert (slots.sending, slots.queued) == (len(sending), len(waiting))
+
+
+def test_the_computers_of_an_access_key_get_half_of_the_slots_while_others_download() -> None:
+    slots = UploadSlots()
+    assert slots.request("ben", 100, 0.0) is True
+    assert (
+        sum(slots.request(f"pod{ticket}", ticket, 0.0, user="key:ci:7") is True for ticket in range(25)) == 4
+    )

@@ -7,6 +7,8 @@ import contextlib
 import errno
 import time
 from collections.abc import AsyncIterator, Callable
+from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -16,19 +18,27 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
+from peer.home.records import ShareKey
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.agent import TrackerAgent
+from state_machine import codec, limits
+from state_machine import commands as c
+from state_machine.events import Change
 from testkit.trackers.in_memory import Trackers, file_body, peer_id, running
 from testkit.waiting import until
 
 
 class Events:
-    """Accepts every event. Keeps which groups were lost, and counts how often rights were checked."""
+    """Accepts every event. Keeps which groups were lost and which files removed, and counts how often rights were checked."""
 
     def __init__(self) -> None:
         self.lost: list[tuple[str, str]] = []
         self.rights_checks = 0
+        self.removed: list[str] = []
+
+    def file_removed(self, group: str, name: str) -> None:
+        self.removed.append(name)
 
     def rights_changed(self) -> None:
         self.rights_checks += 1
@@ -234,6 +244,57 @@ async def test_revocations_that_the_trackers_have_deleted_are_deleted(
             await until(lambda: not len(authorizer.revocations) and not saved_revocations(), 20)
 
 
+async def test_a_peer_that_is_behind_saves_a_removal_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authorizer = Authorizer()
+    async with running(tmp_path) as trackers:
+        ada, ben = await trackers.user("ada"), await trackers.user("ben")
+        await trackers.group("boats", ada, {"ben": ben})
+        await trackers.peer("me", ada)
+        hub, file = trackers[0].service.hub, "/v1/groups/boats/files/hull"
+        async with agent_of(trackers, ada, authorizer=authorizer) as agent:
+            agent.join_group("boats")
+            assert (await trackers.call("PUT", file + "1", body=file_body(), session=ada)).status == 200
+            await until(lambda: agent.cache.file("boats", "hull1") and len(hub))
+            with monkeypatch.context() as burst:
+                burst.setattr(hub, "_is_full", lambda watcher: True)
+                assert (await trackers.call("PUT", file, body=file_body("b"), session=ada)).status == 200
+                assert (
+                    await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=ada)
+                ).status == 200
+                await until(lambda: len(authorizer.revocations))
+                assert agent.cache.file("boats", "hull") is None
+                agent.join_group("sails")  # begins a new stream, which must go on where this one ends
+            await until(lambda: agent.cache.file("boats", "hull"))
+
+
+async def test_a_list_of_files_replaces_the_events_before_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events, file = Events(), "/v1/groups/sails/files/jib"
+    async with running(tmp_path) as trackers:
+        ada, hub = await trackers.user("ada"), trackers[0].service.hub
+        for group in ("boats", "sails", "ropes"):
+            await trackers.group(group, ada)
+            await trackers.call("PUT", f"/v1/groups/{group}/files/first", body=file_body(), session=ada)
+        await trackers.peer("me", ada)
+        async with agent_of(trackers, ada, events=events) as agent:
+            agent.join_group("boats")
+            await until(lambda: agent.cache.file("boats", "first") and len(hub))
+            with monkeypatch.context() as burst:
+                burst.setattr(hub, "_is_full", lambda watcher: True)
+                for method, body in (("PUT", file_body("b")), ("DELETE", None), ("PUT", file_body("b"))):
+                    assert (await trackers.call(method, file, body=body, session=ada)).status == 200
+                agent.cache.file_revisions["ropes"] = 10**9  # as from before a restore of the trackers
+                for group in ("sails", "ropes"):  # each begins a new stream, from where that of boats was
+                    agent.join_group(group)
+                    await until(partial(agent.cache.file, group, "first"))
+            await trackers.call("PUT", "/v1/groups/boats/files/last", body=file_body("c"), session=ada)
+            await until(lambda: agent.cache.file("boats", "last"))
+            assert (events.removed, agent.cache.file_revisions.get("ropes")) == ([], None)
+
+
 async def test_a_large_cache_is_written_rarely(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("peer.tracker.agent.CHECK_SECONDS", 0.01)
     monkeypatch.setattr("peer.tracker.cache.SAVED_SECONDS", 0.01)
@@ -279,8 +340,10 @@ async def test_a_peer_that_stops_during_its_first_announcement_withdraws_it(
     leaving: list[bool] = []
     announce = TrackerClient.announce
 
-    async def without_an_answer(client: TrackerClient, peer: str, body: Any, machine: str = "") -> Any:
-        answer = await announce(client, peer, body, machine)
+    async def without_an_answer(
+        client: TrackerClient, peer: str, body: Any, machine: str = "", **span: str
+    ) -> Any:
+        answer = await announce(client, peer, body, machine, **span)
         leaving.append(body.leaving)
         return answer if body.leaving else await asyncio.Event().wait()
 
@@ -292,3 +355,56 @@ async def test_a_peer_that_stops_during_its_first_announcement_withdraws_it(
             await until(lambda: leaving == [False])
             await agent.stop(leaving=True)
             assert leaving == [False, True]
+
+
+@pytest.mark.parametrize("files", [2_500, pytest.param(limits.FILES_PER_GROUP_MAX, marks=pytest.mark.long)])
+async def test_a_peer_with_many_files_restarts_and_none_is_ever_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: int
+) -> None:
+    # Only for the peer: the trackers' schema would keep a changed limit after the test.
+    in_five_parts = SimpleNamespace(**vars(limits) | {"FACTS_PER_ANNOUNCE_MAX": files // 5})
+    monkeypatch.setattr("peer.tracker.announcer.limits", in_five_parts)
+    keys = [ShareKey("boats", f"f{number}", f"{number:064x}") for number in range(files)]
+    async with running(tmp_path, changes={"propose_seconds": 30.0, "read_seconds": 30.0}) as trackers:
+        owner, session = await trackers.user("own"), await trackers.user("ada")
+        await trackers.group("boats", owner, {"ada": session})
+        me, machine = await trackers.peer("me", session), trackers[0].machine
+        for key in keys:
+            publish = c.PublishFile(
+                "boats", key.name, "file", 1, 1, 16384, "sha256", key.manifest_id, False, "own", 1, 9
+            )
+            machine.apply([codec.encode(publish)])
+        counts = [0]  # of the holdings, at each revision
+        hub = trackers[0].service.hub
+
+        def on_change(change: Change) -> None:
+            counts.append(len(machine.state.holdings))
+            hub.publish(change)
+
+        machine.subscribe(on_change, hub.restored)
+
+        async def run_with(offered: list[ShareKey]) -> int:
+            """Return how many announcements went into the log."""
+            logged = trackers[0].service.announcer.logged
+            async with agent_of(trackers, session) as agent:
+                for key in offered:
+                    agent.announcer.announce(key, complete=True)
+                await agent.announcer.flush()
+                assert len(machine.state.swarms_of(me)) == len(offered)
+                assert (peer := machine.state.peers.get(me)) and peer.whole
+            await trackers.announce(me, session, leaving=True)
+            return trackers[0].service.announcer.logged - logged
+
+        await run_with(keys)
+        assert max(after - before for before, after in pairwise(counts)) <= limits.HOLDINGS_PER_COMMAND_MAX
+        counts.clear()
+        assert await run_with(keys) <= 4, "its lease, its addresses, the end of its list, and its goodbye"
+        assert set(counts) == {files}
+        rest = [key for number, key in enumerate(keys) if number % 10]
+        await run_with(rest)
+        assert min(counts) == len(rest)
+        assert set(machine.state.swarms_of(me)) == {"/".join(key) for key in rest}
+
+        reply = await trackers.call("DELETE", "/v1/groups/boats/members/ada", session=owner)
+        assert reply.status == 200, reply.body
+        await until(lambda: not machine.state.holdings and not machine.state.void_holdings)

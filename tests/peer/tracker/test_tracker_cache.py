@@ -51,7 +51,7 @@ def empty_cache() -> TrackerCache:
 @pytest.mark.parametrize(
     "remove",
     [
-        lambda cache: cache.remove_peer(manifest_id(1), "ben"),
+        lambda cache: cache.set_peers("boats", manifest_id(1), [peer("cho")]),
         lambda cache: cache.put_peer(
             "boats", manifest_id(1), msgspec.structs.replace(peer("ben"), quarantined=True)
         ),
@@ -75,7 +75,7 @@ async def test_a_peer_that_is_gone_is_not_in_the_saved_cache(
 def test_a_peer_that_has_left_is_still_tried_whatever_another_member_announces() -> None:
     cache = empty_cache()
     cache.put_peer("boats", manifest_id(1), peer("cho"))
-    cache.remove_peer(manifest_id(1), "cho")
+    cache.set_peers("boats", manifest_id(1), [])
     for number in range(100):
         cache.put_peer("boats", manifest_id(2), msgspec.structs.replace(peer(str(number)), user="eve"))
     assert "cho" in [each.peer_id for each in cache.peers("boats", manifest_id(1))]

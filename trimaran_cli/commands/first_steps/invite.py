@@ -44,6 +44,9 @@ def invite(
             help="Whoever uses it only asks to join, and an admin accepts. The default for more than one person.",
         ),
     ] = None,
+    read_only: Annotated[
+        bool, Parameter(help="Whoever uses it becomes a reader, who downloads and changes nothing.")
+    ] = False,
     list_links: Annotated[
         bool, Parameter(name="--list", help="List the links that can still be used.")
     ] = False,
@@ -74,6 +77,11 @@ def invite(
     With `--tracker`, the link is for another computer, which then has a tracker too. With three trackers, any one of them
     may fail. A computer without an account also signs in as you, so that it can keep your groups.
     """
+    if read_only and (device or tracker):
+        raise usage_error(
+            "--read-only is only for a link to a group.",
+            f"Try: {command_line('invite', 'GROUP', read_only=True)}",
+        )
     if device:
         if group or tracker or list_links or uses != 1 or ask is not None or revoke not in (None, "all"):
             raise usage_error(
@@ -111,7 +119,9 @@ def invite(
             out.answer(done, f"{format_count(done.links_ended, 'link')} to {group} can no longer be used.")
         else:
             seconds = parse_time("7d" if valid is None else valid, "--for")
-            made = client.group_links.create(group, uses=uses, valid_seconds=seconds, ask=ask)
+            made = client.group_links.create(
+                group, uses=uses, valid_seconds=seconds, ask=ask, read_only=read_only
+            )
             out.answer(made, lambda: _print_link(out, made))
             if made.warning:
                 out.note(made.warning)
@@ -163,6 +173,8 @@ def _print_link(out: Output, made: GroupLink) -> None:
             "It works only for people who have an account at this tracker.",
             "New people first need a link from the tracker's owner, or from one of the owner's admins.",
         )
+    if made.read_only:
+        out.lines("Whoever uses it can download, and change nothing.")
     if made.ask:
         out.lines(
             f"You or another admin then accept each of them: {command_line('group requests', made.group)}"
@@ -193,7 +205,7 @@ def _print_links(out: Output, group: str, links: list[GroupLink]) -> None:
                 link.id,
                 link.made_by,
                 link.uses - link.used,
-                "ask" if link.ask else "enter",
+                ("ask" if link.ask else "enter") + (", to read" if link.read_only else ""),
                 format_time(link.expires_at),
             )
             for link in links

@@ -105,6 +105,8 @@ def _group_lines(report: JoinReport) -> list[str]:
     people = "1 person" if report.members == 1 else f"{report.members} people"
     lines = [f"You are in {group}: {people}, {format_count(len(files), 'file')} ({size})."]
     lines += [f"  {file.name}  {format_size(file.size_bytes)}" for file in files[:FILES_SHOWN_MAX]]
+    if not files and report.role == "reader":
+        return [*lines, f"To get the files when they come: {command_line('follow', group, home=home)}"]
     if not files:
         return [*lines, f"To share a file: {command_line('share', 'FILE', group=group, home=home)}"]
     lines.append(f"To get one: {command_line('get', f'{group}/{files[0].name}', home=home)}")

@@ -9,6 +9,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from state_machine.names import is_key_user
 from trimaran.hints import command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartReport
@@ -78,9 +79,11 @@ def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
             lines.append(
                 f"The router opened no port, so only this network reaches it. The reason is in {router_log}"
             )
+    lines.append(f"To see it in a browser: {command_line('open')}")
+    if is_key_user(report.user):
+        return lines
     return [
         *lines,
-        f"To see it in a browser: {command_line('open')}",
         f"Next:  {command_line('share', 'FILE', group='GROUP')}     then     {command_line('invite', 'GROUP')}",
     ]
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from state_machine.names import is_key_user
 from trimaran.client import Client
 from trimaran.formatting import format_time
-from trimaran.hints import command_line
+from trimaran.hints import NEW_KEY, command_line
 from trimaran.reports import FollowReport, PsRow, Safety, Status, WaitingRequest
 from trimaran_cli.client import show_each_cluster
 from trimaran_cli.commands.copies import keeper_lines
@@ -38,12 +39,15 @@ def status_lines(status: Status, client: Client) -> list[str]:
             f"The session of {status.user} has ended, so this computer shares and gets nothing. "
             f"Sign in again: {command_line('login', status.user)}"
         )
+        if is_key_user(status.user):
+            ended = f"The access key {status.user} was revoked or has expired, so this computer shares and gets nothing. {NEW_KEY}"
         kept = client.kept()
         return [peer, ended, status.trackers_health, *(line for each in kept for line in keeper_lines(each))]
     lines = [
         *filter(
             None, (peer, status.copied_home, status.reachability, status.trackers_health, status.own_tracker)
         ),
+        *status.key_warnings,
         *(line for each in status.safety for line in _safety_lines(each)),
         *map(request_line, status.requests),
     ]
@@ -52,7 +56,7 @@ def status_lines(status: Status, client: Client) -> list[str]:
     rows = client.ps()
     return [
         *lines,
-        *_waiting_lines(rows, client.followed()),
+        *_waiting_lines(rows, status.followed),
         *(line for each in client.kept() for line in keeper_lines(each)),
         *(new_version_line(row) for row in rows if row.has_new_version),
     ]
@@ -78,6 +82,9 @@ def _waiting_lines(rows: list[PsRow], followed: list[FollowReport]) -> list[str]
     if (more := len(lines) - REASONS_SHOWN_MAX) > 0:
         lines[REASONS_SHOWN_MAX:] = [f"And {more} more: {command_line('ps')}"]
     held = [
+        f"{report.group}/{each.name}: {each.why}" for report in followed for each in report.command_failures
+    ]
+    held += [
         f"{report.group}/{each.name} is held back: {each.why}"
         for report in followed
         for each in report.held_back

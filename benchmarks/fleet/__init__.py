@@ -1,0 +1,1 @@
+"""The fleet benchmark. `__main__.py` says what it measures."""

@@ -1,0 +1,45 @@
+# Each pod gets version 7 of crew/model before its program starts. docs/operating/fleets.md has the steps.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: model-server
+spec:
+  replicas: 2
+  selector:
+    matchLabels: {app: model-server}
+  template:
+    metadata:
+      labels: {app: model-server}
+    spec:
+      enableServiceLinks: false # Trimaran would read their variables, like TRIMARAN_PORT, as options
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        - name: get
+          image: &image trimaran:0.2.0
+          args: [get, crew/model@7, --output, /data/files, --replace]
+          env:
+            - {name: TRIMARAN_KEY, valueFrom: {secretKeyRef: {name: trimaran-key, key: key}}}
+            - {name: TRIMARAN_MACHINE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: TRIMARAN_HOME, value: /data/home}
+          securityContext: &restricted
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+      containers:
+        # Your program. It sees the files, and neither the key nor the home.
+        - name: server
+          image: *image
+          command: [python3, -m, http.server, --directory, /files/model]
+          securityContext: *restricted
+          volumeMounts:
+            - {name: data, mountPath: /files, subPath: files, readOnly: true}
+      volumes:
+        - name: data
+          emptyDir: {}

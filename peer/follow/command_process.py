@@ -1,0 +1,154 @@
+"""One run of the command of a followed group: its environment, its process, and its outcome.
+
+`commands.py` decides when it runs. Each group has a file in the home, which `supervisor.py` locks and writes. All
+functions here block.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from trimaran.errors import usage_error
+from trimaran.formatting import format_period, printable
+
+COMMAND_SECONDS_MAX: Final = 3600
+COMMAND_CHARS_MAX: Final = 10_000
+LINE_CHARS_MAX: Final = 150
+_RECORD_BYTES_MAX: Final = 1 << 16
+_SUPERVISOR: Final = Path(__file__).with_name("supervisor.py")
+_OF_THE_SERVICE: Final = ("CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")  # systemd gives them to the peer
+
+
+class Run(Struct, frozen=True):
+    """What the supervisor has written of the latest run."""
+
+    mark: str = ""
+    pid: int = 0  # of the supervisor, and of the process group
+    started_at: float = 0.0
+    exit_code: int | None = None
+    is_overdue: bool = False
+    last_line: str = ""
+
+    @property
+    def failure(self) -> str:
+        """Why the run has failed; "" if it has succeeded."""
+        if self.exit_code == 0:
+            return ""
+        if self.is_overdue:
+            what = f"did not end within {format_period(COMMAND_SECONDS_MAX)}"
+        elif self.exit_code is None:
+            what = "was killed, or could not start"
+        elif self.exit_code < 0:
+            what = f"was ended by signal {-self.exit_code}"
+        else:
+            what = f"failed with exit code {self.exit_code}"
+        line = printable(self.last_line)[:LINE_CHARS_MAX]
+        return f"the command {what}: {line}" if line else f"the command {what}"
+
+
+def check_command(command: str, folder: Path) -> None:
+    """Raise TrimaranError for a command that cannot run, or whose program the members of the group could replace."""
+    if "\0" in command or len(command) > COMMAND_CHARS_MAX:
+        raise usage_error("The command is too long, or has a zero byte.", "Put it into a script.")
+    with suppress(ValueError):  # the shell will say what is wrong with it
+        for program in shlex.split(command)[:1]:
+            if "/" in program and _is_inside(os.path.join("/", os.path.expanduser(program)), folder):  # noqa: PTH111
+                raise usage_error(
+                    f"{program} is in the followed folder, so members could replace it. Nothing was changed.",
+                    "Keep the script outside that folder.",
+                )
+
+
+def _is_inside(path: str, folder: Path) -> bool:
+    return Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder))
+
+
+def _environment(variables: Mapping[str, str], folder: Path) -> dict[str, str]:
+    """Variables of Trimaran may hold secrets. And no program is looked for where members put files."""
+    own = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith("TRIMARAN_") and name not in _OF_THE_SERVICE
+    }
+    places = [each for each in os.get_exec_path() if each.startswith("/") and not _is_inside(each, folder)]
+    return {**own, "PATH": os.pathsep.join(places) or os.defpath, **variables}
+
+
+def start(
+    file: Path, mark: str, command: str, variables: Mapping[str, str], folder: Path
+) -> subprocess.Popen[bytes]:
+    """Start a run, after the one before has ended. Raises OSError."""
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    lock = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # only a reader can have it now
+        os.ftruncate(lock, 0)
+        words = [str(_SUPERVISOR), str(lock), mark, str(COMMAND_SECONDS_MAX), command]
+        return subprocess.Popen(  # noqa: S603
+            [sys.executable, "-I", "-S", *words],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd="/",
+            env=_environment(variables, folder),
+            pass_fds=[lock],
+            start_new_session=True,
+        )
+    finally:
+        os.close(lock)
+
+
+def look(file: Path) -> tuple[Run, bool]:
+    """Return the latest run, and whether it goes on."""
+    run, is_locked = Run(), False
+    with suppress(OSError, msgspec.DecodeError), file.open("rb") as opened:
+        try:
+            fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            is_locked = True
+        run = msgspec.json.decode(opened.read(_RECORD_BYTES_MAX), type=Run)
+    return run, is_locked or _has_lost_its_supervisor(run)
+
+
+def _has_lost_its_supervisor(run: Run) -> bool:
+    """Whether the group of a run lives without its leader. With a leader, the number belongs to another program by now."""
+    is_open = run.pid > 1 and run.exit_code is None and not run.is_overdue
+    is_recent = 0 <= time.time() - run.started_at < COMMAND_SECONDS_MAX
+    return is_open and is_recent and _exists(-run.pid) and not _exists(run.pid)
+
+
+def _exists(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError:
+        return False
+    return True
+
+
+def end(file: Path, grace_seconds: float = 5.0) -> None:
+    """End the run that goes on, if there is one, with its children."""
+    deadline, pid = time.monotonic() + grace_seconds, 0
+    while True:
+        run, goes_on = look(file)
+        if not goes_on or pid not in (0, run.pid):
+            return
+        is_late = time.monotonic() > deadline
+        if run.pid > 1 and (is_late or not pid):
+            with suppress(OSError):
+                os.killpg(pid := run.pid, signal.SIGKILL if is_late else signal.SIGTERM)
+        if is_late:
+            return
+        time.sleep(0.02)

@@ -1,0 +1,272 @@
+"""Tells the trackers which groups this peer follows, and how far it is with their files. `trimaran rollout` shows that.
+
+`follower.py` passes on what each plan has found. A report says how things stood at one revision of the trackers' state, so
+it stays true when a new version appears, and a rollout costs one report (`state_machine/rollout.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import logging
+import random
+import time
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import groupby
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from cluster.api import types as t
+from cluster.api.network.backoff import backoff_seconds
+from cluster.client.errors import TrackerError, Unavailable
+from peer.download.download import DownloadContext
+from peer.errors import is_refusal
+from peer.home.saved_setting import SavedSetting
+from state_machine import limits
+from state_machine.follower_reports import notes_bytes
+from trimaran.formatting import printable
+
+log = logging.getLogger("trimaran.peer.follow")
+
+PAUSE_SECONDS: Final = 0.1  # after a report, and as much again for each file that is still to be fetched
+PAUSE_SECONDS_MAX: Final = 10.0
+REPEAT_SECONDS: Final = 600.0  # because the trackers may have lost the report, or were upgraded
+RETRY_SECONDS: Final = 0.5
+FLUSH_SECONDS_MAX: Final = 5.0
+_SETTING: Final = "reported/"  # then the user's name
+_random = random.Random()  # noqa: S311 - jitter
+
+
+class FileStanding(NamedTuple):
+    shared_at: str
+    version: int
+    standing: t.STANDING
+    why: str = ""
+    file_id: int = 0
+    shared_by: str = ""
+    serial: int = 0  # tells a file that was removed and has come back from what it was before
+
+
+class Findings(Struct, frozen=True):
+    """The files of a group by name, as they were at a revision. With `failure`, none of them can arrive."""
+
+    seen_revision: int
+    files: Mapping[str, FileStanding]
+    has_patterns: bool = False
+    failure: str = ""
+
+    def report(self) -> t.FollowerReport:
+        """The notes name the newest files that are not done. If there are more, spans tell of the rest."""
+        if self.failure:
+            return t.FollowerReport(
+                seen_revision=self.seen_revision, others="failed", why=_line(self.failure)
+            )
+        behind = [name for name, file in self.files.items() if file.standing in ("fetching", "failed")]
+        unwanted = [name for name, file in self.files.items() if file.standing == "unwanted"]
+        names = self._newest(behind, limits.FOLLOWER_NOTES_MAX)
+        names += self._newest(unwanted, limits.FOLLOWER_NOTES_MAX - len(names))
+        while notes_bytes((name, "") for name in names) > limits.FOLLOWER_NOTES_BYTES_MAX // 2:
+            names.pop()  # the other half is for reasons
+        named, is_all_named = set(names), len(names) == len(behind) + len(unwanted)
+        rest = [] if is_all_named else [file for name, file in self.files.items() if name not in named]
+        spans, others = _spans(rest)
+        whys = dict.fromkeys(names, "")
+        for name in names:  # older files lose their reasons if there is no room for all
+            with_it = whys | {name: _line(self.files[name].why)}
+            if notes_bytes(with_it.items()) <= limits.FOLLOWER_NOTES_BYTES_MAX:
+                whys = with_it
+        notes = [
+            t.FollowerNote(name=name, standing=self.files[name].standing, why=whys[name])
+            for name in sorted(names)
+        ]
+        return t.FollowerReport(
+            seen_revision=self.seen_revision,
+            notes=notes,
+            others=others,
+            why="it has too many files to tell of this one" if others == "fetching" else "",
+            has_patterns=self.has_patterns,
+            spans=spans,
+        )
+
+    def _newest(self, names: Iterable[str], count: int) -> list[str]:
+        return heapq.nlargest(count, names, key=lambda name: self.files[name].shared_at)
+
+    def adds_to(self, sent: Findings) -> bool:
+        """Whether the trackers would learn something. They take a version that came after `sent` as being fetched."""
+        if self.failure or sent.failure:
+            return (self.failure, self.seen_revision) != (sent.failure, sent.seen_revision)
+        is_fetching_new = False
+        for name, file in self.files.items():
+            if file != (before := sent.files.get(name)):
+                is_new = before is None or before.version != file.version
+                if not is_new or (file.standing, file.why) != ("fetching", ""):
+                    return True
+                is_fetching_new = True
+        # A file that was removed and restored while this peer did not listen looks as before. The trackers take it as new.
+        has_moved = self.seen_revision > sent.seen_revision and not is_fetching_new
+        return has_moved or self.has_patterns != sent.has_patterns
+
+
+def _spans(files: list[FileStanding]) -> tuple[list[t.FollowerSpan], t.STANDING]:
+    """Return ranges of files with one standing, and the standing of the files outside them.
+
+    Any number of files that were shared in a row are one span. If the spans are too many, each member's newest files get
+    theirs first. So a member can crowd out only their own.
+    """
+    by_id: dict[int, t.STANDING] = {}
+    for file in files:  # files from before level 3 of the log all have the id 0
+        if by_id.setdefault(file.file_id, file.standing) != file.standing:
+            by_id[file.file_id] = "fetching"
+    spans: list[t.FollowerSpan] = []
+    for standing, row in groupby(sorted(by_id), key=by_id.__getitem__):
+        ids = list(row)
+        spans.append(t.FollowerSpan(first_file_id=ids[0], last_file_id=ids[-1], standing=standing))
+    not_done = [span for span in spans if span.standing != "done"]
+    if len(not_done) <= limits.FOLLOWER_SPANS_MAX:
+        return not_done, "done"
+    behind = [span for span in not_done if span.standing != "unwanted"]
+    if len(behind) <= limits.FOLLOWER_SPANS_MAX:
+        return behind, "unwanted"
+    first_ids = [span.first_file_id for span in spans]
+    by_member: defaultdict[str, dict[int, None]] = defaultdict(dict)  # places in `spans`, the newest first
+    for file in sorted(files, key=lambda file: file.shared_at, reverse=True):
+        if by_id[file.file_id] != "fetching":
+            by_member[file.shared_by][bisect_right(first_ids, file.file_id) - 1] = None
+    by_turns = sorted(each for places in by_member.values() for each in enumerate(places))
+    chosen = list(dict.fromkeys(place for _, place in by_turns))[: limits.FOLLOWER_SPANS_MAX]
+    return [spans[place] for place in sorted(chosen)], "fetching"
+
+
+def _line(text: str) -> str:
+    return printable(text)[: limits.MESSAGE_CHARS_MAX]
+
+
+class _Row(Struct):
+    """What the trackers have of one group, and should have. None: nothing."""
+
+    wanted: Findings | None = None
+    sent: Findings | None = None
+    is_sure: bool = False  # that they have `sent`
+    has_failed: bool = False  # a report may still be on its way
+    revision: int = 0  # of their last answer
+    refusal: str = ""
+    failures: int = 0
+    not_before: float = 0.0
+    repeat_at: float = 0.0
+
+
+class Reporter:
+    """For the event loop only."""
+
+    def __init__(self, context: DownloadContext) -> None:
+        self._context = context
+        self._rows: dict[str, _Row] = {}
+        # The groups that may list this peer, so that an `unfollow` reaches the trackers also after a restart.
+        self._setting = SavedSetting(
+            context.database,
+            _SETTING + context.records_owner,
+            lambda: msgspec.msgpack.encode(list(self._listed)),
+        )
+        self._listed = self._setting.load(set[str]) or set()
+        self._changed = asyncio.Event()
+        self._sending = asyncio.Lock()
+
+    def note(self, group: str, findings: Findings | None) -> None:
+        """None: this peer does not follow the group."""
+        if findings is not None or group in self._rows or group in self._listed:
+            self._rows.setdefault(group, _Row()).wanted = findings
+            self._changed.set()
+
+    def doubt(self, group: str | None = None) -> None:
+        """Repeat the report of a group, or of all. The trackers forget the followers that are away for long, or are removed."""
+        for name, row in self._rows.items():
+            if group in (None, name):
+                row.is_sure, row.not_before = False, 0.0
+        self._changed.set()
+
+    def refusal(self, group: str) -> str:
+        """Why the trackers do not list this follower; "" if nothing is known against it."""
+        return self._rows[group].refusal if group in self._rows else ""
+
+    async def flush(self, group: str) -> None:
+        """Try to report now, so that the user's next command sees it."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FLUSH_SECONDS_MAX):
+                await self._send(group)
+
+    async def keep_reporting(self, followed: Iterable[str]) -> None:
+        for group in self._listed.difference(followed):
+            self._rows.setdefault(group, _Row())
+        while True:
+            self._changed.clear()
+            started = time.monotonic()
+            for group, row in list(self._rows.items()):
+                if started >= row.not_before:
+                    await self._send(group)
+            now = time.monotonic()
+            times = (each for row in self._rows.values() for each in (row.not_before, row.repeat_at))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(
+                    min((each - now for each in times if each > started), default=None)
+                ):
+                    await self._changed.wait()
+
+    async def _send(self, group: str) -> None:
+        async with self._sending:
+            if (row := self._rows.get(group)) is None:
+                return
+            findings, sent = row.wanted, row.sent
+            is_news = findings is None or sent is None or findings.adds_to(sent)
+            if not is_news and row.is_sure and time.monotonic() < row.repeat_at:
+                return
+            try:
+                await self._put(group, row, findings if is_news or row.has_failed else sent)
+            except TrackerError as error:
+                row.failures += 1
+                pause_seconds = backoff_seconds(row.failures, RETRY_SECONDS, PAUSE_SECONDS_MAX, _random)
+                if not is_refusal(error):
+                    row.not_before = time.monotonic() + pause_seconds
+                    return
+                log.info("the trackers do not list this follower of %s: %s", group, error.message)
+                is_unknown = error.code in ("not-found", "unsupported")
+                row.refusal = "the trackers must be upgraded" if is_unknown else error.message
+                row.not_before = time.monotonic() + backoff_seconds(
+                    row.failures, 1.0, REPEAT_SECONDS, _random
+                )
+            else:
+                coming = (
+                    sum(each.standing == "fetching" for each in findings.files.values()) if findings else 0
+                )
+                row.not_before = time.monotonic() + min(PAUSE_SECONDS * (1 + coming), PAUSE_SECONDS_MAX)
+            if findings is None and row.wanted is None:
+                del self._rows[group]
+                await self._set_listed(group, is_listed=False)
+
+    async def _put(self, group: str, row: _Row, findings: Findings | None) -> None:
+        """Raises TrackerError."""
+        await self._set_listed(group, is_listed=True)
+        report, is_repeated = findings.report() if findings else None, not row.has_failed
+        row.is_sure, row.has_failed = False, True
+        for _ in range(2):  # a second time if the trackers have a report of which this peer did not know
+            after_revision = max(row.revision, findings.seen_revision if findings else 0)
+            body = t.FollowerBody(report=report, after_revision=after_revision, is_repeated=is_repeated)
+            answer = await self._context.client.put_follower(group, self._context.peer_id, body)
+            row.revision = answer.revision
+            if answer.accepted:
+                break
+        else:
+            raise Unavailable("another report came between")
+        row.has_failed = False
+        row.sent, row.is_sure, row.failures, row.refusal = findings, True, 0, ""
+        row.repeat_at = time.monotonic() + REPEAT_SECONDS * _random.uniform(0.7, 1.0)
+
+    async def _set_listed(self, group: str, *, is_listed: bool) -> None:
+        if (group in self._listed) != is_listed:
+            self._listed ^= {group}
+            self._setting.mark_changed()
+            await self._setting.save()

@@ -1,0 +1,81 @@
+"""The process that runs the command of `follow --exec` once. `command_process.py` starts it, as the leader of a process group.
+
+It outlasts a peer that is killed. Until the command has ended it holds the lock of a file, into which it then writes the
+outcome. So the next peer knows that a command still runs, and how it ended. It reads all output, keeps only the end, and
+ends a command that takes too long.
+
+It imports only the standard library, because it starts once for each file.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+
+TAIL_BYTES = 4096
+GRACE_SECONDS = 5.0  # between SIGTERM and SIGKILL
+_LOOK_SECONDS = 0.02
+
+
+class _Output:
+    """The end of what the command and its children write."""
+
+    def __init__(self) -> None:
+        self._pipe, self.their_end = os.pipe()
+        self._tail = b""
+        self.is_open = True
+
+    def read(self, seconds: float) -> None:
+        if select.select([self._pipe] if self.is_open else [], [], [], seconds)[0]:
+            part = os.read(self._pipe, 1 << 20)  # all that a pipe can hold
+            self._tail, self.is_open = (self._tail + part)[-TAIL_BYTES:], bool(part)
+
+    def last_line(self) -> str:
+        lines = self._tail.decode(errors="replace").strip().splitlines()
+        return lines[-1].strip() if lines else ""
+
+
+def _wait(process: subprocess.Popen[bytes], output: _Output, seconds: float) -> bool:
+    """Return whether the command has ended. Its children may keep the pipe open, so that tells nothing."""
+    deadline = time.monotonic() + seconds
+    while process.poll() is None and time.monotonic() < deadline:
+        output.read(_LOOK_SECONDS)
+    output.read(0)
+    return process.poll() is not None
+
+
+def supervise(lock: int, mark: str, seconds_max: float, command: str) -> None:
+    def note(**outcome: object) -> None:
+        record = {"mark": mark, "pid": os.getpid(), "started_at": started_at, **outcome}
+        os.pwrite(lock, json.dumps(record).encode(), 0)  # each is longer than the one before
+
+    # Scripts signal their own group, too. A handler, unlike SIG_IGN, is not inherited.
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    started_at, output = time.time(), _Output()
+    note()
+    process = subprocess.Popen(["/bin/sh", "-c", command], stdout=output.their_end, stderr=output.their_end)  # noqa: S603
+    os.close(output.their_end)
+    if not _wait(process, output, seconds_max):
+        os.killpg(0, signal.SIGTERM)
+        _wait(process, output, GRACE_SECONDS)
+        try:
+            note(is_overdue=True, last_line=output.last_line())
+        finally:
+            os.killpg(0, signal.SIGKILL)
+    note(exit_code=process.returncode, last_line=output.last_line())
+    os.close(lock)
+    output.read(0)
+    # A service that the command has started would die at its next write, if nobody read.
+    if output.is_open and os.fork() == 0:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        while output.is_open:
+            output.read(3600)
+
+
+if __name__ == "__main__":
+    supervise(int(sys.argv[1]), sys.argv[2], float(sys.argv[3]), sys.argv[4])

@@ -1,0 +1,49 @@
+"""What `status` says of access keys that expire. `first_steps.py` asks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from trimaran.formatting import format_count, format_time
+from trimaran.hints import NEW_KEY, command_line
+
+WARNING_TIME_MAX: Final = timedelta(weeks=1)
+
+
+def expires_soon(made_at: str, expires_at: str) -> bool:
+    """Whether a key is in the last tenth of its life, and in its last week."""
+    made, end = datetime.fromisoformat(made_at), datetime.fromisoformat(expires_at)
+    return end - datetime.now(UTC) <= min(WARNING_TIME_MAX, (end - made) / 10)
+
+
+def own_key_warnings(own: t.OwnPeersAnswer) -> list[str]:
+    if own.key_made_at and own.key_expires_at and expires_soon(own.key_made_at, own.key_expires_at):
+        return [f"The access key of this computer expires on {format_time(own.key_expires_at)}. {NEW_KEY}"]
+    return []
+
+
+async def admin_warnings(trackers: TrackerClient, groups: Iterable[str]) -> list[str]:
+    """An expired key is named as long as the trackers remember one of its computers."""
+    keys: list[t.AccessKeyView] = []
+    with suppress(TrackerError):  # trackers of earlier builds know no keys
+        for group in groups:
+            keys += (await trackers.list_access_keys(group)).keys
+    warnings = []
+    for key in keys:
+        if not key.expires_at:
+            continue
+        if key.is_expired and key.computers:
+            state = f"has expired, which cut off {format_count(key.computers, 'computer')}"
+        elif not key.is_expired and expires_soon(key.made_at, key.expires_at):
+            state = f"expires on {format_time(key.expires_at)}, with {format_count(key.running, 'computer')} running"
+        else:
+            continue
+        making = command_line("key create", key.group, name="NAME")
+        warnings.append(f"The access key {key.name} of {key.group} {state}. To make the next one: {making}")
+    return warnings

@@ -1,0 +1,114 @@
+"""Access keys and readers as people type them: a real tracker, and real peers on empty computers."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import trimaran
+from peer.home.account import tracker_client
+from state_machine.levels import LEVEL
+from testkit.people import Person
+from testkit.ports import free_base_port
+from testkit.processes import wait_until
+from trimaran.connection import peer_lifetime
+from trimaran.errors import Exit, UsageError
+from trimaran.home import lock_holder
+from trimaran.settings import options_of_home
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def ana(tmp_path: Path) -> Iterator[Person]:
+    """She has the tracker, and shares `model` with crew."""
+    ana = Person(tmp_path / "ana")
+    (tmp_path / "model").write_bytes(os.urandom(2_000_000))
+
+    async def log_level() -> int:
+        async with tracker_client(options_of_home(ana.home)) as client:
+            return (await client.status()).log_level
+
+    try:
+        ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)), "--listen", "127.0.0.1:0")
+        wait_until(lambda: asyncio.run(log_level()) == LEVEL, 60, "the log's level")
+        with trimaran.connect(ana.home) as client:
+            client.share(tmp_path / "model", "crew")
+        yield ana
+    finally:
+        ana.run("stop")
+
+
+@pytest.mark.parametrize("variable", ["TRIMARAN_KEY", "TRIMARAN_KEY_FILE"])
+def test_an_empty_key_is_refused(variable: str, tmp_path: Path) -> None:
+    job = Person(tmp_path / "job", variables={variable: ""})
+    assert job.refusal("stop") == (Exit.USAGE, f"{variable} is set, but empty. Nothing was done.")
+    assert job.refusal("start", "--name", "job")[0] == Exit.USAGE
+    with pytest.raises(UsageError, match="empty"):
+        trimaran.connect(job.home, key="")
+
+
+def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path: Path) -> None:
+    key, model = ana.answer("key", "create", "crew", "--name", "ci")["key"], tmp_path / "model"
+    job, pod = (Person(tmp_path / name, variables={"TRIMARAN_KEY": key}) for name in ("job", "pod"))
+    followed = tmp_path / "followed/model"
+    with ExitStack() as stack:
+        owner = stack.enter_context(trimaran.connect(ana.home))
+        stack.callback(job.run, "stop")
+        with ThreadPoolExecutor(2) as jobs:  # at once, in one empty home
+            list(jobs.map(lambda to: job.answer("get", "crew/model@1", "--output", to), ("one", "two")))
+        assert {(tmp_path / to / "model").read_bytes() for to in ("one", "two")} == {model.read_bytes()}
+        read_only = "This access key may only read in crew. Nothing was shared."
+        assert job.refusal("share", str(model), "--group", "crew") == (Exit.DENIED, read_only)
+        assert Person(ana.home, variables=job.variables).refusal("files", "crew")[0] == Exit.CONFLICT
+        assert job.run("login", "ana", "--password-stdin", stdin="any password\n").returncode == Exit.CONFLICT
+
+        # Revoking ends a transfer that would take half an hour, and the peer of a follower.
+        job.answer("follow", "crew", str(followed.parent))
+        wait_until(followed.exists, 60, "the followed file")
+        label = "{user}/{computer}".format(**job.answer("status"))
+        wait_until(lambda: label in ana.run("info", "crew/model").stdout, 60, "its name in `info`")
+        assert "trimaran keep" not in job.run("status").stdout
+        for act in ("key revoke crew ci", "passwd", "group leave crew", "group delete crew"):
+            code, message = ana.refusal(*act.split())
+            assert code == Exit.USAGE
+            assert "ci of crew (" in message
+        job.answer("peer", "limits", "--up", "1k")
+        owner.limits(up_bytes_per_second=1024)
+        slow = pod.start("get", "crew/model@1", "--output", str(tmp_path / "three"))
+        stack.callback(slow.stop)
+        wait_until(lambda: peer_lifetime(pod.home) is not None, 60, "its peer", [slow])
+        with trimaran.connect(pod.home) as its_peer:
+            wait_until(lambda: any(row.peers for row in its_peer.ps()), 60, "the transfer", [slow])
+        wait_until(
+            lambda: [key.running for key in owner.keys.list("crew") if key.name == "ci"] == [2],
+            60,
+            "its lease",
+        )
+        assert "2 computers" in ana.run("key", "revoke", "crew", "ci", "--yes").stderr
+        wait_until(lambda: not slow.is_alive and lock_holder(job.home) is None, 60, "the end of both peers")
+        assert slow.exit_code == Exit.DENIED, slow.output()
+        ended = "This access key does not count: it was revoked, or has expired."
+        assert pod.refusal("files", "crew") == (Exit.DENIED, ended)
+        assert "TRIMARAN_KEY" in Person(job.home).run("status").stdout
+
+        # With a new key, the follower goes on with its files. A program publishes the next version with that key.
+        owner.limits(up_bytes_per_second=0)
+        (secret := tmp_path / "secret").write_text(f"{owner.keys.create('crew', 'ci', write=True).key}\n")
+        rotated = Person(job.home, variables={"TRIMARAN_KEY_FILE": str(secret)})
+        assert [each["group"] for each in rotated.answer("follow")] == ["crew"]
+        program = stack.enter_context(trimaran.connect(pod.home, key=secret.read_text()))
+        stack.callback(program.stop)
+        (tmp_path / "next").write_bytes(b"the next version")
+        assert program.share(tmp_path / "next", "crew", name="model", replace=True).version == 2
+        assert program.status().groups == ["crew"]
+        wait_until(lambda: followed.read_bytes() == b"the next version", 60, "the next version")
+    assert not [
+        log for log in tmp_path.rglob("*.log") if key.split("/")[-2] in log.read_text(errors="replace")
+    ]

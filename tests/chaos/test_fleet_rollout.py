@@ -1,0 +1,19 @@
+"""The scenario of `make fleet-rollout`, with few followers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from chaos_tests import fleet_rollout
+from testkit.network_namespaces import Unavailable
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_three_versions_reach_all_while_a_follower_and_the_leader_are_killed(tmp_path: Path) -> None:
+    try:
+        fleet_rollout.run(tmp_path, 3)
+    except Unavailable as error:
+        pytest.skip(str(error))

@@ -1,0 +1,159 @@
+"""Access keys at the trackers: their quotas, their expiry, and peers that are forgotten. Readers for earlier builds."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from peer.verbs.key_expiry import admin_warnings, own_key_warnings
+from state_machine import limits
+from testkit.trackers.in_memory import Trackers, file_body, peer_id, running
+
+USERS_LIMITS = {"user_watchers_max": 1, "user_changes_per_second": 1, "attempts_per_address": 2}
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    """The clock is `ahead_ms` ahead. The monotonic one stands still, so no quota is refilled."""
+    ahead_ms = [0]
+    async with running(
+        tmp_path,
+        changes=USERS_LIMITS | {"key_watchers_max": 12, "key_changes_per_second": 5},
+        wall_ms=lambda: time.time_ns() // 1_000_000 + ahead_ms[0],
+        monotonic=lambda: 0.0,
+    ) as started:
+        started.ahead_ms, started.anna = ahead_ms, await started.user("anna")
+        await started.group("boats", started.anna)
+        await started.access_key("boats", started.anna, "secret", valid_seconds=2 * 3600)
+        yield started
+
+
+async def refusal_of(trackers: Trackers, secret: str) -> str:
+    body = {"secret": secret, "peer_id": peer_id("late"), "csr_pem": "", "name": "late"}
+    return (await trackers.call("POST", "/v1/groups/boats/sessions", body=body)).code
+
+
+async def test_a_key_has_quotas_of_its_own_and_one_computer_only_a_part(trackers: Trackers) -> None:
+    assert {await refusal_of(trackers, "revoked") for _ in range(5)} == {"unauthenticated"}
+    pods = [f"pod-{number}" for number in range(50)]
+    sessions = await asyncio.gather(*(trackers.login_with_key("boats", "secret", pod) for pod in pods))
+    async with AsyncExitStack() as streams:
+
+        async def watch(session: str) -> int:
+            request = trackers.http.get(
+                f"{trackers[0].url}/v1/watch", headers={"Authorization": f"Bearer {session}"}
+            )
+            return (await streams.enter_async_context(request)).status
+
+        assert [await watch(sessions[0]) for _ in range(9)] == [200] * 8 + [503]
+        assert [await watch(session) for session in sessions[1:6]] == [200] * 4 + [503]
+        assert [await watch(trackers.anna) for _ in range(2)] == [200, 503]
+
+    async def accepted(number: int, times: int) -> int:
+        replies = [await trackers.announce(peer_id(pods[number]), sessions[number]) for _ in range(times)]
+        return sum(reply.status == 200 for reply in replies)
+
+    # The key may make 200 changes at once, and each sign-in was two. A computer may make 40.
+    assert [await accepted(number, 41) for number in range(3)] == [40, 40, 20]
+    anna = await trackers.login("anna")
+    await trackers.group("ships", anna)
+
+    # All keys of one maker get a fifth more than one.
+    await trackers.access_key("ships", anna, "second")
+    session = await trackers.login_with_key("ships", "second", "ship")
+    assert sum([(await trackers.announce(peer_id("ship"), session)).status == 200 for _ in range(40)]) == 38
+
+
+async def test_a_forgotten_computer_comes_back_with_its_session_until_the_key_expires(
+    trackers: Trackers,
+) -> None:
+    session, node, pod = await trackers.login_with_key("boats", "secret", "pod"), trackers[0], peer_id("pod")
+
+    async def computers() -> int:
+        await node.service.key_peers.forget_round()
+        reply = await trackers.call("GET", "/v1/groups/boats/access-keys", session=trackers.anna)
+        return reply.json["keys"][0]["computers"]
+
+    assert await computers() == 1
+    trackers.ahead_ms[0] = limits.KEY_PEER_KEPT_MS + 40 * 60_000
+    assert await computers() == 0
+    token = await trackers.call("POST", "/v1/groups/boats/tokens", body={"peer_id": pod}, session=session)
+    assert token.json["expires_at_ms"] - token.json["issued_at_ms"] <= 21 * 60_000
+    assert await computers() == 1
+    assert node.machine.state.peers.get(pod).name == "pod"
+    renewed = await trackers.call("PUT", f"/v1/peers/{pod}", body={"csr_pem": ""}, session=session)
+    trackers.ahead_ms[0] = 2 * 3600_000 + 2000
+    for each in (session, renewed.json["session"]):
+        assert (await trackers.call("GET", "/v1/groups/boats/files", session=each)).status == 401
+    assert await refusal_of(trackers, "secret") == "unauthenticated"
+
+
+@pytest.mark.parametrize("end", ["revoked", "expired"])
+async def test_the_computers_of_an_ended_key_do_not_run(trackers: Trackers, end: str) -> None:
+    session, node, pod = await trackers.login_with_key("boats", "secret", "pod"), trackers[0], peer_id("pod")
+
+    async def listed() -> Any:
+        reply = await trackers.call("GET", "/v1/groups/boats/access-keys", session=trackers.anna)
+        return reply.json["keys"][0]
+
+    await trackers.announce(pod, session)
+    await node.service.key_peers.end_leases()
+    key = await listed()
+    assert (key["running"], key["is_expired"]) == (1, False)
+    own = await trackers.call("GET", "/v1/peers", session=session)
+    assert own.json["key_expires_at"] == key["expires_at"]
+    await trackers.call("PUT", "/v1/groups/boats/files/a", body=file_body(), session=trackers.anna)
+    report = {"report": {"seen_revision": 0}, "after_revision": 0}
+    await trackers.call("PUT", f"/v1/groups/boats/followers/{pod}", body=report, session=session)
+    if end == "revoked":
+        await trackers.call("DELETE", f"/v1/groups/boats/access-keys/{key['name']}", session=trackers.anna)
+    else:
+        trackers.ahead_ms[0] = 2 * 3600_000 + 2000
+        assert (await listed())["is_expired"]
+        rollout = await trackers.call("GET", "/v1/groups/boats/files/a/rollout", session=trackers.anna)
+        assert rollout.json["failed"] == 1
+        assert "expired" in rollout.json["followers"][0]["why"]
+    await node.service.key_peers.end_leases()  # the clock of the leases stands still
+    assert pod not in node.machine.state.leases
+
+
+@pytest.mark.parametrize(
+    ("life_days", "left_days", "is_due"), [(365, 8, False), (365, 6, True), (10, 2, False), (10, 0.5, True)]
+)
+async def test_status_warns_before_a_key_expires(life_days: int, left_days: float, is_due: bool) -> None:
+    end = datetime.now(UTC) + timedelta(days=left_days)
+    made_at, expires_at = (end - timedelta(days=life_days)).isoformat(), end.isoformat()
+    key = t.AccessKeyView(
+        name="ci",
+        group="boats",
+        user="key:ci:1",
+        write=False,
+        made_by="anna",
+        made_at=made_at,
+        expires_at=expires_at,
+        computers=0,
+    )
+    client = AsyncMock(TrackerClient)
+    client.list_access_keys.return_value = t.AccessKeysAnswer(keys=[key])
+    assert bool(await admin_warnings(client, ["boats"])) == is_due
+    own = t.OwnPeersAnswer(peers=[], key_made_at=made_at, key_expires_at=expires_at)
+    assert bool(own_key_warnings(own)) == is_due
+
+
+async def test_a_peer_of_an_earlier_build_takes_a_reader_for_a_member(trackers: Trackers) -> None:
+    ben = await trackers.user("ben")
+    await trackers.group("ships", trackers.anna, {"ben": ben})
+    await trackers.member("ships", "ben", "reader", trackers.anna)
+    for path in ("/v1/groups", "/v1/groups/ships", "/v1/groups/ships/members"):
+        assert b'"reader"' not in (await trackers.call("GET", path, session=ben)).body
+        assert b'"reader"' in (await trackers.call("GET", f"{path}?readers=true", session=ben)).body

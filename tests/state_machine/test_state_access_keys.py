@@ -1,0 +1,407 @@
+"""The rules for readers, for access keys, and for the peers of keys."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from state_worlds import COMMANDS, GROUPS, HISTORY, MANIFESTS, PEERS, USERS, copy_of, derived, run
+
+from state_machine import commands as c
+from state_machine import limits, queries, rollout
+from state_machine.copies import Census
+from state_machine.events import Event
+from state_machine.follower_reports import FollowerReport
+from state_machine.levels import FLEETS_LEVEL, level_of
+from state_machine.machine import RULES, StateMachine
+from state_machine.names import is_key_user
+from state_machine.outcomes import Applied, Code, Refused
+from state_machine.rules.sweeps import next_sweep
+from testkit.state_digest import state_digest
+from testkit.trackers.in_memory import manifest_id, peer_id
+
+HOUR = limits.KEY_PEER_KEPT_MS
+POD, OTHER_POD, THIRD_POD = map(peer_id, "123")
+ANN, BOB, CIA, DAN, EVE = PEERS[:5]
+
+
+class World:
+    """ann owns g, and cia is an admin. bob has shared x. He and ann have it."""
+
+    def __init__(self) -> None:
+        self.events: list[Event] = []
+        self.machine = StateMachine(lambda change: self.events.extend(change.events))
+        self.state = self.machine.state
+        self.ok(c.RaiseLevel(FLEETS_LEVEL), *HISTORY)
+
+    def ok(self, *commands: c.AnyCommand) -> Any:
+        for command in commands:
+            outcome = run(self.machine, command)
+            assert isinstance(outcome, Applied), outcome
+        return outcome.value
+
+    def refusal(self, command: c.AnyCommand) -> Code:
+        outcome = run(self.machine, command)
+        assert isinstance(outcome, Refused), command
+        return outcome.code
+
+    def key(self, name: str = "ci", *, write: bool = False, by: str = "ann", expires_ms: int = 0) -> str:
+        secret_hash = f"{self.state.revision:064x}"
+        return self.ok(c.CreateAccessKey("g", name, secret_hash, write, expires_ms, by, 1))["user"]
+
+    def runs(self, peer: str, user: str) -> None:
+        if is_key_user(user):
+            self.ok(c.PutKeyPeer(peer, user, "pod", 1))
+        fact = c.Fact("g", "x", MANIFESTS[0], 1, True, kept=True)
+        self.ok(c.AnnouncePeers((c.Announcement(peer, user, ("a:1",), (fact,), True, machine=peer),), 1))
+
+    def off(self, peer: str, at_ms: int) -> None:
+        self.ok(c.ExpirePeers(((peer, self.state.leases.get(peer)),), at_ms))
+
+    def mentions(self, text: str) -> bool:
+        return any(text in repr(row) for row in self.machine.freeze().rows())
+
+
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
+def publish(actor: str, name: str = "x", manifest: str = MANIFESTS[2]) -> c.PublishVersion:
+    return c.PublishVersion("g", name, "file", 9, 1, 16384, "sha256", manifest, True, actor, 9, 99)
+
+
+def acts_of(actor: str, peer: str) -> list[c.AnyCommand]:
+    """One command of each kind that a member can send about g. Each would succeed for the owner, or not be denied."""
+    values = {
+        "group": "g", "name": "x", "new_name": "n", "user": "dan", "actor": actor, "peer_id": peer, "version": 1,
+        "secret_hash": "5" * 64, "manifest_id": MANIFESTS[2], "kind": "file", "algorithm": "sha256", "role": "reader",
+        "piece_bytes": 16384, "link_id": "", "message": "", "seed": b"s", "file_id": None, "claims": (), "releases": (),
+        "fault": "bad_piece", "replace": True,
+    }  # fmt: skip
+    acts = []
+    for kind in RULES:
+        fields = [field for field in msgspec.structs.fields(kind) if field.required]
+        if {"actor", "group"} <= {field.name for field in fields}:
+            acts.append(kind(*(values.get(field.name, field.type is bool or 1) for field in fields)))
+    return acts
+
+
+@pytest.mark.parametrize(
+    ("who", "allowed"),
+    [
+        ("reader", {c.LeaveGroup}),
+        ("key", set()),
+        ("key that writes", {c.PublishFile, c.PublishVersion, c.RevertFile}),
+    ],
+)
+def test_of_all_commands_readers_and_keys_change_something_only_with_these(
+    world: World, who: str, allowed: set[type]
+) -> None:
+    world.ok(publish("bob", manifest=MANIFESTS[3]), c.SetEditors("g", who == "reader", "ann", 9))
+    if who == "reader":  # who owns the file
+        actor, peer = "bob", BOB
+        world.ok(c.SetRole("g", "bob", "reader", "cia", 9))
+    else:
+        actor, peer = world.key(write=who != "key"), POD
+        world.runs(peer, actor)
+    acts = acts_of(actor, peer)
+    assert len(acts) > 30
+    changing = set()
+    for act in acts:
+        machine = copy_of(world.machine)
+        run(machine, act)
+        if machine.revision != world.machine.revision:
+            changing.add(type(act))
+    assert changing == allowed
+
+
+def test_a_key_is_no_user(world: World) -> None:
+    key = world.key()
+    for command in (
+        c.CreateGroup("h", key, 9),
+        c.RegisterUser(key, "h", 9),
+        c.ChangePassword(key, "h", 9),
+        c.RevokeSession(key, "s", 9, 9),
+        c.PutPeer(POD, key, 9),
+        c.PromoteMember("g", key, "ann", 9),
+        c.SetRole("g", key, "member", "ann", 9),
+        c.TransferGroup("g", key, "ann", 9),
+        c.AssignGroup("g", key, 9),
+        c.PutKeyPeer(ANN, key, "pod", 9),
+    ):
+        world.refusal(command)
+    assert key not in queries.list_members(world.state, "g")
+    assert queries.show_group(world.state, "g", "ann").members == 5
+
+
+@pytest.mark.parametrize("ask", [False, True])
+def test_a_link_for_readers_makes_readers_and_needs_level_6(world: World, ask: bool) -> None:
+    link = c.CreateGroupLink("g", "1" * 64, 1, 99, ask, "ann", 9, is_read_only=True)
+    assert level_of(link) == FLEETS_LEVEL
+    world.ok(link, c.RegisterByLink("fay", "h", "g", "1" * 64, 9))
+    if ask:
+        world.ok(c.AcceptRequest("g", "fay", "cia", 9))
+    assert world.refusal(publish("fay", "new")) is Code.DENIED
+    assert world.refusal(c.PromoteMember("g", "fay", "ann", 9)) is Code.CONFLICT
+    assert world.refusal(c.SetRole("g", "cia", "reader", "ann", 9)) is Code.CONFLICT
+    world.ok(c.SetRole("g", "fay", "member", "cia", 9), publish("fay", "new"))
+
+
+def test_readers_and_keys_neither_report_nor_count_as_copies(world: World) -> None:
+    def count() -> tuple[int, bool]:
+        counted = Census(world.state, "g", 9, HOUR).count("x", world.state.files.get("g", "x"))
+        return counted.all, counted.at_risk
+
+    world.runs(BOB, "bob")
+    world.ok(c.PutKeeper("g", BOB, "bob", 9), c.AcceptKeeper("g", BOB, "ann", 9))
+    assert count() == (2, False)
+    keys = [world.key(name, write=True) for name in "abc"]
+    world.runs(POD, keys[0])
+    world.ok(*(c.SetRole("g", user, "reader", "ann", 9) for user in ("bob", "dan", "eve")))
+    assert count() == (1, True)
+    assert not world.state.keepers.rows("g")
+    world.off(ANN, 9)
+    census, version = Census(world.state, "g", 9, HOUR), world.state.files.get("g", "x")
+    assert (list(census.holders("x", version)), census.is_online("x", version)) == ([ANN], False)
+    for number in range(100):
+        world.runs(peer_id(f"pod {number}"), keys[0])
+    assert census.count("x", version).all == 1 and census.rows_read < 50
+    revision = world.machine.revision
+    for fault in ("bad_piece", "unreachable"):
+        for actor in ("dan", "eve", *keys):
+            world.ok(c.ReportPeer("g", "x", MANIFESTS[0], BOB, fault, actor, 9))
+    assert world.machine.revision == revision
+
+
+def test_a_reader_inherits_a_group_last_and_a_key_never(world: World) -> None:
+    world.ok(c.SetRole("g", "bob", "reader", "ann", 9))
+    owners = []
+    while (group := world.state.groups.get("g")) is not None:
+        owners.append(group.owner)
+        world.key(group.owner, write=True, by=group.owner)
+        world.ok(c.LeaveGroup("g", group.owner, 9, 99))
+    assert owners == ["ann", "cia", "dan", "eve", "bob"]
+    assert not world.state.access_keys
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        c.RevokeAccessKey("g", "ci", "ann", 9, 99),
+        c.DemoteMember("g", "cia", "ann", 9, 99),
+        c.DeleteUser("cia", 9, 99, 99),
+        c.DeleteGroup("g", "ann", 9, 99),
+        c.Prune(60),
+    ],
+    ids=lambda end: type(end).__name__,
+)
+def test_a_key_that_ends_leaves_no_session_token_or_peer(world: World, end: c.AnyCommand) -> None:
+    """`tests/access/` tries the other ends."""
+    key = world.key(by="cia", expires_ms=50)
+    world.runs(POD, key)
+    epoch = queries.token_epoch(world.state, "g", key)
+    world.ok(end)
+    assert not queries.is_session_valid(world.state, key, f"{POD}.pod", 0, 2**62)
+    assert any(
+        each.user in ("", key) and each.epoch > epoch for each in queries.revocations(world.state, "g")
+    )
+    assert world.refusal(c.PutKeyPeer(OTHER_POD, key, "pod", 9)) is Code.DENIED
+    world.off(POD, 9)
+    world.ok(c.ForgetKeyPeers((POD,), 9), c.Prune(10**9))
+    assert not world.mentions(POD) and not world.mentions(key)
+
+
+def test_a_new_key_of_the_same_name_is_another_one_and_takes_over_a_home(world: World) -> None:
+    old = world.key(write=True)
+    world.runs(POD, old)
+    world.ok(publish(old, "model"), c.RevokeAccessKey("g", "ci", "ann", 9, 99))
+    new = world.key(write=True)
+    assert new != old and not queries.is_session_valid(world.state, old, f"{POD}.pod", 0, 2**62)
+    world.runs(POD, new)
+    assert world.state.peers.get(POD).user == new
+    assert world.ok(publish(new, "model", MANIFESTS[3]))["version"] == 2
+
+
+@pytest.mark.parametrize("holdings_max", [0, 500], ids=["many files", "few files"])
+def test_a_vanished_peer_is_off_for_an_hour_and_then_leaves_no_row(
+    world: World, monkeypatch: pytest.MonkeyPatch, holdings_max: int
+) -> None:
+    key = world.key()
+    world.events.clear()
+    world.ok(c.PutKeyPeer(POD, key, "pod", 1))
+    assert not world.events
+    world.runs(POD, key)
+    world.ok(c.NoteHeard(POD, key, 1), c.ReportPeer("g", "x", MANIFESTS[0], POD, "bad_piece", "dan", 9))
+    world.ok(c.ForgetKeyPeers((POD,), 9 * HOUR))  # it runs
+    world.off(POD, 10)
+    world.off(ANN, 10)
+    world.ok(c.ForgetKeyPeers((POD,), HOUR + 9))
+    assert queries.peer(world.state, POD).counter is None
+    world.events.clear()
+    with monkeypatch.context() as patch:
+        patch.setattr(limits, "HOLDINGS_PER_COMMAND_MAX", holdings_max)
+        world.ok(c.ForgetKeyPeers((POD, POD, ANN), HOUR + 10))
+    while sweep := next_sweep(world.state):
+        world.ok(sweep)
+    assert not world.events and not world.mentions(POD) and world.mentions(ANN)
+
+
+@pytest.mark.parametrize("limit", ["PEERS_PER_KEY_MAX", "KEY_PEERS_PER_MAKER_MAX", "KEY_PEERS_MAX"])
+def test_at_the_limit_the_peer_that_is_off_for_longest_makes_room(
+    world: World, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(limits, limit, 2)
+    key = world.key()
+    world.runs(POD, key)
+    world.runs(OTHER_POD, key)
+    assert world.refusal(c.PutKeyPeer(THIRD_POD, key, "pod", 9)) is Code.OVER_LIMIT
+    world.off(OTHER_POD, 20)
+    world.off(POD, 30)
+    world.runs(THIRD_POD, key)
+    assert set(world.state.peers_of(key)) == {POD, THIRD_POD}
+
+
+def test_the_keys_of_one_maker_share_their_computers(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "KEY_PEERS_PER_MAKER_MAX", 2)
+    old, new = world.key("old"), world.key("new")
+    world.runs(POD, old)
+    world.runs(OTHER_POD, old)
+    world.ok(c.RevokeAccessKey("g", "old", "ann", 9, 99))
+    assert world.refusal(c.PutKeyPeer(THIRD_POD, new, "pod", 9)) is Code.OVER_LIMIT
+    world.runs(peer_id("of cia"), world.key(by="cia"))
+    world.runs(POD, new)  # a rotation needs no room
+    world.off(OTHER_POD, 9)
+    world.runs(THIRD_POD, new)
+    assert OTHER_POD not in world.state.peers
+    assert derived(copy_of(world.machine).state) == derived(world.state)
+
+
+def test_the_keys_of_one_maker_share_their_holdings(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "HOLDINGS_PER_USER_MAX", 5)
+    monkeypatch.setattr(limits, "MAKER_QUOTA_PERCENT", 120)
+    keys = [world.key(name) for name in "abc"]
+    for key in keys:
+        for number in range(6):
+            world.runs(peer_id(f"{key} {number}"), key)
+    assert [world.state.holdings_by_user.get(key, 0) for key in keys] == [5, 1, 0]
+
+
+def test_a_key_pushes_no_follower_out_of_a_rollout(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "PEERS_PER_KEY_MAX", 2)
+    key = world.key()
+    for pod in (POD, OTHER_POD):
+        world.runs(pod, key)
+    world.ok(c.PutFollower("g", POD, FollowerReport(1, others="failed"), 1, key))
+    world.off(POD, 9)
+    assert world.refusal(c.PutKeyPeer(THIRD_POD, key, "pod", 9)) is Code.OVER_LIMIT
+    assert rollout.is_list_full(world.state, "g")
+    assert not rollout.is_list_full(world.state, "g", "another")
+    world.off(OTHER_POD, 10)
+    assert not rollout.is_list_full(world.state, "g")
+    world.runs(THIRD_POD, key)
+    assert set(world.state.peers_of(key)) == {POD, THIRD_POD}
+
+
+def test_one_account_cannot_fill_the_list_of_followers() -> None:
+    assert limits.FOLLOWERS_PER_GROUP_MAX > 2 * (limits.KEY_PEERS_PER_MAKER_MAX + limits.PEERS_PER_USER_MAX)
+
+
+def test_a_new_reader_cannot_come_back_as_a_member(world: World) -> None:
+    world.ok(
+        c.CreateGroupLink("g", "1" * 64, 9, 99, False, "ann", 9),
+        c.CreateGroupLink("g", "2" * 64, 9, 99, False, "ann", 9, is_read_only=True),
+        c.SetRole("g", "dan", "reader", "ann", 9),
+        c.LeaveGroup("g", "dan", 9, 99),
+    )
+    assert world.refusal(c.EnterGroup("g", "1" * 64, "dan", 9)) is Code.DENIED
+    world.ok(c.EnterGroup("g", "2" * 64, "dan", 9))
+
+
+def test_a_maker_leaves_few_revocations(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ENDED_KEYS_PER_MAKER_MAX", 2)
+    for _ in range(2):
+        world.key(by="cia")
+        world.ok(c.RevokeAccessKey("g", "ci", "cia", 9, 99))
+    assert world.refusal(c.CreateAccessKey("g", "ci", "1" * 64, False, 0, "cia", 9)) is Code.OVER_LIMIT
+    world.key("of-ann")
+    world.ok(c.Prune(100))
+    world.key(by="cia")
+
+
+def test_a_key_pushes_out_few_versions_a_day_and_a_nightly_job_goes_on(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def publishes(day: int) -> bool:
+        command = publish(key, "model", manifest_id(str(world.state.revision)))
+        return isinstance(
+            run(world.machine, msgspec.structs.replace(command, at_ms=day * 24 * HOUR)), Applied
+        )
+
+    monkeypatch.setattr(limits, "HISTORY_PER_FILE_AND_MEMBER_MAX", 60)
+    key = world.key(write=True)
+    assert all(publishes(day) for day in range(100))
+    assert sum(publishes(100) for _ in range(60)) == limits.KEY_VERSIONS_PER_DAY_MAX
+    assert publishes(101)
+
+
+def test_a_group_has_few_keys_with_plain_names(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    def create(name: str) -> c.CreateAccessKey:
+        return c.CreateAccessKey("g", name, "1" * 64, False, 0, "ann", 9)
+
+    monkeypatch.setattr(limits, "ACCESS_KEYS_PER_GROUP_MAX", 1)
+    longest = "k" * limits.ACCESS_KEY_NAME_CHARS_MAX
+    assert {world.refusal(create(name)) for name in ("", "a/b", "a:1", "a\n", longest + "k")} == {
+        Code.INVALID
+    }
+    world.key(longest)
+    assert world.refusal(create(longest)) is Code.CONFLICT
+    assert world.refusal(create("other")) is Code.OVER_LIMIT
+
+
+_people, _names = st.sampled_from(USERS[:5]), st.sampled_from(["ci", "build"])
+_admins, _pods = st.sampled_from(["ann", "cia"]), st.sampled_from([POD, OTHER_POD, ANN])
+_OF_KEYS = st.one_of(
+    st.builds(c.CreateAccessKey, st.just("g"), _names, st.sampled_from(["1" * 64, "2" * 64]), st.booleans(),
+              st.sampled_from([0, 10]), _admins, st.just(1)),
+    st.builds(c.RevokeAccessKey, st.just("g"), _names, _admins, st.just(1), st.just(99)),
+    st.builds(c.SetRole, st.just("g"), _people, st.sampled_from(["member", "reader"]), _admins, st.just(1)),
+    st.builds(c.ForgetKeyPeers, st.tuples(_pods, _pods), st.sampled_from([1, 2 * HOUR])),
+)  # fmt: skip
+
+
+@settings(max_examples=60, deadline=None)
+@given(st.lists(st.tuples(COMMANDS | _OF_KEYS, _pods, st.integers(0, 5)), min_size=5, max_size=25))
+def test_whatever_happens_a_key_is_a_member_of_one_group_and_its_maker_an_admin(steps: list[Any]) -> None:
+    world = World()
+    state, keys = world.state, [world.key(), world.key("build", write=True, by="cia")]
+    for command, pod, choice in steps:
+        # The trackers always name the expiry of tokens.
+        if getattr(command, "token_expiry_ms", None) == 0:
+            command = msgspec.structs.replace(command, token_expiry_ms=99)
+        run(world.machine, command)
+        keys += [user for user in state.access_keys.rows("g") if user not in keys]
+        if choice < len(keys) and isinstance(
+            run(world.machine, c.PutKeyPeer(pod, keys[choice], "pod", 1)), Applied
+        ):
+            world.runs(pod, keys[choice])
+        elif pod in state.leases:
+            world.off(pod, 5)
+        for group in GROUPS:
+            of_group = state.access_keys.rows(group)
+            assert set(of_group) == set(filter(is_key_user, state.members.rows(group)))
+            for user, key in of_group.items():
+                assert state.members.get(group, key.made_by).is_admin
+                assert (
+                    list(state.groups_by_user[user]) == [group]
+                    and not state.members.get(group, user).is_admin
+                )
+        assert {each for each, _ in state.key_peers.items()} == {
+            each for each, peer in state.peers.items() if is_key_user(peer.user)
+        }
+    loaded = copy_of(world.machine)
+    assert state_digest(loaded) == state_digest(world.machine)
+    assert derived(loaded.state) == derived(state)

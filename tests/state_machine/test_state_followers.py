@@ -1,0 +1,121 @@
+"""Followers in the replicated state, and the rollout that is read from them."""
+
+from __future__ import annotations
+
+import pytest
+from state_worlds import run
+from test_state_keepers import M0, M1, Fleet
+
+from state_machine import commands as c
+from state_machine import limits
+from state_machine.follower_reports import FollowerNote, FollowerReport, FollowerSpan
+from state_machine.outcomes import Code
+from state_machine.rollout import is_list_full, standings
+from testkit.trackers.in_memory import peer_id
+
+
+class Followers(Fleet):
+    def put(self, user: str, *notes: FollowerNote, group: str = "g") -> c.PutFollower:
+        now = self.state.revision
+        return c.PutFollower(group, self.peer[user], FollowerReport(now, notes), now, user)
+
+    def stand(self, number: int, name: str = "f") -> list[str]:
+        version = self.state.version("g", name, number)
+        return [standing for _, standing, _ in standings(self.state, "g", name, version)]
+
+    def code(self, command: c.AnyCommand) -> Code:
+        return run(self.machine, command).code
+
+
+@pytest.fixture
+def fleet() -> Followers:
+    return Followers()
+
+
+def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
+    fleet.ok(fleet.put("two"))
+    assert fleet.stand(1) == ["done"], "there may be no room for its holding"
+    fetches = c.Announcement(fleet.peer["two"], "two", (), (c.Fact("g", "f", M0, 0, False),), False)
+    fleet.ok(c.AnnouncePeers((fetches,), 9))
+    assert fleet.stand(1) == ["fetching"]
+    fleet.has("two", M0)
+    assert fleet.stand(1) == ["done"]
+    fleet.replace(M1)
+    fleet.has("two", M0, M1)
+    assert (fleet.stand(1), fleet.stand(2)) == (["done"], ["fetching"])
+    delayed = fleet.put("two")
+    fleet.ok(fleet.put("two", FollowerNote("f", "failed", "why")))
+    assert fleet.ok(delayed) is False
+    assert fleet.stand(2) == ["failed"]
+    fleet.ok(fleet.put("two"))
+    fleet.replace(M0)  # the same content as before, for which the command has not run yet
+    assert (fleet.stand(2), fleet.stand(3)) == (["done"], ["fetching"])
+    fleet.ok(c.RenameFile("g", "f", "new", "mem", 9))
+    assert fleet.stand(2, "new") == ["fetching"]
+    fleet.ok(fleet.put("two"))
+    fleet.off("two")
+    assert fleet.stand(3, "new") == ["off"]
+
+
+def test_a_follower_ends_with_its_membership_and_its_group(fleet: Followers) -> None:
+    for user in ("two", "adm"):
+        fleet.ok(fleet.put(user))
+    fleet.ok(c.KickMember("g", "two", "own", 9, 99))
+    assert list(fleet.state.followers.rows("g")) == [fleet.peer["adm"]]
+    assert fleet.code(fleet.put("two")) == Code.DENIED
+    fleet.ok(c.DeleteGroup("g", "own", 9, 99))
+    assert len(fleet.state.followers) == 0
+
+
+def test_the_followers_of_a_key_end_with_it(fleet: Followers) -> None:
+    user, peer = (
+        fleet.ok(
+            c.CreateAccessKey(
+                group="g",
+                name="ci",
+                secret_hash="7" * 64,
+                may_write=False,
+                expires_ms=0,
+                actor="own",
+                at_ms=9,
+            )
+        )["user"],
+        peer_id("server"),
+    )
+    fleet.ok(c.PutKeyPeer(peer_id=peer, user=user, name="server", at_ms=9))
+    fleet.ok(c.PutFollower("g", peer, FollowerReport(1), 1, user))
+    assert fleet.stand(1) == ["off"]
+    fleet.ok(c.RevokeAccessKey(group="g", name="ci", actor="own", at_ms=9, token_expiry_ms=99))
+    assert fleet.stand(1) == []
+    fleet.ok(c.ForgetKeyPeers((peer,), 9))
+    assert len(fleet.state.followers) == 0
+
+
+def test_a_follower_speaks_for_itself_and_within_limits(
+    fleet: Followers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert fleet.code(c.PutFollower("g", fleet.peer["two"], None, 999, "adm")) == Code.DENIED
+    assert fleet.code(c.PutFollower("g", fleet.peer["two"], FollowerReport(10**9), 1, "two")) == Code.INVALID
+    for why in ("\x1b[2J", "x" * 201):
+        assert fleet.code(fleet.put("two", FollowerNote("f", "failed", why))) == Code.INVALID
+    assert fleet.code(fleet.put("two", FollowerNote("..", "failed", ""))) == Code.INVALID
+    many = [FollowerNote("f", "failed", "")] * (limits.FOLLOWER_NOTES_MAX + 1)
+    assert fleet.code(fleet.put("two", *many)) == Code.INVALID
+    spans = (FollowerSpan(1, 1, "done"),) * (limits.FOLLOWER_SPANS_MAX + 1)
+    assert (
+        fleet.code(c.PutFollower("g", fleet.peer["two"], FollowerReport(1, spans=spans), 1, "two"))
+        == Code.INVALID
+    )
+    for long in (
+        [FollowerNote("f", "failed", "\U0001f600" * 200)] * 6,
+        [FollowerNote("f" * (limits.FOLLOWER_NOTES_BYTES_MAX + 1), "done", "")],
+    ):
+        assert fleet.code(fleet.put("two", *long)) == Code.INVALID
+    monkeypatch.setattr(limits, "FOLLOWERS_PER_GROUP_MAX", 1)
+    monkeypatch.setattr(limits, "FOLLOWED_PER_PEER_MAX", 1)
+    for _ in range(2):
+        fleet.ok(fleet.put("two"))
+    assert fleet.code(fleet.put("adm")) == Code.OVER_LIMIT
+    assert is_list_full(fleet.state, "g")
+    fleet.ok(c.CreateGroup("other", "two", 9))
+    assert fleet.code(fleet.put("two", group="other")) == Code.OVER_LIMIT

@@ -1,0 +1,274 @@
+"""From level 6 on no command walks many holdings: a lease shows them, and what has ended is swept later."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from state_worlds import PEERS, copy_of, derived
+from test_state_rights import M0, World, fact, publish
+
+from state_machine import commands as c
+from state_machine import limits, queries
+from state_machine.copies import Census, CopyCount
+from state_machine.follower_reports import FollowerReport
+from state_machine.levels import COPIES_LEVEL, LEVEL
+from state_machine.rollout import standings
+from state_machine.rules.sweeps import next_sweep
+from state_machine.state.rows import swarm_key
+from testkit.state_digest import state_digest
+from testkit.trackers.in_memory import peer_id
+
+STEP = 4
+NAMES = ["f", *(f"f{number}" for number in range(19))]
+FACTS = [fact(name=name) for name in NAMES]
+
+
+class Crowd(World):
+    """`mem` and `two` have all twenty files, which is more than one command may walk."""
+
+    def __init__(self, level: int = LEVEL) -> None:
+        super().__init__()
+        self.ok(c.RaiseLevel(level))
+        for name in NAMES[1:]:
+            self.ok(publish(name, M0, "mem"))
+        for user in ("mem", "two"):
+            self.ok(c.PutPeer(self.peer[user], user, 1, f"session of {user}"))
+            self.announce(user, *FACTS, whole=True, machine=user)
+
+    def rows(self) -> dict[tuple[str, str], Any]:
+        return {(key, peer): row for key, rows in self.state.holdings.items() for peer, row in rows.items()}
+
+    def copies(self) -> set[CopyCount]:
+        census = Census(self.state, "g", 9, 1000)
+        return {census.count(name, self.state.files.get("g", name)) for name in NAMES}
+
+    def sweep(self) -> None:
+        """Sweep to the end, while a node that has loaded a snapshot does the same."""
+        other = World()
+        other.machine = copy_of(self.machine)
+        assert derived(other.state) == derived(self.state)
+        while (command := next_sweep(self.state)) is not None:
+            before = len(self.state.holdings), self.state.revision
+            self.ok(command)
+            other.ok(command)
+            assert before[0] - len(self.state.holdings) <= STEP and before[1] < self.state.revision
+        assert state_digest(other.machine) == state_digest(self.machine)
+        assert derived(copy_of(self.machine).state) == derived(self.state)
+
+
+BOTH, ONE_IS_OFF, ONE = CopyCount(2, 2, 0, False), CopyCount(2, 1, 0, False), CopyCount(1, 1, 0, True)
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "HOLDINGS_PER_COMMAND_MAX", STEP)
+
+
+def test_a_lease_ends_and_begins_without_a_change_of_holdings() -> None:
+    world = Crowd()
+    rows, peer = world.rows(), world.peer["two"]
+    world.ok(c.ExpirePeers(((peer, world.state.leases.get(peer)),), 9))
+    assert (world.rows(), world.counts(), world.copies()) == (rows, (1, 0), {ONE_IS_OFF})
+    assert [each.user for each in queries.swarm_peers(world.state, "g", "f", M0) or ()] == ["mem"]
+    assert world.events() == []
+    assert world.announce("two").whole_wanted
+    assert (world.rows(), world.counts(), world.copies()) == (rows, (2, 0), {BOTH})
+    assert not world.announce("two", ends_list=True).whole_wanted
+
+
+def test_progress_changes_nothing() -> None:
+    world = Crowd()
+    world.announce("own", fact(pieces=0, complete=False))
+    revision = world.state.revision
+    world.announce("own", fact(pieces=1, complete=False))
+    assert (world.state.revision, world.counts()) == (revision, (2, 1))
+
+
+def test_holdings_that_level_5_has_hidden_come_back_in_steps() -> None:
+    world = Crowd(COPIES_LEVEL)
+    world.announce("two", leaving=True)
+    world.ok(c.RaiseLevel(LEVEL))
+    world.machine = copy_of(world.machine)
+    assert world.copies() == {ONE_IS_OFF}
+    for shown in range(STEP, len(NAMES) + 1, STEP):
+        world.announce("two")
+        assert sum(world.counts(name) == (2, 0) for name in NAMES) == shown
+    assert world.copies() == {BOTH}
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        c.KickMember("g", "two", "own", 9, 99),
+        c.LeaveGroup("g", "two", 9, 99),
+        c.RemovePeer(PEERS[3], "two", 9, 99, 99),
+        c.DeleteUser("two", 9, 99, 99),
+    ],
+    ids=lambda command: type(command).__name__,
+)
+def test_holdings_end_at_once_and_are_removed_later(command: c.AnyCommand) -> None:
+    world = Crowd()
+    world.ok(command)
+    assert len(world.rows()) == 2 * len(NAMES)
+    for _ in range(2):
+        assert (world.counts(), world.copies()) == ((1, 0), {ONE})
+        assert [each.user for each in queries.swarm_peers(world.state, "g", "f", M0) or ()] == ["mem"]
+        world.no(c.ReportPeer("g", "f", M0, PEERS[3], "bad_piece", "own", 9))
+        world.sweep()
+    assert len(world.rows()) == len(NAMES)
+
+
+def test_a_member_who_is_back_before_the_sweep_is_asked_again_and_loses_nothing() -> None:
+    world = Crowd()
+    world.ok(c.KickMember("g", "two", "own", 9, 99))
+    late = next_sweep(world.state)
+    assert late is not None
+    world.ok(c.RequestJoin("g", "two", 9))
+    world.ok(c.AcceptRequest("g", "two", "own", 9))
+    value = world.announce("two", *FACTS)
+    assert (value.whole_wanted, value.dropped, world.copies()) == (True, (), {ONE})
+    world.sweep()
+    assert not world.announce("two", *FACTS, whole=True).whole_wanted
+    world.ok(late)  # of a former leader
+    assert world.copies() == {BOTH}
+
+
+def test_a_deleted_group_keeps_its_name_until_it_is_swept() -> None:
+    world = Crowd()
+    world.ok(c.DeleteGroup("g", "own", 9, 99))
+    late = next_sweep(world.state)
+    assert late is not None
+    assert world.announce("two", fact()).dropped
+    assert "just deleted" in world.no(c.CreateGroup("g", "out", 9)).message
+    world.sweep()
+    assert (len(world.state.files), world.rows()) == (0, {})
+    world.ok(c.CreateGroup("g", "out", 9))
+    world.ok(publish("f", M0, "out"))
+    world.ok(late)
+    assert len(world.state.files) == 1
+
+
+def test_the_count_of_a_large_swarm_follows_every_change() -> None:
+    world = Crowd()
+    peers = [peer_id(str(number)) for number in range(30)]
+    for peer in peers:
+        world.ok(c.PutPeer(peer, "adm", 1))
+        world.ok(c.AnnouncePeers((c.Announcement(peer, "adm", (), (fact(complete=False),)),), 9))
+    steps: list[tuple[c.AnyCommand, tuple[int, int]]] = [
+        (c.AnnouncePeers((c.Announcement(peers[0], "adm", (), (fact(),)),), 9), (3, 29)),
+        (c.AnnouncePeers((c.Announcement(peers[1], "adm", (), (), leaving=True),), 9), (3, 28)),
+        (c.AnnouncePeers((c.Announcement(peers[1], "adm", (), ()),), 9), (3, 29)),
+        (c.AnnouncePeers((c.Announcement(peers[2], "adm", (), (), whole=True),), 9), (3, 28)),
+        (c.ReportPeer("g", "f", M0, PEERS[3], "bad_piece", "own", 9), (3, 28)),
+        (c.ReportPeer("g", "f", M0, PEERS[3], "bad_piece", "adm", 9), (3, 28)),
+        (c.ReportPeer("g", "f", M0, PEERS[3], "bad_piece", "mem", 9), (2, 28)),
+        (c.LiftQuarantine("g", PEERS[3], "own", 9), (3, 28)),
+        (c.KickMember("g", "adm", "own", 9, 99), (2, 0)),
+    ]
+    assert world.counts() == (2, 30)
+    for command, counts in steps:
+        world.ok(command)
+        assert world.counts() == counts, command
+    world.sweep()
+    assert world.counts() == (2, 0)
+
+
+def test_a_full_swarm_takes_the_sharer_and_keepers(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = Crowd()
+    monkeypatch.setattr(limits, "HOLDINGS_PER_FILE_FREE", 1)
+    world.announce("mem", fact(gone=True))
+    assert (world.announce("own", fact()).dropped, world.counts()) == ((), (1, 0))
+    world.ok(c.PutKeeper("g", world.peer["own"], "own", 9))
+    world.announce("own", fact())
+    world.announce("mem", fact())
+    assert world.counts() == (3, 0)
+
+
+def test_only_a_keeper_is_told_that_there_is_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = Crowd()
+    monkeypatch.setattr(limits, "HOLDINGS_PER_PEER_MAX", 3)
+    monkeypatch.setattr(limits, "HOLDINGS_PER_USER_MAX", 5)
+    assert not world.announce("own", *FACTS[:4]).dropped
+    assert len(world.state.swarms_of(world.peer["own"])) == 3
+    world.ok(c.PutPeer(PEERS[6], "own", 1))
+    world.ok(c.PutKeeper("g", PEERS[6], "own", 9))
+    world.peer["own"] = PEERS[6]
+    [dropped] = world.announce("own", *FACTS[:3]).dropped
+    assert "this user" in dropped.reason
+
+
+def test_a_fleet_beyond_its_quota_spreads_each_version_and_ends_its_rollout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One key shares and follows, so the sharer has no quota of its own."""
+    world, pods = Crowd(), [peer_id(f"pod{number}") for number in range(20)]
+    monkeypatch.setattr(limits, "HOLDINGS_PER_USER_MAX", 60)
+    monkeypatch.setattr(limits, "HOLDINGS_PER_USER_FREE", 20)
+    key = world.ok(c.CreateAccessKey("g", "ci", "7" * 64, True, 0, "own", 9))["user"]
+
+    def announce(pod: str, held: c.Fact) -> None:
+        [value] = world.ok(c.AnnouncePeers((c.Announcement(pod, key, ("a:1",), (held,), False),), 9))
+        assert not value.dropped, "the peer would stop serving it, and ask for its history"
+
+    for pod in pods:
+        world.ok(c.PutKeyPeer(pod, key, "pod", 9))
+    sizes = []
+    for name in (f"new{number}" for number in range(8)):
+        world.ok(publish(name, M0, key))
+        for pod in pods[1:]:  # they have heard of it before the sharer has announced it
+            announce(pod, fact(name=name, pieces=0, complete=False))
+        for pod in pods:
+            announce(pod, fact(name=name))
+            now = world.state.revision
+            world.ok(c.PutFollower("g", pod, FollowerReport(now), now, key))
+        listed = world.state.holdings.rows(swarm_key("g", name, M0))
+        assert pods[0] in listed
+        sizes.append(len(listed))
+        version = world.state.files.get("g", name)
+        assert [each[1] for each in standings(world.state, "g", name, version)] == ["done"] * len(pods)
+    assert sizes == [20, 9, 9, 9, 9, 5, 1, 1]
+
+
+def test_a_fleet_that_keeps_old_versions_is_listed_for_each_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, pods = Crowd(), [peer_id(f"pod{number}") for number in range(100)]
+    monkeypatch.setattr(limits, "HOLDINGS_PER_FILE_FREE", 800)  # the key has room for three versions
+    key = world.ok(c.CreateAccessKey("g", "ci", "7" * 64, False, 0, "own", 9))["user"]
+    for pod in pods:
+        world.ok(c.PutKeyPeer(pod, key, "pod", 9))
+    manifests = [f"{number:064x}" for number in range(12)]
+    for number, each in enumerate(manifests):
+        world.ok(c.PublishVersion("g", "big", "file", 9, 1, 16384, "sha256", each, True, "mem", 9, 99))
+        earlier = [c.Fact("g", "big", old, 0, True) for old in manifests[:number]]
+        for is_complete in (False, True):
+            for pod in pods:
+                facts = (c.Fact("g", "big", each, 0, is_complete), *earlier)
+                world.ok(c.AnnouncePeers((c.Announcement(pod, key, ("a:1",), facts, False),), 9))
+        assert len(world.state.holdings.rows(swarm_key("g", "big", each))) >= 90
+    sizes = [len(world.state.holdings.rows(swarm_key("g", "big", each))) for each in manifests]
+    assert min(sizes) == 8, "an old version keeps some seeders, for a revert"
+    assert sum(sizes) <= 400
+
+
+def test_one_file_has_few_holdings_and_is_swept_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = Crowd()
+    monkeypatch.setattr(limits, "HOLDINGS_PER_FILE_FREE", 16)
+    key = world.ok(c.CreateAccessKey("g", "ci", "7" * 64, False, 0, "own", 9))["user"]
+    manifests = [f"{number:064x}" for number in range(4)]
+    for each in manifests:
+        world.ok(c.PublishVersion("g", "big", "file", 9, 1, 16384, "sha256", each, True, "mem", 9, 99))
+    facts = tuple(c.Fact("g", "big", each, 1, True) for each in manifests)
+    before = len(world.state.holdings)
+    for pod in map(peer_id, "abcdef"):
+        world.ok(c.PutKeyPeer(pod, key, "pod", 9))
+        world.ok(c.AnnouncePeers((c.Announcement(pod, key, (), facts, False),), 9))
+    assert len(world.state.holdings) == before + 8
+    world.announce("two", *facts)  # a key leaves room for people
+    assert len(world.state.holdings) == before + 12
+    monkeypatch.setattr(limits, "HOLDINGS_PER_FILE_MAX", 12)
+    world.announce("mem", *facts)  # not even the sharer
+    assert len(world.state.holdings) == before + 12
+    world.ok(c.RenameFile("g", "big", "new", "mem", 9))
+    world.ok(c.DeleteGroup("g", "own", 9, 99))
+    world.sweep()
+    assert not world.state.holdings

@@ -1,0 +1,69 @@
+"""How far the followers of a group are with a version."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Final
+
+from cyclopts import Parameter
+
+from trimaran.errors import usage_error
+from trimaran.formatting import format_time
+from trimaran.reports import Rollout
+from trimaran.values import parse_time
+from trimaran_cli.client import CommandClient
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+SHOWN_MAX: Final = 15
+NOTE_SECONDS_MIN: Final = 2.0  # between two lines of progress
+
+
+def rollout(
+    shared: Annotated[str, Parameter(name="GROUP/NAME", help="The file; with @N, that version.")],
+    /,
+    *,
+    key: Annotated[str, Parameter(metavar="NAME", help="Count only the computers of this access key.")] = "",
+    wait: Annotated[bool, Parameter(help="End only when all followers have it, or one has failed.")] = False,
+    timeout: Annotated[
+        str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
+    ] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Show which followers have a version, are fetching it, are off, or have failed.
+
+    A follower is done when it has this version or a later one, and its `--exec` command has succeeded. A computer that is
+    off is never done. Those that need attention are listed first.
+
+    `--wait` ends with exit code 0 when all are done. If one has failed, it ends with 5 as soon as no other is fetching.
+    Without any follower it ends with 3. It waits for a computer that is off, unless that has been off for an hour. It does
+    not wait for those whose options leave the file out.
+
+    All followers count, also the laptops of members. In a release job, name the key of your servers with `--key`.
+    """
+    if timeout and not wait:
+        raise usage_error("--timeout is for --wait.", "Add: --wait")
+    out, noted, noted_at = Output.of(common), "", -NOTE_SECONDS_MIN
+
+    def note(report: Rollout) -> None:
+        nonlocal noted, noted_at
+        if report.sentence != noted and time.monotonic() - noted_at >= NOTE_SECONDS_MIN and not out.json:
+            noted, noted_at = report.sentence, time.monotonic()
+            out.note(noted)
+
+    timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
+    with CommandClient(common) as client:
+        report = client.rollout(shared, key=key, wait=wait, timeout_seconds=timeout_seconds, on_progress=note)
+    out.answer(report, lambda: _print_report(out, report))
+
+
+def _print_report(out: Output, report: Rollout) -> None:
+    out.lines(report.sentence)
+    shown = report.followers[:SHOWN_MAX]
+    for each in shown:
+        since = f" since {format_time(each.off_since)}" if each.off_since else ""
+        out.lines(f"  {each.label}: {each.words}{since}")
+    if more := report.done + report.fetching + report.failed + report.off + report.unwanted - len(shown):
+        out.lines(f"  and {more} more")
+    if not shown:
+        out.note(report.how_to_follow)
