@@ -216,7 +216,7 @@ class SetFallback(Command, frozen=True, tag="group.fallback"):
 class CreateGroupLink(Command, frozen=True, tag="group.link"):
     """Create a link with which `uses` people can enter the group until it expires. Only its secret's hash is known.
 
-    With `ask`, whoever uses it only asks to join. `is_read_only` makes readers, and needs level 6.
+    With `ask`, its users only ask to join. `is_read_only` makes readers, and needs level 6.
     """
 
     group: str

@@ -1,7 +1,7 @@
 """Counting the copies of a group's files. The rules for keepers and the trackers' answers both use this. It changes nothing.
 
 A *copy* is a complete holding. It stays in the state while its computer is off. Copies on one computer count once.
-Those of readers and access keys do not count, because anybody can claim a copy.
+Those of readers and access keys do not count, because the trackers cannot check them.
 
 A *keeper* claims a file from one version on, and then holds that version and all later ones. A version is *short* while
 fewer keepers hold or fetch it than the group wants, or only one on the computer of its sharer does. A keeper that is

@@ -383,7 +383,7 @@ class LinksEndedAnswer(Done, frozen=True, kw_only=True):
 
 
 class GroupLinkBody(Body, frozen=True, kw_only=True, omit_defaults=True):
-    """With `ask`, whoever uses the link only asks to join. With `read_only`, they become readers."""
+    """With `ask`, the link's users only ask to join. With `read_only`, they become readers."""
 
     secret_hash: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]  # hex SHA-256 of the link's secret
     uses: Annotated[int, Meta(ge=1, le=limits.GROUP_LINK_USES_MAX)] = 1

@@ -37,7 +37,7 @@ from peer.follow.commands import Commands
 from peer.follow.group_files import GroupFiles
 from peer.follow.line import Attempt, Line, Obstacle
 from peer.follow.reporter import Findings, Reporter
-from peer.follow.rules import NOT_TAKEN, GroupFile, Held, Kind, Local, Plan, Rules
+from peer.follow.rules import NOT_TAKEN, GroupFile, HoldReason, Kind, Local, Plan, Rules
 from peer.follow.standings import Standings, standing_of
 from peer.home.records import Copy, GroupKey, Mode, Selection
 from peer.home.saved_setting import SavedSetting
@@ -151,7 +151,7 @@ class _Group:
         self.files.put(name, file)
         self.standings.put_file(name, file)
 
-    def hold_back(self, file: t.FileView, held: Held, seconds: float) -> None:
+    def hold_back(self, file: t.FileView, held: HoldReason, seconds: float) -> None:
         if seconds and self.files.has(file):  # it did not fail for lack of a peer
             self.files.offered.add(file.name)
         until = asyncio.get_running_loop().time() + seconds
@@ -659,7 +659,7 @@ class GroupFollower:
         return plan
 
     def _note_standing(
-        self, group: _Group, file: t.FileView, copy: Copy | None, local: Local, held: Held | None
+        self, group: _Group, file: t.FileView, copy: Copy | None, local: Local, held: HoldReason | None
     ) -> None:
         """Offer a copy to the command, and note how far its file is."""
         if copy is not None:
@@ -701,41 +701,45 @@ class GroupFollower:
             group.rechecked.add(file.name)
         return Local.CURRENT if has_version(copy) and not copy.update and not is_due else Local.EARLIER
 
-    async def _rename(self, group: _Group, copy: Copy) -> Held | None:
+    async def _rename(self, group: _Group, copy: Copy) -> HoldReason | None:
         """Give a copy the new name of its file. Return why it keeps the old one, if it does."""
         kept = f"it keeps the name {copy.top}"
         if first_obeyed(copy.name) is not None:
-            return Held(Kind.FAILED, f"{kept}: other programs obey {copy.name!r}")
+            return HoldReason(Kind.FAILED, f"{kept}: other programs obey {copy.name!r}")
         if group.commands.is_in_use(copy):
-            return Held(Kind.WAITING, f"it waits for the command, and until then {kept}")
+            return HoldReason(Kind.WAITING, f"it waits for the command, and until then {kept}")
         try:
             await self._downloads.rename(copy)
             if copy.top != copy.name and await asyncio.to_thread(os.path.lexists, copy.path):
                 group.followed.arrived.discard(copy.name)  # the user's own stays; the group's arrives anew
                 self._setting.mark_changed()
         except (FileExistsError, ConflictError):
-            return Held(Kind.FAILED, f"{kept}: the folder has another file with the old or the new one")
+            return HoldReason(Kind.FAILED, f"{kept}: the folder has another file with the old or the new one")
         except (OSError, TrimaranError) as error:
-            return Held(Kind.FAILED, f"{kept}: {getattr(error, 'strerror', None) or error}")
+            return HoldReason(Kind.FAILED, f"{kept}: {getattr(error, 'strerror', None) or error}")
         return None
 
-    def _obstacle(self, group: _Group, file: t.FileView, copy: Copy | None, local: Local) -> Held | None:
+    def _obstacle(
+        self, group: _Group, file: t.FileView, copy: Copy | None, local: Local
+    ) -> HoldReason | None:
         """Return why a version cannot arrive now, if it cannot."""
         if copy is not None and copy.update is not None and copy.update.state is State.PAUSED:
-            return Held(Kind.FAILED, "its download is paused")
+            return HoldReason(Kind.FAILED, "its download is paused")
         if copy is not None and (pinned := _pinned_number(copy)) is not None:
             again = command_line("get", f"{file.group}/{file.name}", output=copy.folder, replace=True)
             why = f"you asked for version {pinned} here; to follow it again: {again}"
-            return Held(Kind.FAILED, why)
+            return HoldReason(Kind.FAILED, why)
         if file.format != FORMAT:
             error = other_format(file)
-            return Held(Kind.FAILED, f"{error.message.removesuffix(' Nothing was written.')} {error.hint}")
+            return HoldReason(
+                Kind.FAILED, f"{error.message.removesuffix(' Nothing was written.')} {error.hint}"
+            )
         obstacle = group.line.obstacle(file)
         if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
             return obstacle.held
         is_known = self._context.catalog.knows((group.key, file.manifest_id)) and obstacle is None
         if not is_known and group.lacks_peer(file):
-            return Held(
+            return HoldReason(
                 Kind.WAITING, f"it waits for a peer: {obstacle.held.why if obstacle else NOBODY_RUNS}"
             )
         if group.mirror and local is Local.NOTHING and group.mirror.awaits_look(file, copy):
@@ -807,15 +811,17 @@ class GroupFollower:
             has_arrived = True
             self._setting.mark_changed()
         except TrackerError as error:
-            group.hold_back(file, Held(Kind.WAITING, error.message), LOOK_SECONDS)
+            group.hold_back(file, HoldReason(Kind.WAITING, error.message), LOOK_SECONDS)
         except TrimaranError as error:
             if error.code in ("no-peers", "unfinished"):  # tried again when the trackers name a peer
-                group.hold_back(file, Held(Kind.WAITING, activity.reason), 0.0)
+                group.hold_back(file, HoldReason(Kind.WAITING, activity.reason), 0.0)
             elif error.code != "in-use":
                 self._note_failure(group, file, error)
         except OSError as error:  # of the disk with the folder or with the home
             log.warning("%s/%s cannot arrive now: %s", followed.group, name, error)
-            group.hold_back(file, Held(Kind.FAILED, f"the disk reports: {error.strerror}"), LOOK_SECONDS)
+            group.hold_back(
+                file, HoldReason(Kind.FAILED, f"the disk reports: {error.strerror}"), LOOK_SECONDS
+            )
         finally:
             if (attempt := group.line.attempts.get(name)) is not None and attempt.activity is activity:
                 del group.line.attempts[name]
@@ -825,12 +831,12 @@ class GroupFollower:
 
     def _note_failure(self, group: _Group, file: t.FileView, error: TrimaranError) -> None:
         """Remember why a file did not arrive, so that the next plan holds it back for a while."""
-        held = Held(Kind.WAITING if isinstance(error, UnavailableError) else Kind.FAILED, error.message)
+        held = HoldReason(Kind.WAITING if isinstance(error, UnavailableError) else Kind.FAILED, error.message)
         if error.code == "cancelled":
             group.followed.arrived.add(file.name)  # as if the user had deleted it
             self._setting.mark_changed()
         elif error.code == "target-exists":
-            held = Held(Kind.FAILED, "the folder has another file with this name")
+            held = HoldReason(Kind.FAILED, "the folder has another file with this name")
         elif error.code == "not-selected":
             held = NOT_TAKEN
         if held.kind is Kind.FAILED and error.code != "cancelled":

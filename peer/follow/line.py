@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from peer.download.activity import Activity
-from peer.follow.rules import Held, Kind
+from peer.follow.rules import HoldReason, Kind
 
 DOWNLOADS_MAX: Final = 4  # at once for each group, without those that are stalled
 PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, with those that are stalled
@@ -22,7 +22,7 @@ class Obstacle(Struct, frozen=True):
     """Why the download of a version failed, and when it is tried again."""
 
     manifest_id: str
-    held: Held
+    held: HoldReason
     until: float
 
 
@@ -74,13 +74,13 @@ class Line:
         obstacle = self.obstacles.get(file.name)
         return obstacle if obstacle is not None and obstacle.manifest_id == file.manifest_id else None
 
-    def setback(self, file: t.FileView) -> Held | None:
+    def setback(self, file: t.FileView) -> HoldReason | None:
         """Return why the last download of a version failed, until the next one gets pieces."""
         attempt, obstacle = self.attempts.get(file.name), self.obstacle(file)
         return obstacle.held if obstacle and not (attempt and attempt.activity.done_bytes) else None
 
-    def why_stalled(self, file: t.FileView) -> Held | None:
+    def why_stalled(self, file: t.FileView) -> HoldReason | None:
         attempt = self.attempts.get(file.name)
         if attempt is not None and attempt.activity.is_stalled and attempt.activity.reason:
-            return Held(Kind.WAITING, attempt.activity.reason)
+            return HoldReason(Kind.WAITING, attempt.activity.reason)
         return self.setback(file)

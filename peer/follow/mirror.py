@@ -14,7 +14,7 @@ from typing import Final
 
 from cluster.api import types as t
 from peer.download.download import DownloadContext
-from peer.follow.rules import Held, Kind
+from peer.follow.rules import HoldReason, Kind
 from peer.home.records import Copy, Mode, Selection
 from peer.paths import MARK, is_own_name
 from peer.storage.plan import Selector
@@ -24,7 +24,7 @@ from trimaran.formatting import format_names
 from trimaran.ownership import make_own_folder
 from trimaran.reports import Conflict, State
 
-COMES_AGAIN: Final = Held(Kind.WAITING, "it was deleted here, and comes again within a minute")
+COMES_AGAIN: Final = HoldReason(Kind.WAITING, "it was deleted here, and comes again within a minute")
 NOT_MIRRORED: Final = "your changes stay, because this peer shares it or has another share in it"
 
 

@@ -24,7 +24,7 @@ class Kind(Enum):
     FAILED = auto()
 
 
-class Held(Struct, frozen=True):
+class HoldReason(Struct, frozen=True):
     kind: Kind
     why: str  # for the user
 
@@ -33,7 +33,7 @@ class Held(Struct, frozen=True):
         return self.kind in (Kind.UNWANTED, Kind.DELETED)
 
 
-NOT_TAKEN: Final = Held(Kind.UNWANTED, "not among the files to take")
+NOT_TAKEN: Final = HoldReason(Kind.UNWANTED, "not among the files to take")
 
 
 class Local(Enum):
@@ -57,13 +57,13 @@ class GroupFile(Struct, frozen=True, kw_only=True):
     was_here: bool = False  # it has arrived, or its download was cancelled
     was_shared_before: bool = False  # the user follows the group only from a later time
     is_downloading: bool = False
-    obstacle: Held | None = None  # why it cannot arrive now, for example because its download is paused
+    obstacle: HoldReason | None = None  # why it cannot arrive now, for example because its download is paused
 
 
 class Plan(Struct, frozen=True):
     here: int
     coming: list[str]  # names, in the order in which the files should arrive
-    held_back: dict[str, Held]  # by name
+    held_back: dict[str, HoldReason]  # by name
 
 
 class Rules:
@@ -87,22 +87,22 @@ class Rules:
         wanted.sort(key=lambda file: (not file.is_downloading, file.size_bytes))
         return Plan(here, [file.name for file in wanted], held_back)
 
-    def _why_held(self, file: GroupFile) -> Held | None:
+    def _why_held(self, file: GroupFile) -> HoldReason | None:
         """What the user has chosen comes before what is in the way."""
         options = self._options
         if file.local is Local.NOTHING and file.was_here and not file.is_downloading:
-            return Held(Kind.DELETED, "you deleted it")
+            return HoldReason(Kind.DELETED, "you deleted it")
         if self._exclude.match(file.name, is_folder=file.is_folder):
-            return Held(Kind.UNWANTED, "excluded")
+            return HoldReason(Kind.UNWANTED, "excluded")
         # Whether a folder has files to take shows in its manifest.
         if file.obstacle == NOT_TAKEN or (
             options.only and not file.is_folder and not self._only.match(file.name)
         ):
             return NOT_TAKEN
         if 0 < options.max_size_bytes < file.size_bytes:
-            return Held(Kind.UNWANTED, "too large")
+            return HoldReason(Kind.UNWANTED, "too large")
         if file.was_shared_before:
-            return Held(Kind.UNWANTED, "shared before you followed the group")
+            return HoldReason(Kind.UNWANTED, "shared before you followed the group")
         if file.local is Local.WATCHED:
-            return Held(Kind.FAILED, "you watch it here, and the group has another version")
+            return HoldReason(Kind.FAILED, "you watch it here, and the group has another version")
         return file.obstacle

@@ -12,7 +12,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from peer.follow.commands import Commands
 from peer.follow.reporter import FileStanding
-from peer.follow.rules import Held, Kind, Local
+from peer.follow.rules import HoldReason, Kind, Local
 from peer.home.records import Copy
 from trimaran.formatting import format_names
 from trimaran.reports import State
@@ -100,7 +100,7 @@ class Standings:
 
 
 def standing_of(
-    local: Local, copy: Copy | None, held: Held | None, setback: Held | None, commands: Commands
+    local: Local, copy: Copy | None, held: HoldReason | None, setback: HoldReason | None, commands: Commands
 ) -> tuple[t.STANDING, str]:
     """`held` is what the plan says, and `setback` why the last download of this version failed."""
     if local is Local.SHARED:

@@ -72,7 +72,7 @@ class ServingHost(Host):
         """Use the kept password if the trackers have only forgotten the session. Try until they accept or refuse it, and
         return whether they have accepted it.
 
-        An access key is always tried. If it has ended, so does this peer: whoever runs it must start it with a new key.
+        An access key is always tried. If it has ended, so does this peer, which must be started with a new key.
         """
         session = self.open_session
         if session is None or (sign_in := session.identity.sign_in) is None:

@@ -34,9 +34,8 @@ from peer.storage.index import (
 
 OTHER: Final = b"other"  # the content of something that is neither wanted nor from the group
 _BESIDE: Final = ".conflict"
-CHANGES_MAX: Final = (
-    5  # of one path in the trash; then a mirror leaves it, or a busy program would fill the disk
-)
+# Of one path in the trash. Then a mirror leaves the path, or a busy program would fill the disk.
+CHANGES_MAX: Final = 5
 _KEEPS_CHANGING: Final = (
     f"it keeps being changed here, and stays so while the trash has {CHANGES_MAX} earlier changes of it; "
     "stop what writes it and empty the trash, or leave it out with --exclude"

@@ -38,7 +38,7 @@ RETRY_SECONDS_MAX: Final = 10.0
 GOODBYE_SECONDS_MAX: Final = 2.0
 
 
-class Held(Struct, frozen=True, gc=False):
+class Offered(Struct, frozen=True, gc=False):
     """What this peer has of one version of a file."""
 
     complete: bool
@@ -69,10 +69,9 @@ class Announcer:
         self.revision = 0  # of the last announcement
         self.on_announced: Callable[[t.AnnounceAnswer], None] = lambda answer: None
         self.on_forgotten: Callable[[], None] = lambda: None  # the trackers had given this peer up
-        self._offered: dict[ShareKey, Held] = {}
-        self._changed: set[ShareKey] = (
-            set()
-        )  # offered, changed or withdrawn since the last announcement began
+        self._offered: dict[ShareKey, Offered] = {}
+        # Offered, changed or withdrawn since the last announcement began.
+        self._changed: set[ShareKey] = set()
         self._full_list_wanted = True  # the next announcement must list all shares, not only changes
         self._may_be_listed = False  # whether any announcement was sent; it may count even without an answer
         self._due = asyncio.Event()
@@ -141,7 +140,7 @@ class Announcer:
 
     def announce(self, key: ShareKey, *, complete: bool, kept: bool = False) -> None:
         """Announce a share, unless the trackers know it like this."""
-        if self._offered.get(key) != (held := Held(complete, kept)):
+        if self._offered.get(key) != (held := Offered(complete, kept)):
             self._offered[key] = held
             self._changed.add(key)
             self._due.set()
@@ -251,7 +250,7 @@ class Announcer:
 _random = random.Random()  # noqa: S311 - jitter
 
 
-def _fact(key: ShareKey, held: Held | None) -> t.FactBody:
+def _fact(key: ShareKey, held: Offered | None) -> t.FactBody:
     group, name, manifest_id = key
     return t.FactBody(
         group=group,

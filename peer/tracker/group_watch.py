@@ -257,11 +257,7 @@ class GroupWatch:
         watched = frozenset(groups)
         since = min(listed, self._followed_revision or listed) if continued else listed
         self._followed_revision = since
-        prefixes = [
-            "/groups",
-            "/keys",
-            f"/users/{self._user}/peers/{self._peer_id}",
-        ]  # all groups of this user
+        prefixes = ["/groups", "/keys", f"/users/{self._user}/peers/{self._peer_id}"]
         async with aclosing(self._client.watch(prefixes, since)) as messages:  # type: ignore[type-var]
             async for message in messages:
                 self._on_answer()

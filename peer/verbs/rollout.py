@@ -93,7 +93,7 @@ def _has_ended(report: r.Rollout) -> bool:
             code="rollout-failed",
             details=_details(report),
             hint="A failed command or download is tried again. Local changes, a pause and a version that was chosen by hand "
-            f"stay until somebody ends them there. To look again: {_again(report)}",
+            f"must be undone on that computer. To look again: {_again(report)}",
         )
     if report.off > report.long_off:
         return False

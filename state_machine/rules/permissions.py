@@ -71,7 +71,7 @@ def read_only_hint(group: str, user: str) -> str:
 
 
 def require_writing_person(state: State, draft: Draft, group: str, actor: str) -> Member:
-    """An access key only adds versions. So whoever steals one cannot make the group lose any."""
+    """Refuse access keys, so that a stolen one cannot remove or rename anything."""
     member = require_writer(state, draft, group, actor)
     if state.access_keys.get(group, actor) is not None:
         raise draft.refusal(Code.DENIED, "an access key may not do this", hint="Ask an admin of the group.")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.follow.rules import GroupFile, Held, Kind, Local, Rules
+from peer.follow.rules import GroupFile, HoldReason, Kind, Local, Rules
 from peer.settings import FollowOptions
 
 
@@ -40,10 +40,10 @@ def test_what_the_user_chose_is_told_from_what_stands_in_the_way() -> None:
     files = [
         GroupFile(name="deleted", size_bytes=1, was_here=True),
         GroupFile(
-            name="earlier", size_bytes=1, was_shared_before=True, obstacle=Held(Kind.WAITING, "no peer")
+            name="earlier", size_bytes=1, was_shared_before=True, obstacle=HoldReason(Kind.WAITING, "no peer")
         ),
         GroupFile(name="watched", size_bytes=1, local=Local.WATCHED),
-        GroupFile(name="waiting", size_bytes=1, obstacle=Held(Kind.WAITING, "no peer")),
+        GroupFile(name="waiting", size_bytes=1, obstacle=HoldReason(Kind.WAITING, "no peer")),
     ]
     plan = Rules(FollowOptions()).plan(files)
     assert not plan.coming

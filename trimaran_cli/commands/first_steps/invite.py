@@ -45,7 +45,7 @@ def invite(
         ),
     ] = None,
     read_only: Annotated[
-        bool, Parameter(help="Whoever uses it becomes a reader, who downloads and changes nothing.")
+        bool, Parameter(help="Make readers, who can download but cannot change anything.")
     ] = False,
     list_links: Annotated[
         bool, Parameter(name="--list", help="List the links that can still be used.")
@@ -174,7 +174,7 @@ def _print_link(out: Output, made: GroupLink) -> None:
             "New people first need a link from the tracker's owner, or from one of the owner's admins.",
         )
     if made.read_only:
-        out.lines("Whoever uses it can download, and change nothing.")
+        out.lines("The link makes readers: they can download, but cannot change anything.")
     if made.ask:
         out.lines(
             f"You or another admin then accept each of them: {command_line('group requests', made.group)}"
