@@ -44,16 +44,22 @@ test-slow: test-tools
 test-long: test-tools
 	$(BIN)/python -m pytest -n $(JOBS) -m long
 
-# Playwright drives chromium, and libtorrent speaks BitTorrent. Where they cannot be installed, their tests are skipped.
+# Playwright drives chromium, libtorrent speaks BitTorrent, and pandas, pyarrow and Dask read through fsspec.
+# Where they cannot be installed, their tests are skipped.
 $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $< && touch $@ || \
-		echo "Playwright and libtorrent cannot be installed, so the page and BitTorrent are not tested."
+		echo "The test tools cannot be installed, so the page, BitTorrent, pandas and Dask are not tested."
 
-test-tools: $(VENV)/.test-tools
+# axe-core checks that everybody can use the page. The lock file has its hash.
+$(VENV)/axe/.installed: testkit/axe/package-lock.json $(VENV)/.installed
+	@mkdir -p $(@D) && cp testkit/axe/*.json $(@D) && (cd $(@D) && npm ci --silent --ignore-scripts --no-audit --no-fund) && touch $@ || \
+		echo "npm cannot install axe-core, so the page is not tested."
+
+test-tools: $(VENV)/.test-tools $(VENV)/axe/.installed
 
 # The pictures of the page in the documentation.
 pictures: test-tools
-	TRIMARAN_PICTURES=1 $(BIN)/python -m pytest tests/peer/page/test_page_in_browser.py
+	TRIMARAN_PICTURES=1 $(BIN)/python -m pytest tests/peer/page
 
 # Simulated swarms, the long ones too (fleets of 500 and 3,000, more seeds, an outage of an hour): some minutes.
 swarm: setup
@@ -98,6 +104,7 @@ lint: setup
 bench: test-tools
 	$(BIN)/python -m benchmarks.swarm
 	$(BIN)/python -m benchmarks.versions
+	$(BIN)/python -m benchmarks.reading
 	$(BIN)/python -m benchmarks.consensus --rounds 2 --trials 5
 	$(BIN)/python -m benchmarks.commands
 	$(BIN)/python -m benchmarks.fleet
@@ -105,6 +112,7 @@ bench: test-tools
 bench-full: test-tools
 	$(BIN)/python -m benchmarks.swarm --full
 	$(BIN)/python -m benchmarks.versions
+	$(BIN)/python -m benchmarks.reading
 	$(BIN)/python -m benchmarks.consensus
 	$(BIN)/python -m benchmarks.fleet
 

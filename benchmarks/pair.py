@@ -1,4 +1,4 @@
-"""A sharer and a receiver for `versions.py`: real processes of any build, which are driven through the command line.
+"""A sharer and a receiver for `versions.py` and `reading.py`: real processes of any build, which are driven through the command line.
 
 Each peer has a network namespace of its own, and the trackers are on the bridge between them. All figures are the
 kernel's, so they depend on nothing that a peer says about itself.

@@ -58,6 +58,14 @@ class Figure:
     measured: float
     goal: float  # the most that is allowed
     beside: str = ""  # what the goal is derived from
+    is_more_better: bool = False  # then the goal is the least
+
+    @property
+    def is_met(self) -> bool:
+        return self.measured >= self.goal if self.is_more_better else self.measured <= self.goal
+
+
+Scenarios = dict[str, Callable[[Trial], Iterator[Figure]]]
 
 
 class RsyncCompressed(Rsync):
@@ -227,7 +235,7 @@ def first_copy(trial: Trial) -> Iterator[Figure]:
     yield Figure("seconds", ours, theirs / 2, f"{earlier_build.LAST_OF_LEVEL[EARLIER_LEVEL]}: {theirs:.2f}")
 
 
-SCENARIOS: dict[str, Callable[[Trial], Iterator[Figure]]] = {
+SCENARIOS: Scenarios = {
     "django": partial(next_release, "django==5.1.3", "django==5.1.4"),
     "scipy": partial(next_release, "scipy==1.14.0", "scipy==1.14.1"),
     "one-byte": one_byte,
@@ -243,34 +251,33 @@ def row_of(scenario: str, figure: Figure) -> dict[str, Any]:
         "what": figure.what,
         "measured": round(figure.measured, 3),
         "goal": round(figure.goal, 3),
-        "verdict": "met" if figure.measured <= figure.goal else "missed",
+        "verdict": "met" if figure.is_met else "missed",
         "beside": figure.beside,
     }
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.versions", description=__doc__.splitlines()[0]
-    )
-    parser.add_argument("--only", default="", help=f"some of {','.join(SCENARIOS)}")
+def run_scenarios(module: str, about: str, scenarios: Scenarios) -> int:
+    """The command line of this benchmark, and of `reading.py`."""
+    parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{module}", description=about.splitlines()[0])
+    parser.add_argument("--only", default="", help=f"some of {','.join(scenarios)}")
     parser.add_argument("--scale", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=3, help="of first-copy")
-    parser.add_argument("--keep", default="versions", help="the name of the results file; empty: keep none")
+    parser.add_argument("--rounds", type=int, default=3, help="of the scenarios that take medians")
+    parser.add_argument("--keep", default=module, help="the name of the results file; empty: keep none")
     options = parser.parse_args()
-    chosen = options.only.split(",") if options.only else list(SCENARIOS)
-    if unknown := set(chosen) - set(SCENARIOS):
+    chosen = options.only.split(",") if options.only else list(scenarios)
+    if unknown := set(chosen) - set(scenarios):
         parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
     rows = []
     has_failed = False
     for name in chosen:
         with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder:
             try:
-                for figure in SCENARIOS[name](Trial(Path(folder), options.scale, options.rounds)):
+                for figure in scenarios[name](Trial(Path(folder), options.scale, options.rounds)):
                     rows.append(row_of(name, figure))
                     print(rows[-1], flush=True)
             except Unavailable as reason:
                 print(f"{name}: skipped: {reason}", file=sys.stderr)
-            except (RuntimeError, OSError, subprocess.CalledProcessError) as error:
+            except (RuntimeError, OSError, subprocess.SubprocessError) as error:
                 has_failed = True
                 print(f"{name}: failed: {error}", file=sys.stderr)
     if options.keep and rows:
@@ -279,4 +286,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(run_scenarios("versions", __doc__, SCENARIOS))

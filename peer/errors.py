@@ -63,6 +63,12 @@ _HINT_BY_ADVICE: Final = {  # only where the tracker gave the general advice of 
 }
 
 
+class ConsentError(ConflictError):
+    """A download asks before it goes on (`download/consent.py`)."""
+
+    consent: str  # as `Update.consent`, it is the answer "yes"
+
+
 def translate_tracker_error(error: TrackerError) -> TrimaranError:
     """Return the error that a command shows for an error of the trackers' client."""
     exit_code = _EXIT_BY_CODE.get(error.code)

@@ -172,9 +172,12 @@ class Manifest:
         """Return the paths of the files, links and empty folders."""
         return [*map(_path_of, self.files), *map(_path_of, self.links), *self.empty_folders]
 
-    def find(self, path: str) -> FileEntry | None:
+    def number_of(self, path: str) -> int | None:
         number = bisect_left(self.files, path, key=_path_of)
-        return self.files[number] if number < len(self.files) and self.files[number].path == path else None
+        return number if number < len(self.files) and self.files[number].path == path else None
+
+    def find(self, path: str) -> FileEntry | None:
+        return None if (number := self.number_of(path)) is None else self.files[number]
 
     def files_in(self, start: int, end: int) -> Iterator[tuple[int, int, int]]:
         """Yield the files that have bytes in a range of the joined files: their number, and that range within the file."""

@@ -25,6 +25,7 @@ ONE_WORKER = (  # real processes, set up once for the file
     "tests/blackbox/links/test_stock_clients.py",
     "tests/chaos/test_live_rights.py",
     "tests/deploy/test_monitoring.py",
+    "tests/trimaran/test_filesystem.py",
     "tests/trimaran/test_programs.py",
     "tests/trimaran_cli/first_steps/test_join.py",
 )

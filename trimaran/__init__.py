@@ -4,6 +4,7 @@
 
     trimaran.share("model", group="crew")
     path = trimaran.get("crew/model", to="models").path
+    header = trimaran.open("crew/data@3/x.csv").readline()
     with trimaran.connect() as client:
         names = [file.name for file in client.files.list("crew")]
 
@@ -15,12 +16,12 @@ downloaded files may be, is still in the module path.
 """
 
 __version__ = "0.2.0"
-__all__ = ["Client", "TrimaranError", "connect", "errors", "get", "reports", "share"]
+__all__ = ["Client", "TrimaranError", "connect", "errors", "get", "open", "reports", "share"]
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from trimaran import errors, reports
-    from trimaran.client import Client, connect, get, share
+    from trimaran.client import Client, connect, get, open, share
     from trimaran.errors import TrimaranError
 else:
 

@@ -6,9 +6,10 @@ import functools
 import os
 import stat
 import tempfile
+import unicodedata
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Concatenate, ParamSpec, Self, TypeVar
+from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
 
 import msgspec
 
@@ -17,7 +18,10 @@ from trimaran.clusters import Clusters
 from trimaran.connection import Connection
 from trimaran.errors import TrimaranError as TrimaranError
 from trimaran.errors import usage_error
+from trimaran.hints import command_line
+from trimaran.open_file import OpenFile
 from trimaran.settings import default_options, key_in_environment
+from trimaran.spool import NOTHING_KEPT, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 from trimaran.verbs.account import Account, Peers
 from trimaran.verbs.copies import Copies
@@ -109,6 +113,88 @@ class Client(Subject):
         the call waits for that, too, and only then learns whether there is a keeper.
         """
 
+    def share_stream(
+        self,
+        source: BinaryIO,
+        name: str,
+        group: str | None = None,
+        *,
+        replace: bool = False,
+        message: str = "",
+        creates_group: bool = False,
+        wait: bool = False,
+        timeout_seconds: float | None = None,
+        on_progress: r.OnProgress | None = None,
+    ) -> r.ShareReport:
+        """Share all that can be read from `source`, such as a pipe. The options are those of `share`.
+
+        It is saved in `~/Trimaran/GROUP`, as the report's `saved_at` says. The copy of the earlier version there goes to the
+        trash. What can be refused is refused before anything is read. An empty input is refused, too (`empty-input`). After a
+        later error the input stays on the disk, and the error's `details` say where.
+        """
+        group = group or self._clusters.only_group()
+        name = unicodedata.normalize("NFC", name)
+        folder = Path(self._folder_for_copy(group, name, replace, message, creates_group, wait))
+        try:
+            with Spool(folder) as spool:
+                spool.fill(source, name, on_progress)
+                path = spool.keep_as(name)
+        except OSError as error:
+            raise not_saved(error, folder) from error
+        except KeyboardInterrupt as error:
+            error.add_note(NOTHING_KEPT)
+            raise
+        shared: list[r.ShareReport] = []
+        try:
+            return self._share_copy(
+                path,
+                group,
+                name,
+                replace=replace,
+                message=message,
+                wait=wait,
+                timeout_seconds=timeout_seconds,
+                on_progress=on_progress,
+                on_shared=shared.append,
+            )
+        except (TrimaranError, KeyboardInterrupt) as error:
+            if shared and not shared[0].is_waiting:
+                fate = f"{group}/{name} is shared. It is saved as {shared[0].saved_at}."
+            elif not path.exists():  # it was shared and moved, or a later input has taken its turn
+                fate = f"To see whether it was shared: {command_line('versions', f'{group}/{name}')}"
+            elif shared and (isinstance(error, KeyboardInterrupt) or error.code == "timeout"):
+                fate = f"The input waits in {path}. This peer shares it when a tracker answers."
+            else:
+                again = command_line("share", path, group=group, name=name, replace=replace)
+                fate = f"The input is kept in {path}. To share it from there: {again}"
+            for note in (fate, *(shared[0].warnings if shared else ())):
+                error.add_note(note)
+                if isinstance(error, TrimaranError):
+                    error.details += (note,)
+            raise
+
+    @verb(repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    def _folder_for_copy(
+        self, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
+    ) -> str:
+        """Refuse all that can be known without the content. Return the folder in which to save it."""
+
+    @verb(asks=Asks.UNAMBIGUOUS_GROUP)
+    def _share_copy(
+        self,
+        path: AnyPath,
+        group: str,
+        name: str,
+        *,
+        replace: bool,
+        message: str = "",
+        wait: bool = False,
+        timeout_seconds: float | None = None,
+        on_progress: r.OnProgress | None = None,
+        on_shared: Callable[[r.ShareReport], None] | None = None,
+    ) -> r.ShareReport:
+        """Share a file that was saved only for this, and move it to its name. `on_shared` comes before the wait."""
+
     def get(
         self,
         shared: str,
@@ -155,6 +241,14 @@ class Client(Subject):
     ) -> r.GetReport:
         """`get` from a group."""
 
+    def open(self, shared: str | r.Entry) -> OpenFile:
+        """Open GROUP/NAME[@N][/PATH] or an entry as a binary file that can seek. Only what is read is fetched, and verified.
+
+        The file stays at its version, which its `entry` names. Symbolic links within the share are followed. A read is
+        short only at the end of the file. If it fails, it raises `TrimaranError`, and can be repeated.
+        """
+        return OpenFile(self.files, self.files.find_file(shared))
+
     @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
     def ps(self) -> list[r.PsRow]:
         """List the downloads and shares of this peer."""
@@ -193,7 +287,7 @@ class Client(Subject):
     def followed(self) -> list[r.FollowReport]:
         """List the followed groups, and which files are held back."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def rollout(
         self,
         shared: str,
@@ -212,7 +306,7 @@ class Client(Subject):
         there is none, and `UnfinishedError` after `timeout_seconds`. Their `details` name the computers.
         """
 
-    @verb(repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(page=True, repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def keep(
         self, group: str, folder: AnyPath | None = None, *, room_bytes: int | None = None
     ) -> r.KeepReport:
@@ -222,11 +316,11 @@ class Client(Subject):
         plain member waits until an admin accepts it.
         """
 
-    @verb()
+    @verb(page=True)
     def unkeep(self, group: str) -> None:
         """Stop keeping a group. Other keepers take this one's place. The files stay."""
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    @verb(page=True, repeatable=True, asks=Asks.EACH_CLUSTER)
     def kept(self) -> list[r.KeepReport]:
         """List the groups that this peer keeps."""
 
@@ -238,6 +332,7 @@ class Client(Subject):
         path: AnyPath,
         *,
         on_ready: Callable[[r.SendReport], None] | None,
+        name: str | None = None,
         valid_seconds: int | None = None,
         exclude: Sequence[str] = (),
         takes_secrets: bool = False,
@@ -251,6 +346,8 @@ class Client(Subject):
         on_note: r.OnNote | None = None,
     ) -> None:
         """Serve a file or a folder to everyone with its link, for `valid_seconds` or until Ctrl-C. `on_ready` gets the link.
+
+        `name` is what the receivers get; else the path's own name.
 
         The same path has the same link next time, unless `new_link`. `addresses` (HOST:PORT) replace those of this
         computer in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.
@@ -271,6 +368,17 @@ class Client(Subject):
     ) -> r.GetReport:
         """`get` for a link that `send` made. Calls `on_ready` when the file is complete, and then passes it on while
         others download it; with `seed`, until Ctrl-C."""
+
+    @verb(runs=Runs.APART)
+    def read_link(
+        self,
+        link: str,
+        *,
+        on_data: Callable[[bytes], None],
+        on_ready: Callable[[r.Entry], None] | None = None,
+        meeting: r.Meeting = r.NO_MEETING,
+    ) -> None:
+        """`files.read` for a link that `send` made of one file. `on_ready` gets its name and size first."""
 
     def get_torrent(
         self,
@@ -402,3 +510,8 @@ def _in_default_home(method: Callable[Concatenate[Client, P], R]) -> Callable[P,
 
 share = _in_default_home(Client.share)
 get = _in_default_home(Client.get)
+
+
+def open(shared: str | r.Entry) -> OpenFile:
+    """`Client.open`, in the default home."""
+    return connect().open(shared)  # a client holds nothing between its calls, so it needs no `close`

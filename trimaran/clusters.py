@@ -56,6 +56,8 @@ class Clusters:
         if arguments.get("group", "") is None and NoneType in get_args(verb.types["group"]):
             arguments = arguments | {"group": self.only_group()}
         named = arguments.get("group") or arguments.get("shared")
+        if "entry" in arguments:
+            named = arguments["entry"].group
         connection = self.of_group(named.partition("/")[0]) if isinstance(named, str) else self.first
         if connection is not self.first and verb.asks is Asks.UNAMBIGUOUS_GROUP:
             self._refuse_if_ambiguous(arguments["group"], connection)

@@ -25,6 +25,7 @@ from trimaran.protocol import (
     MESSAGE_BYTES_MAX,
     Accepted,
     Call,
+    Data,
     Event,
     Failure,
     Lifetime,
@@ -32,6 +33,7 @@ from trimaran.protocol import (
     build,
     encode_message,
     other_version,
+    peer_stopped,
     short_path,
 )
 from trimaran.settings import HomeOptions, is_cluster_of_home, options_of_home, uses_cluster_of_home
@@ -42,7 +44,7 @@ _REPEATED_CODES: Final = frozenset({"home-in-use", "not-accepted", "command-ende
 HELLO_SECONDS_MAX: Final = 10.0
 RETRY_SECONDS: Final = 0.05
 CANCEL_SECONDS_MAX: Final = 15.0  # how long a cancelled call may take to save its work
-_ANSWERS: Final = msgspec.msgpack.Decoder(Accepted | Event | Result | Failure)
+_ANSWERS: Final = msgspec.msgpack.Decoder(Accepted | Event | Data | Result | Failure)
 
 
 class Connection:
@@ -89,7 +91,7 @@ class Connection:
                     self._calls[opened] = os.getpid()
                     try:
                         if not self.is_closed:
-                            return _exchange(opened, verb, message, arguments)
+                            return _exchange(opened, verb, message, arguments, self._options.home_folder)
                     finally:
                         del self._calls[opened]
             except TrimaranError as error:
@@ -132,14 +134,18 @@ class Connection:
         return self._open_apart(options)
 
 
-def _exchange(opened: socket.socket, verb: Verb, message: bytes, arguments: dict[str, Any]) -> Any:
+def _exchange(
+    opened: socket.socket, verb: Verb, message: bytes, arguments: dict[str, Any], home: Path
+) -> Any:
     """Send a call, run its callbacks, and return its report."""
     with _cancelled_on_error(opened):
         with suppress(OSError):  # then there is no answer either
             opened.sendall(message)
         accepted = answer = _receive(opened)
-        while isinstance(answer, Accepted | Event):
-            if isinstance(answer, Event) and (callback := arguments[answer.callback]) is not None:
+        while isinstance(answer, Accepted | Event | bytes):
+            if isinstance(answer, bytes):
+                arguments["on_data"](answer)
+            elif isinstance(answer, Event) and (callback := arguments[answer.callback]) is not None:
                 callback(verb.decode_event(answer.callback, answer.value))
             answer = _receive(opened)
     if isinstance(answer, Result):
@@ -151,12 +157,15 @@ def _exchange(opened: socket.socket, verb: Verb, message: bytes, arguments: dict
         raise other_version(build(), None) if is_of_earlier_build else answer.to_error(answer.exit_code)
     error = _peer_ended() if answer is None else answer.to_error(answer.exit_code)
     # A user who stops a background peer also wants to stop the calls that wait for it.
-    if (
-        error.code in ("peer-ended", "peer-stopped")
-        and verb.is_repeatable
-        and accepted.lifetime is Lifetime.COMMAND
-    ):
-        error.code = "command-ended"
+    if error.code in ("peer-ended", "peer-stopped") and accepted.lifetime is Lifetime.COMMAND:
+        if verb.is_repeatable:
+            error.code = "command-ended"
+        elif "on_data" in arguments:
+            error.code = "peer-ended"  # `Files.read` goes on where it was
+    elif answer is None and "on_data" in arguments and not (home / CONTROL_SOCKET).exists():
+        error = (
+            peer_stopped()
+        )  # a killed peer leaves its socket; this one could not tell a client that did not read
     raise error
 
 
@@ -196,23 +205,23 @@ def has_background_peer(home: Path) -> bool:
     return peer_lifetime(home) in (Lifetime.ON_DEMAND, Lifetime.LASTING)
 
 
-def _receive(opened: socket.socket) -> Accepted | Event | Result | Failure | None:
-    """Return the next message; None if the connection has ended."""
+def _receive(opened: socket.socket) -> Accepted | Event | bytes | Result | Failure | None:
+    """Return the next message, or the bytes of `Data`; None if the connection has ended."""
     with suppress(OSError, EOFError, msgspec.DecodeError):
         (length,) = LENGTH.unpack(_read(opened, LENGTH.size))
-        if length <= MESSAGE_BYTES_MAX:
-            answer: Accepted | Event | Result | Failure = _ANSWERS.decode(_read(opened, length))
-            return answer
+        answer: Accepted | Event | Data | Result | Failure = _ANSWERS.decode(_read(opened, length))
+        return _read(opened, answer.size_bytes) if isinstance(answer, Data) else answer
     return None
 
 
-def _read(opened: socket.socket, size_bytes: int) -> bytearray:
-    data = bytearray()
-    while len(data) < size_bytes:
-        if not (part := opened.recv(min(size_bytes - len(data), 1 << 20))):
+def _read(opened: socket.socket, size_bytes: int) -> bytes:
+    parts = []
+    while size_bytes > 0:
+        if size_bytes > MESSAGE_BYTES_MAX or not (part := opened.recv(size_bytes, socket.MSG_WAITALL)):
             raise EOFError
-        data += part
-    return data
+        parts.append(part)
+        size_bytes -= len(part)
+    return b"".join(parts)  # a single part is not copied
 
 
 @contextmanager

@@ -18,6 +18,9 @@ from trimaran.errors import usage_error
 
 NO_HOME: Final = Path("/dev/null/no-home")  # cannot be created; trackers and their operators need no home
 BACKGROUND_LOG: Final = "background.log"
+CHOSEN_ADDRESS: Final = (
+    "chosen-address"  # where the peer listens, if `start` has chosen that, and not the user
+)
 CONTROL_SOCKET: Final = "control.sock"
 GROUPS_FILE: Final = "groups.json"  # in a further home: the names that lead to it
 KEEP_RUNNING: Final = "keep-running"  # a mark that `start` writes, and `stop` deletes
@@ -36,6 +39,14 @@ def home_folder(home: str) -> Path:
         return user_data_path("trimaran", appauthor=False)
     except RuntimeError:  # no $HOME, as in containers
         return NO_HOME
+
+
+def chosen_address(home: Path) -> str | None:
+    """The address that `start` has chosen for the peer; None if it has chosen none."""
+    try:
+        return (home / CHOSEN_ADDRESS).read_text(encoding="utf-8")
+    except OSError:
+        return None
 
 
 def kept_ca(home: Path) -> Path:

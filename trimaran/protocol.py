@@ -2,7 +2,8 @@
 
 A connection carries one call. The client sends a `Call`. The server answers with `Accepted`, then with an `Event` for
 each call of a callback, and last with a `Result` or a `Failure`. Each message is its length (4 bytes), then msgpack. A
-client that closes its side cancels the call. `connection.py` is the client, `peer/process/control_server.py` the server.
+client that closes its side cancels the call. The callback `on_data` gets `Data` instead of an `Event`: none is dropped, and
+the server waits while the client does not read. `connection.py` is the client, `peer/process/control_server.py` the server.
 
 Only equal builds work together. Builds of any age understand each other in two things: the call `HELLO`, and the
 `Failure` with the code `other-version`.
@@ -25,7 +26,7 @@ import msgspec
 from msgspec import Struct
 
 import trimaran
-from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError
+from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, UnfinishedError
 from trimaran.hints import command_line
 
 HELLO: Final = (
@@ -61,6 +62,12 @@ class Event(Struct, frozen=True, tag="event"):
     value: Any
 
 
+class Data(Struct, frozen=True, tag="data"):
+    """So many bytes for `on_data` follow, as they are. That spares both sides a copy."""
+
+    size_bytes: int
+
+
 class Result(Struct, frozen=True, tag="result"):
     result: Any
 
@@ -88,6 +95,15 @@ def other_version(client: str | None, peer: str | None) -> TrimaranError:
         f"{client or 'of an earlier Trimaran'}. Nothing was done.",
         code="other-version",
         hint=f"Install the same version for both, and restart the peer with it: {command_line('start')}",
+    )
+
+
+def peer_stopped() -> TrimaranError:
+    return UnfinishedError(
+        "The running peer was stopped before this was done.",
+        code="peer-stopped",
+        outcome="indefinite",
+        hint=f"What is complete is kept. Repeat this command, or first start the peer again: {command_line('start')}",
     )
 
 

@@ -13,9 +13,11 @@ from msgspec import Struct, field
 
 from trimaran.errors import UsageError
 from trimaran.hints import command_line
+from trimaran.values import RATE_MAX, exact_name
 
 Role = Literal["owner", "admin", "member", "reader"]
 Kind = Literal["file", "folder"]
+Act = Literal["kick", "demote", "reader", "leave", "delete", "unkeep"]
 
 
 class State(StrEnum):
@@ -49,6 +51,7 @@ class ShareReport(Struct, frozen=True, kw_only=True):
     version: int = 0  # its number; 0 while the trackers keep no history
     keepers: int | None = None  # that hold it; only after a wait
     is_waiting: bool = False  # for a tracker; the peer shares it then. It has no manifest and no pieces yet
+    saved_at: str = ""  # the path of the file that was made of a stream
 
 
 class SourceReport(Struct, frozen=True, kw_only=True):
@@ -89,6 +92,7 @@ class GetReport(Struct, frozen=True, kw_only=True):
     trashed: int = 0  # files and links that were replaced or dropped, and are in the trash
     trashed_changes: list[str] = []  # the paths of those that you had changed or made
     outdated_files: int = 0  # in the folder, outside the selection, and of another version
+    obeyed: list[str] = []  # up to 10 paths that other programs obey, which it brought into an earlier copy
 
 
 class GetChoices(Struct, frozen=True, kw_only=True):
@@ -101,11 +105,48 @@ class GetChoices(Struct, frozen=True, kw_only=True):
     umask: int | None = None  # decides who may read the files; None: that of the peer's process
 
 
-class FolderFile(Struct, frozen=True, kw_only=True):
-    """A file of a shared folder. `path` is relative to the folder."""
+class Entry(Struct, frozen=True, kw_only=True):
+    """A file, a folder or a symbolic link in one version of a share. What is read with it stays at that version."""
 
-    path: str
-    size_bytes: int
+    group: str
+    group_id: int
+    name: str  # of the share
+    version: int
+    manifest_id: str
+    path: str  # within the share; "" for the share itself
+    kind: Literal["file", "folder", "link"]
+    size_bytes: int  # of a folder: of all files below it
+    modified_at: str
+    file_hash: str = ""  # of a file; equal content has an equal hash
+    target: str = ""  # of a link
+    file_id: int = 0  # of the share; it stays when the share is renamed
+
+    @property
+    def shared(self) -> str:
+        """GROUP/NAME@@N/PATH: the text that names this entry in this version, whatever else the group shares."""
+        return f"{self.group}/{exact_name(self.name, self.version)}/{self.path}".removesuffix("/")
+
+
+class Step(Struct, frozen=True):
+    """An entry. For a link also the file or folder that it leads to, if there is one."""
+
+    entry: Entry
+    leads_to: Entry | None = None
+
+
+class Reach(Struct, frozen=True, kw_only=True):
+    """A path, and some of the `total` entries that can be reached from it. Each comes once, with its real path."""
+
+    top: Step
+    steps: list[Step]
+    total: int
+
+
+class Listing(Struct, frozen=True, kw_only=True):
+    """Some of the entries of a folder. `total` counts all that were found."""
+
+    entries: list[Entry]
+    total: int
 
 
 class Difference(Struct, frozen=True, kw_only=True):
@@ -157,6 +198,8 @@ class PsRow(Struct, frozen=True, kw_only=True):
     has_new_version: bool = False  # in the group, and not on this peer
     is_source: bool = False  # it was shared from this path
     is_removed: bool = False  # from its group; a file that has its name now is no version of it
+    is_watched: bool = False  # while it `has_new_version`, its changes are not published
+    is_group_lost: bool = False  # you are no member of its group any more; `files.forget` removes the row
 
 
 class Progress(Struct, frozen=True, kw_only=True):
@@ -185,9 +228,6 @@ class WhoReport(Struct, frozen=True, kw_only=True):
 
     user: str
     peer_id: str
-
-
-RATE_MAX: Final = 1 << 40  # bytes per second
 
 
 class Limits(Struct, frozen=True, kw_only=True):
@@ -532,6 +572,15 @@ class LastCopies(Struct, frozen=True, kw_only=True):
     removed_files: int
 
 
+class Consequences(Struct, frozen=True, kw_only=True):
+    """What an act would end. Of another member's last copies, some may be missing: the trackers count by computer."""
+
+    links: int  # with which people enter a group
+    keys: list[AccessKey]
+    keepers: list[str]  # USER/COMPUTER
+    last_copies: list[str]  # sentences for people
+
+
 class Safety(Struct, frozen=True, kw_only=True):
     """Whether a group can lose any one computer, with its tracker and its copies."""
 
@@ -541,6 +590,8 @@ class Safety(Struct, frozen=True, kw_only=True):
     at_risk: int
     sentence: str  # the same for people, with the cure
     waiting_keepers: list[str] = []  # USER/COMPUTER of those that no admin has accepted yet
+    reason: str = ""  # the part of the sentence that says why it cannot
+    needs_keeper: bool = False  # the cure is one more keeper
 
 
 class RemovedFile(Struct, frozen=True, kw_only=True):
@@ -577,6 +628,7 @@ class SharedFile(Struct, frozen=True, kw_only=True):
     format: int = 1  # of the manifest
     message: str = ""
     copies: CopyCount | None = None  # counted for lists of files and of versions, and for `info`
+    owner: str = ""  # who shared it first, and may rename and remove it; "" if that is not known
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):
@@ -597,6 +649,12 @@ class RenamedFile(SharedFile, frozen=True, kw_only=True):
     """A number never comes back to a name. So versions get new numbers if the new name has had theirs."""
 
     renumbered: list[tuple[int, int]] = []  # the old and the new number of each such version
+
+
+class RevertedFile(SharedFile, frozen=True, kw_only=True):
+    """The new version. A copy that this computer watches goes back with it."""
+
+    warnings: list[str] = []  # for each such copy that has not: why, and what to do
 
 
 class FileInfo(SharedFile, frozen=True, kw_only=True):
@@ -675,7 +733,10 @@ class WaitingRequest(Struct, frozen=True, kw_only=True):
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    """`pid`, `since`, `listen` and `page` are None while no peer runs; `groups` and `trackers` while no tracker answers."""
+    """`pid`, `since` and `page` are None while no peer runs; `groups` and `trackers` while no tracker answers.
+
+    `listen` is also set while only a command serves.
+    """
 
     user: str
     signed_in: bool  # False: the session has ended

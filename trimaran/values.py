@@ -8,12 +8,13 @@ from __future__ import annotations
 import re
 import unicodedata
 from enum import Enum, auto
+from typing import Final
 from urllib.parse import urlsplit
 
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
-from trimaran.reports import RATE_MAX
 
+RATE_MAX: Final = 1 << 40  # bytes per second
 _RATE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmg]?)(?:i?b)?(?:/s)?", re.IGNORECASE)
 _RATE_UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 _TIME = re.compile(r"(\d{1,9})([smhdw])")
@@ -107,6 +108,13 @@ def parse_shared_name(text: str) -> tuple[str, str]:
             f"Name the folder itself: {group}/{top_name}",
         )
     return group, name
+
+
+def exact_name(name: str, version: int | None = None) -> str:
+    """The spelling that `split_version` reads as this name and version, whatever else the group shares."""
+    if version:
+        return f"{name}@@{version}"
+    return f"{name}@" if _WHOLE_NAME.fullmatch(f"{name}@") else name
 
 
 def split_version(name: str) -> tuple[str, int | None]:

@@ -91,7 +91,7 @@ class _Driver:
 
     def __init__(self, key: ShareKey) -> None:
         self.group = key.group
-        self.swarm = SimpleNamespace(manifest_id=key.manifest_id, names={key.name}, connections={})
+        self.swarm = SimpleNamespace(manifest_id=key.manifest_id, known_names=[key.name], connections={})
         self.has_source = False  # it has not connected to a peer yet
         self.received_bytes = 0
         self.is_held = False

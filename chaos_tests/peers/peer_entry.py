@@ -25,9 +25,14 @@ def lie(chance: float) -> None:
     plain = Store.read
 
     def read(
-        self: Store, places: Iterable[Place], chunks: Sequence[Chunk], buffer: memoryview
+        self: Store,
+        places: Iterable[Place],
+        chunks: Sequence[Chunk],
+        buffer: memoryview,
+        *,
+        may_lack: bool = False,
     ) -> Sequence[Chunk]:
-        absent = plain(self, places, chunks, buffer)
+        absent = plain(self, places, chunks, buffer, may_lack=may_lack)
         if random.random() < chance:
             buffer[random.randrange(chunks[0].length)] ^= 1
             sys.stderr.write('RIG {"lies": 1}\n')

@@ -21,7 +21,7 @@ def health_in_words(answers: Mapping[str, bool], *, may_invite: bool = True) -> 
     count, answering = len(answers), sum(answers.values())
     may_fail = answering - (count // 2 + 1)  # before the majority is lost
     silent = " and ".join(tracker for tracker, is_there in answers.items() if not is_there)
-    adding = f"To add one: {INVITE}" if may_invite else "Who runs a tracker can add one."
+    adding = f"To add one: {INVITE}" if may_invite else "The owner of a tracker can add one."
     if count == 1:
         return f"The only tracker answers. While it is off, nothing can be changed; of three, one may be off. {adding}"
     state = f"{silent} {'does' if count - answering == 1 else 'do'} not answer. " if silent else ""

@@ -495,7 +495,8 @@ class CopyCount(Struct, frozen=True, kw_only=True):
 class FileView(Struct, frozen=True, kw_only=True):
     """All versions of a file have one `file_id`, also after a rename. A file that is shared later has a higher id. It is
     0 for files from before level 3 of the log. `version` is 0 while the cluster is below level 4. `copies`
-    are counted only with the query `copies=true`."""
+    are counted only with the query `copies=true`. `owner` shared the file first, and may rename and remove it. It is
+    empty in events and duties, and from trackers of earlier builds."""
 
     group: str
     name: str
@@ -514,6 +515,7 @@ class FileView(Struct, frozen=True, kw_only=True):
     format: int = 1  # of the manifest
     message: str = ""
     copies: CopyCount | None = None
+    owner: str = ""
 
 
 class VersionsAnswer(Answer, frozen=True, kw_only=True):

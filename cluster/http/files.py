@@ -45,6 +45,14 @@ def file_not_found(request: Request) -> ProblemError:
     )
 
 
+def file_view(service: Service, info: object) -> t.FileView:
+    """Add the owner to a `FileInfo`. That has none, because it is also in events, which are a part of the state."""
+    view = as_view(info, t.FileView)
+    current = service.machine.state.files.get(view.group, view.name)
+    is_same_file = current is not None and (current.first_revision or 0) == view.file_id
+    return replace(view, owner=current.owner) if current and is_same_file else view
+
+
 async def list_files(service: Service, request: Request) -> t.FilesAnswer:
     await require_member(service, request)
     service.row_rate.take(request.user, len(service.machine.state.files.rows(request.group)))
@@ -81,7 +89,7 @@ async def in_slices(
 
 async def _views(service: Service, request: Request, infos: list[FileInfo]) -> list[t.FileView]:
     """Count the copies only if the caller asks for them: that reads a row for each copy."""
-    views, state = as_view(infos, list[t.FileView]), service.machine.state
+    views, state = [file_view(service, info) for info in infos], service.machine.state
     if request.query("copies", "") != "true" or state.level < COPIES_LEVEL:
         return views
     swarms = (swarm_key(each.group, each.name, each.manifest_id) for each in infos)
@@ -118,7 +126,7 @@ async def show_file(service: Service, request: Request) -> t.FileAnswer:
     grant = queries.guest_grant(
         service.machine.state, info.group, info.name, request.user, request.session.session_id
     )
-    return t.FileAnswer(file=as_view(info, t.FileView), guest_grant=grant)
+    return t.FileAnswer(file=file_view(service, info), guest_grant=grant)
 
 
 async def publish_file(service: Service, request: Request) -> t.FileAnswer:
@@ -171,7 +179,7 @@ async def publish_file(service: Service, request: Request) -> t.FileAnswer:
             body.format,
             body.message,
         )
-    return t.FileAnswer(file=as_view(info, t.FileView), revision=outcome.revision)
+    return t.FileAnswer(file=file_view(service, info), revision=outcome.revision)
 
 
 async def remove_file(service: Service, request: Request) -> t.Done:
@@ -193,7 +201,7 @@ async def rename_file(service: Service, request: Request) -> t.FileAnswer:
         request.group, request.params["name"], body.new_name, request.user, service.wall_ms()
     )
     outcome = await service.write(request, command)
-    return t.FileAnswer(file=as_view(outcome.value, t.FileView), revision=outcome.revision)
+    return t.FileAnswer(file=file_view(service, outcome.value), revision=outcome.revision)
 
 
 async def list_versions(service: Service, request: Request) -> t.VersionsAnswer:
@@ -210,7 +218,7 @@ async def revert_file(service: Service, request: Request) -> t.FileAnswer:
     group, name = request.group, request.params["name"]
     command = RevertFile(group, name, body.version, body.message, request.user, service.wall_ms())
     outcome = await service.write(request, command)
-    return t.FileAnswer(file=as_view(outcome.value, t.FileView), revision=outcome.revision)
+    return t.FileAnswer(file=file_view(service, outcome.value), revision=outcome.revision)
 
 
 async def remove_version(service: Service, request: Request) -> t.Done:

@@ -13,7 +13,7 @@ from prometheus_client.core import Metric
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.files import COPIES_PER_ROW, count_view, file_not_found, in_slices
+from cluster.http.files import COPIES_PER_ROW, count_view, file_not_found, file_view, in_slices
 from cluster.http.groups import as_view, carry_out, require_member
 from cluster.http.swarms import own_peer_id_of
 from cluster.service.log_level import require_level
@@ -351,7 +351,7 @@ async def restore_file(service: Service, request: Request) -> t.FileAnswer:
         request.group, request.params["name"], body.file_id, request.user, service.wall_ms()
     )
     outcome = await service.write(request, command)
-    return t.FileAnswer(file=as_view(outcome.value, t.FileView), revision=outcome.revision)
+    return t.FileAnswer(file=file_view(service, outcome.value), revision=outcome.revision)
 
 
 async def purge_file(service: Service, request: Request) -> t.Done:

@@ -16,7 +16,7 @@ from cluster.api.network.ports import free_port
 from peer.home.home import HomeInUseError
 from peer.home.settings_file import save_settings
 from trimaran.connection import has_background_peer
-from trimaran.home import KEEP_RUNNING, home_folder, lock_holder
+from trimaran.home import CHOSEN_ADDRESS, KEEP_RUNNING, home_folder, lock_holder
 from trimaran.processes import start_peer
 from trimaran.settings import HomeOptions, read_file
 
@@ -27,10 +27,14 @@ OTHER_HOMES_PORTS = range(7400, 9900)
 
 
 async def start_with_own_port(options: HomeOptions, listen: str | None = None) -> None:
-    """Start the background peer for good. At the first start it gets a port, which it keeps, so that firewalls can allow it."""
+    """Start the background peer for good. At the first start it gets a port, which it keeps, so that firewalls can allow it.
+
+    While another program has that port, the peer takes the next free one. Any other port, which the user has named, is never replaced.
+    """
     home, saved = options.home_folder, read_file(options.config, options.home).get("listen")
     if not listen and not saved:
         listen = f"0.0.0.0:{free_port(_first_port(home))}"
+        (home / CHOSEN_ADDRESS).write_text(listen, encoding="utf-8")
     await asyncio.to_thread(start_peer, options, listen)
     if not await asyncio.to_thread(has_background_peer, home):
         raise HomeInUseError(home, "a command")

@@ -29,7 +29,7 @@ from cluster.api.network.ports import free_port
 from cluster.api.types import NewAccount
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
-from cluster.node.errors import NodeError
+from cluster.node.errors import NodeConflictError, NodeError
 from cluster.node.init import create_cluster, join_cluster
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster
 from peer.background.copied_tracker import set_aside_if_it_runs_elsewhere
@@ -203,8 +203,13 @@ async def _start(home: Path) -> LocalCluster:
     cluster = LocalCluster([config])
     try:
         await cluster.start(with_quorum=is_alone)
-    except BaseException:
+    except BaseException as error:
         await cluster.stop()
+        if isinstance(error, NodeConflictError):
+            error.hint = (
+                "The members know this tracker by its port, so it cannot take another. "
+                f"Stop the other process, and then type: {command_line('start')}"
+            )
         raise
     return cluster
 

@@ -18,11 +18,9 @@ from typing import Any, Protocol, TypeVar
 
 from peer.download import errors
 from peer.download.driver import Contribution, DownloadDriver
-from peer.download.peer_discovery import PeerDiscovery
+from peer.download.drivers import DriverContext, Drivers
 from peer.home.records import Copy, Mode, Update
 from peer.manifest import Manifest
-from peer.settings import PeerSettings
-from peer.sharing.catalog import SharingContext
 from peer.sharing.fetcher import Answered
 from peer.sharing.group_changes import GroupChanges
 from peer.storage.atomic import remove_tree
@@ -30,7 +28,6 @@ from peer.storage.index import TrashRow
 from peer.storage.staging import Staging
 from peer.storage.trash import Trash
 from peer.storage.update import recover
-from peer.strategy.bandwidth import RateLimiter
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
 
@@ -38,14 +35,12 @@ T = TypeVar("T")
 log = logging.getLogger("trimaran.peer.download")
 
 
-class DownloadContext(SharingContext, Protocol):
+class DownloadContext(DriverContext, Protocol):
     """The parts of the running peer that downloads use. `Engine` implements it."""
 
-    settings: PeerSettings
     trash: Trash
     changes: GroupChanges
-    peer_discovery: PeerDiscovery
-    download_limiter: RateLimiter
+    drivers: Drivers
 
     def serving_report(self) -> str: ...
 
@@ -75,6 +70,7 @@ class Download:
         self.read_bytes = 0  # on this machine, in the state `VERIFYING`
         self.sources: dict[str, Contribution] = {}  # of the last run, by peer id
         self.trashed: list[TrashRow] = []
+        self.obeyed: list[str] = []  # see `GetReport`
         self.is_own_copy = False  # a file was there before with the right content, and is not offered
         self.outdated_files = 0  # outside the selection
         self.may_place_some = False  # the complete files need not wait for those that no peer has

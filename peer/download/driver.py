@@ -1,9 +1,10 @@
 """The driver of one download: connects the scheduler, which decides, with the network and the disk.
 
-The runner (`runner.py`) creates and runs the driver. The scheduler (`strategy/scheduler.py`) takes events and returns
+The runner (`runner.py`) or a reading (`reading.py`) starts it, through `drivers.py`.
+The scheduler (`strategy/scheduler.py`) takes events and returns
 actions, for example "request piece 7 from this peer". The driver performs these actions and reports the results to the
 scheduler as events. Connections and the trackers' events reach the scheduler through `feed`. The driver also counts what each
-peer has sent. `storage/staging.py` checks and writes the chunks, in threads.
+peer has sent. Its `Sink` checks and writes the chunks, in threads.
 """
 
 from __future__ import annotations
@@ -11,9 +12,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 from msgspec import Struct
@@ -21,9 +22,10 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
 from peer.bitfield import PieceSet, to_wire, without
+from peer.manifest import Manifest
 from peer.settings import Compress
 from peer.sharing.fetcher import FAILURES_SHOWN_MAX, NOBODY_RUNS
-from peer.storage.staging import Staging, WrongChunkError
+from peer.storage.staging import Missing, WrongChunkError
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure, Fault, WaitReason
@@ -43,6 +45,26 @@ UNSYNCED_BYTES_MAX: Final = 64 << 20  # limits the last sync, for which the user
 SLOW_BYTES_PER_SECOND: Final = 30e6
 
 ONLY_WRONG_PIECES: Final = "the peers that have this file sent wrong pieces, and are not asked again"
+
+
+class Sink(Protocol):
+    """Where the chunks go: a staging folder, or a reading. The driver calls it in threads."""
+
+    manifest: Manifest
+    is_missing_in_memory: bool  # then `missing_in` is called in the event loop
+
+    def missing_in(self, index: int) -> list[Missing]:
+        """Return the chunks of a piece to ask for, in order."""
+
+    def receive(
+        self, index: int, parts: Sequence[tuple[int, memoryview]], asked: list[Missing] | None = None
+    ) -> tuple[int, bool]:
+        """Check and keep the chunks in `parts`: ranges of the joined files. `asked` is None if the whole piece was.
+
+        Return how many bytes were new, and whether the answer was complete. Raises WrongChunkError, and then keeps nothing.
+        """
+
+    def sync(self) -> None: ...
 
 
 class Contribution(msgspec.Struct):
@@ -94,9 +116,10 @@ class DownloadDriver:
         *,
         peer_id: str,
         swarm: Swarm,
-        staging: Staging,
+        sink: Sink,
         missing: tuple[PieceSet, PieceSet],
         sources: dict[str, Contribution],
+        on_answer: Callable[[int, bool], None],
         compress: Compress,
         peer_client: PeerClient,
         memory_bytes: int,
@@ -107,8 +130,11 @@ class DownloadDriver:
         find_peers: Callable[[DownloadDriver], None],
         report: Callable[[DownloadDriver, str, Fault], None],
     ) -> None:
-        """`missing` is the result of `Staging.missing_pieces`. What each peer sends is added to `sources`."""
-        manifest = staging.manifest
+        """`missing` is the result of `Staging.missing_pieces`. What each peer sends is added to `sources`.
+
+        `on_answer(piece, is_complete)` is called when the sink has taken an answer.
+        """
+        manifest = sink.manifest
         self.swarm = swarm
         self.group = swarm.group.name
         self.piece_bytes = manifest.piece_bytes
@@ -123,7 +149,8 @@ class DownloadDriver:
         self.sources = sources
         self.received_bytes = 0
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._staging = staging
+        self._sink = sink
+        self._on_answer = on_answer
         self._in_part = missing[1]  # pieces of which only some chunks are needed
         self._compress = compress
         self._link = _LinkMeter()
@@ -146,7 +173,7 @@ class DownloadDriver:
         self.unfinished: list[str] = []  # by the runner: the files that no peer has, when it last looked
         self.has_met_changed_file = False  # a peer had only a part of a piece
         self.is_stopped = False
-        self.is_held = False  # by the runner: it keeps its connections, but has no budget for requests
+        self.is_held = False  # see `Drivers.hold`
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -277,7 +304,7 @@ class DownloadDriver:
 
     async def _fetch(self, action: ev.RequestPiece | ev.RequestNext) -> None:
         try:
-            answer = await self._request(action)
+            answer, asked = await self._request(action)
         except FetchError as fault:
             self.feed(ev.PieceFailed(action.request, fault.failure, fault.retry_after_seconds))
             return
@@ -286,11 +313,13 @@ class DownloadDriver:
             return
         self.feed(ev.PieceArrived(action.request))
         # In a separate task, so that the piece is not lost if the request is cancelled now.
-        write = asyncio.create_task(self._check_and_write(action, answer))
+        write = asyncio.create_task(self._check_and_write(action, answer, asked))
         self._writes.add(write)
         write.add_done_callback(self._writes.discard)
 
-    async def _request(self, action: ev.RequestPiece | ev.RequestNext) -> Response:
+    async def _request(
+        self, action: ev.RequestPiece | ev.RequestNext
+    ) -> tuple[Response, list[Missing] | None]:
         """Request the missing chunks of a piece from a peer. Raises FetchError."""
         compress = {"always": True, "never": False}.get(self._compress, self._link.is_slow or None)
         if isinstance(action, ev.RequestPiece):
@@ -299,19 +328,20 @@ class DownloadDriver:
             want, in_part = (to_wire(each, self.swarm.pieces) for each in (action.want, self._in_part))
             answer = await self._ask(action, "next", NextBody(want, in_part, compress), action.want)
             if answer.length:
-                return answer
+                return answer, None
             assert answer.piece is not None
             index = answer.piece
-        ranges = None
-        if self._in_part >> index & 1:
-            ranges = await self._loop.run_in_executor(self._executor, self._missing_ranges, index)
-        return await self._ask(action, f"pieces/{index}", PieceBody(ranges, compress), 1 << index)
+        asked, ranges = None, None
+        if self._sink.is_missing_in_memory:
+            asked, ranges = self._missing_ranges(index)
+        elif self._in_part >> index & 1:
+            asked, ranges = await self._loop.run_in_executor(self._executor, self._missing_ranges, index)
+        return await self._ask(action, f"pieces/{index}", PieceBody(ranges, compress), 1 << index), asked
 
-    def _missing_ranges(self, index: int) -> list[Range] | None:
-        ranges = merged(
-            (each.start, each.start + each.chunk.length) for each in self._staging.missing_in(index)
-        )
-        return ranges if len(ranges) <= RANGES_MAX else None
+    def _missing_ranges(self, index: int) -> tuple[list[Missing], list[Range] | None]:
+        missing = self._sink.missing_in(index)
+        ranges = merged((each.start, each.start + each.chunk.length) for each in missing)
+        return missing, ranges if len(ranges) <= RANGES_MAX else None
 
     async def _ask(
         self, action: ev.RequestPiece | ev.RequestNext, resource: str, body: Struct, want: PieceSet
@@ -325,7 +355,7 @@ class DownloadDriver:
             nonlocal length
             if answer.piece is None or answer.piece < 0 or not want >> answer.piece & 1:
                 raise FetchError(Failure.MALFORMED, "a piece that was not asked for")
-            if answer.length > answer_bytes_max(self._staging.manifest):
+            if answer.length > answer_bytes_max(self._sink.manifest):
                 raise FetchError(Failure.MALFORMED, "more bytes than a piece can have")
             self.feed(ev.PieceStarted(action.request, answer.piece))
             length = answer.length
@@ -349,14 +379,16 @@ class DownloadDriver:
             raise _refusal(answer)
         return answer
 
-    async def _check_and_write(self, action: ev.RequestPiece | ev.RequestNext, answer: Response) -> None:
-        index, staging = answer.piece, self._staging
+    async def _check_and_write(
+        self, action: ev.RequestPiece | ev.RequestNext, answer: Response, asked: list[Missing] | None
+    ) -> None:
+        index, sink = answer.piece, self._sink
         assert index is not None, "`_ask` has checked it"
         try:
             new_bytes, is_complete = await self._loop.run_in_executor(
                 self._executor,
-                lambda: staging.receive(
-                    index, unpack(answer.body, staging.manifest, is_compressed=answer.is_compressed)
+                lambda: sink.receive(
+                    index, unpack(answer.body, sink.manifest, is_compressed=answer.is_compressed), asked
                 ),
             )
         except (WrongChunkError, PieceError):
@@ -375,12 +407,12 @@ class DownloadDriver:
         source.bytes += new_bytes
         source.pieces += new_bytes > 0
         if is_complete:
-            self.swarm.add_pieces(1 << index)
             self.feed(ev.PieceVerified(action.request, index))
         else:
             self._in_part |= 1 << index
             self.has_met_changed_file = True
             self.feed(ev.PieceFailed(action.request, Failure.PART_HELD))
+        self._on_answer(index, is_complete)
 
     async def _sync_regularly(self) -> None:
         """Sync the files every few seconds, and after many bytes. So a power failure loses few pieces, and little is
@@ -394,7 +426,7 @@ class DownloadDriver:
                 continue
             self._synced_bytes = self.received_bytes
             try:
-                await finish_even_if_cancelled(asyncio.to_thread(self._staging.sync))
+                await finish_even_if_cancelled(asyncio.to_thread(self._sink.sync))
             except OSError as error:
                 # If the last piece has arrived, `done` is set already. Then the completion fails, because the staging folder
                 # reports this error again.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 from pathlib import Path
+from typing import Final
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
@@ -27,7 +28,9 @@ from trimaran.errors import (
 )
 from trimaran.formatting import format_count, format_names, format_size
 from trimaran.hints import command_line
-from trimaran.reports import State
+from trimaran.reports import Entry, State
+
+OBEYED: Final = "other programs obey"  # begins the reason for which a follower holds such a file back
 
 
 def file_unknown() -> TrimaranError:
@@ -60,7 +63,7 @@ def obeyed(copy: Copy, shared_by: str, path: str) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     getting = command_line("get", name_of(copy), output=copy.folder, replace=True)
     return DeniedError(
-        f"other programs obey {path!r}. If you trust {shared_by} with this computer: {getting}",
+        f"{OBEYED} {path!r}. If you trust {shared_by} with this computer: {getting}",
         code="obeyed-name",
     )
 
@@ -181,7 +184,7 @@ def of_earlier_group(copy: Copy) -> TrimaranError:
     )
 
 
-def bad_manifest(file: Copy | t.FileView, error: ValueError) -> TrimaranError:
+def bad_manifest(file: Copy | t.FileView | Entry, error: ValueError) -> TrimaranError:
     return IntegrityError(
         f"The manifest of {name_of(file)} cannot be used: {error}.",
         code="bad-manifest",
@@ -246,7 +249,52 @@ def share_ended(group: str, name: str) -> TrimaranError:
     )
 
 
-def name_of(file: Copy | t.FileView) -> str:
+# --- reading ----------------------------------------------------------------------------------------
+
+
+def not_readable(group: str, name: str, reason: str) -> TrimaranError:
+    return UnfinishedError(
+        f"{f'{group}/{name}'.lstrip('/')} cannot be read now: {reason}.",
+        code="no-peers",
+        hint="Read it again when a peer that has it can be reached.",
+    )
+
+
+def no_such_file(entry: Entry) -> TrimaranError:
+    return NotFoundError(
+        f"{name_of(entry)} has no file {entry.path!r}." if entry.path else f"{name_of(entry)} is a folder.",
+        code="no-such-path",
+        hint=f"To list its files: {command_line('files', name_of(entry))}",
+    )
+
+
+def version_gone(group: str, name: str) -> TrimaranError:
+    return NotFoundError(
+        f"This version of {group}/{name} cannot be read any more: it was removed, or has left the history.",
+        code="withdrawn",
+        hint=f"See what the group has now: {command_line('files', group)}",
+    )
+
+
+def read_of_earlier_group(group: str) -> TrimaranError:
+    return DeniedError(
+        f"This file is of a group that is deleted. Another group has the name {group}.",
+        code="withdrawn",
+        hint="Open the file again by its name.",
+    )
+
+
+def too_many_readers(count: int) -> TrimaranError:
+    return UnfinishedError(
+        f"This peer serves {count} reads already.", code="busy", hint="Read again when one of them has ended."
+    )
+
+
+def reading_stopped() -> TrimaranError:
+    return UnfinishedError("The peer has stopped during the read.", code="unfinished", hint="Read it again.")
+
+
+def name_of(file: Copy | t.FileView | Entry) -> str:
     """Return the name that people type. The file of a link is in no group."""
     group = file.group.name if isinstance(file, Copy) else file.group
     return f"{group}/{file.name}" if group else file.name

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import errno
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +24,6 @@ from cluster.client.errors import TrackerError
 from peer.download import errors
 from peer.download.completion_wait import ALONE_SECONDS, NewerVersionError, wait_for_completion
 from peer.download.download import Download, DownloadContext
-from peer.download.driver import DownloadDriver
 from peer.download.runner import DownloadRunner
 from peer.download.status import get_report, is_in_ps, row_of_copy, row_of_download, state_when_stopped
 from peer.errors import in_quarantine, is_unanswered, path_as_utf8, translate_tracker_error
@@ -32,7 +31,7 @@ from peer.home.records import Copy, GroupKey, Mode, Selection, ShareKey, Update
 from peer.manifest import FORMAT, Manifest, ManifestError
 from peer.paths import PathError, check_name
 from peer.sharing.catalog import EARLIER_GROUP, is_same_path, version_of
-from peer.sharing.fetcher import Answered, Asked, Fetcher, quick_client
+from peer.sharing.fetcher import Answered, Asked, Fetcher, quick_client, share_again
 from peer.sharing.inspection import ALL_PATHS
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.obeyed_names import refuse_homes
@@ -55,6 +54,7 @@ class Wish(Struct, frozen=True, kw_only=True):
     umask: int | None = None
     room_bytes: int = 0
     down_bytes_per_second: int = 0
+    consent: str | None = None
     checksum: bool = False
     gives_up: bool = True  # after `ALONE_SECONDS` without peers
     may_begin: Callable[[Copy], bool] = lambda _: True  # asked at the last moment; else `errors.in_use`
@@ -94,14 +94,6 @@ class DownloadManager:
         if not (downloads := self.find(group, name)):
             raise errors.no_download(group, name, is_complete=bool(self._context.catalog.find(group, name)))
         return downloads
-
-    def drivers(self) -> Iterator[DownloadDriver]:
-        """Return the drivers of the downloads that receive pieces from other peers now."""
-        return self._runner.drivers()
-
-    def update_budgets(self) -> None:
-        """Divide the memory and the download rate among the running downloads again, after a limit changed."""
-        self._runner.update_budgets()
 
     # --- start and stop of the peer -------------------------------------------------------------
 
@@ -177,18 +169,22 @@ class DownloadManager:
             is_pinned=wish.version is not None,
             umask=wish.umask,
             room_bytes=wish.room_bytes,
+            consent=wish.consent,
         )
         manifest, answered = None, Answered()
         if not any(
             each.update.version.manifest_id == file.manifest_id and each.copy.group == key for each in begun
         ):
             patience_seconds = FOLLOWED_SECONDS_MAX if wish.mode.is_followed else ALONE_SECONDS
+            is_taken = not wish.mode.is_automatic and await asyncio.to_thread(os.path.lexists, target)
+            is_unknown = catalog.copy_at(key, name, target).version is None
             manifest = await self.fetch_manifest(
                 file,
                 patience_seconds if wish.gives_up else None,
                 on_progress,
                 answered,
                 is_pinned=update.is_pinned,
+                advice=share_again(str(target)) if is_taken and is_unknown else "",
             )
         if wish.selection.only and file.kind == "file" and not wish.selection.has_name:
             raise errors.nothing_selected(file)
@@ -334,6 +330,8 @@ class DownloadManager:
         answered: Answered | None = None,
         *,
         is_pinned: bool = True,
+        slow_seconds_max: float = 0.0,
+        advice: str = "",
     ) -> Manifest:
         """Raises TrimaranError; and NewerVersionError instead of waiting for a replaced version that is not pinned."""
         context = self._context
@@ -345,7 +343,9 @@ class DownloadManager:
             on_progress(_waiting(file, reason))
 
         key = GroupKey(file.group, context.agent.credentials.require_group_id(file.group))
-        asked = Asked(key, file.name, file.manifest_id, on_waiting, patience_seconds)
+        asked = Asked(
+            key, file.name, file.manifest_id, on_waiting, patience_seconds, slow_seconds_max, advice
+        )
         try:
             manifest = await Fetcher(context, asked, answered).manifest()
             if (manifest.kind, manifest.size_bytes, manifest.pieces) != (
@@ -444,9 +444,14 @@ class DownloadManager:
     # --- ps -------------------------------------------------------------------------------------
 
     def rows(self) -> list[PsRow]:
-        reachability = self._context.serving_report()
+        reachability, lost = self._context.serving_report(), self._context.catalog.lost_groups
+        is_earlier = self._context.agent.credentials.is_earlier_group
         rows = [
-            replace(self._row(copy), reachability=reachability)
+            replace(
+                self._row(copy),
+                reachability=reachability,
+                is_group_lost=copy.group.name in lost or is_earlier(*copy.group),
+            )
             for copy in self._context.catalog.copies.values()
             if is_in_ps(copy)
         ]
@@ -471,6 +476,11 @@ class DownloadManager:
             and (not copy.version or current.version >= copy.version.number)
         ):
             row = replace(row, has_new_version=not copy.is_pinned)
+            if copy.is_watched and not row.reason and current.manifest_id != copy.publishing:
+                row = replace(
+                    row,
+                    reason=f"the watch waits until you get version {current.version}, by {current.shared_by}",
+                )
             refusal = context.catalog.why_refused(copy.group, ShareKey(group, copy.name, current.manifest_id))
         if not refusal and row.state is State.COMPLETE:
             if context.agent.credentials.session_error is not None:
@@ -487,6 +497,9 @@ def _serves(download: Download, update: Update) -> bool:
     is_same = (own.version.manifest_id, own.selection) == (update.version.manifest_id, update.selection)
     if update.mode is Mode.ADD:
         return is_same and (download.is_running or own.mode is Mode.ADD)
+    if update.consent == "" and own.mode is Mode.ADD and download.is_running:
+        return is_same
+    is_same = is_same and own.consent in (None, update.consent)
     return is_same and (own.mode, own.room_bytes) == (update.mode, update.room_bytes)
 
 

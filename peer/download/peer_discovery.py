@@ -86,7 +86,7 @@ class PeerDiscovery:
         await asyncio.sleep(delay_seconds)
         group, manifest_id = driver.group, driver.swarm.manifest_id
         left, is_whole = set(search.named), True
-        for name in sorted(driver.swarm.names):
+        for name in driver.swarm.known_names:
             client = (
                 self._client.within(FIND_SECONDS_MIN) if self._agent.trackers_unreachable else self._client
             )
@@ -126,7 +126,7 @@ class PeerDiscovery:
 
     async def _report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:
         client = self._client if fault is ev.Fault.BAD_PIECE else self._client.within(OUTDATED_SECONDS)
-        for name in sorted(driver.swarm.names):
+        for name in driver.swarm.known_names:
             body = t.ReportBody(
                 name=name, manifest_id=driver.swarm.manifest_id, peer_id=peer_id, fault=fault.value
             )

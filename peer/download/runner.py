@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Container, Iterator
 from contextlib import asynccontextmanager
 from functools import cache, partial
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -29,6 +30,7 @@ from peer.bitfield import without
 from peer.chunks import ChunkListError
 from peer.download import errors
 from peer.download.activity import STALLED_SECONDS, Activity
+from peer.download.consent import NAMED_MAX, require_consent
 from peer.download.download import Download, DownloadContext
 from peer.download.driver import DownloadDriver
 from peer.download.room import fit_into_room, fit_onto_disk
@@ -39,7 +41,7 @@ from peer.paths import staging_name
 from peer.sharing.fetcher import Answered, Asked, Fetcher
 from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Listing, Reason, Row, is_file
-from peer.storage.obeyed_names import first_obeyed, refuse_homes
+from peer.storage.obeyed_names import each_obeyed, first_obeyed, refuse_homes
 from peer.storage.plan import LocalChanges, Plan, Selector, make_plan, plan_history, wanted_of
 from peer.storage.staging import Staging, file_system_of
 from peer.storage.strays import strays
@@ -73,32 +75,19 @@ class _Work(NamedTuple):
     rows: dict[str, Row]
     needed: list[int]
     held: set[bytes]  # files that are there, and are known to be the group's
+    takes_all: bool = False  # the selection has patterns, but they leave nothing of this copy out
 
 
 class DownloadRunner:
-    """Runs all downloads of this peer, and divides the memory for pieces and the download rate among them."""
+    """Runs all downloads of this peer, a few at a time."""
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
         self._slots = asyncio.Semaphore(RUNNING_MAX)
         self._waiting_count = 0  # of downloads, for a slot
-        self._drivers: list[DownloadDriver] = []
         self._queued: list[SwarmKey] = []  # of downloads that wait for another download of their version
         self._claims: dict[Download, int] = {}  # bytes of `--room` that running downloads will take
         self._claiming = asyncio.Lock()
-
-    def drivers(self) -> Iterator[DownloadDriver]:
-        """Return the drivers of the downloads that receive pieces from other peers now."""
-        return iter(tuple(self._drivers))
-
-    def update_budgets(self) -> None:
-        """Divide the memory for pieces and the download rate among the running downloads."""
-        rate = self._context.download_limiter.bytes_per_second
-        running = [driver for driver in self._drivers if not driver.is_held]
-        for driver in running:
-            pieces = max(2, self._context.settings.memory_bytes // driver.piece_bytes // len(running))
-            limits = [limit for limit in (rate / len(running), driver.own_limiter.bytes_per_second) if limit]
-            driver.feed(ev.BudgetChanged(pieces, min(limits, default=0.0)))
 
     # --- a run ----------------------------------------------------------------------------------
 
@@ -182,11 +171,8 @@ class DownloadRunner:
 
     def _hold(self, download: Download, is_held: bool) -> None:
         download.is_held = is_held  # also for a driver that starts later
-        if (driver := download.driver) is not None and driver.is_held != is_held:
-            driver.is_held = is_held
-            if is_held:
-                driver.feed(ev.BudgetChanged(0, driver.own_limiter.bytes_per_second))
-            self.update_budgets()
+        if download.driver is not None:
+            self._context.drivers.hold(download.driver, is_held=is_held)
 
     async def _perform(self, download: Download) -> None:
         context, copy, update = self._context, download.copy, download.update
@@ -265,18 +251,26 @@ class DownloadRunner:
             copy.folder.mkdir(parents=True, exist_ok=True)
         recover(copy, store)
         rows = store.index.rows(copy)
-        if update.mode.is_automatic and copy.top != copy.hidden_top:
-            # With the rows, because files of two versions can be there at once.
-            paths = (path.partition("/")[2] for path in wanted.keys() | rows.keys())
-            if (obeyed := first_obeyed(copy.name, paths)) is not None:
-                raise errors.obeyed(copy, update.version.shared_by, obeyed)
+        # With the rows, because files of two versions can be there at once.
+        paths = (path.partition("/")[2] for path in chain(wanted, rows))
+        is_unasked = update.mode.is_automatic and copy.top != copy.hidden_top
+        if is_unasked and (obeyed := first_obeyed(copy.name, paths)) is not None:
+            raise errors.obeyed(copy, update.version.shared_by, obeyed)
         with Tree(copy.folder) as tree:
             look = Looker(tree, copy, rows, store, on_read, reads_all=reads_all)
             local = (
                 self._local_changes(download, tree, wanted) if update.mode is Mode.MIRROR else LocalChanges()
             )
             plan = make_plan(wanted, rows, look, update.mode, selector, clashing_paths(wanted, tree), local)
-        _refuse_foreign_target(download, plan, manifest, rows)
+        if update.consent is not None:
+            require_consent(copy, update, plan, paths, is_foreign=_is_foreign(download, plan, manifest, rows))
+        elif update.mode is Mode.ADD and plan.obstacles:
+            raise errors.target_exists(copy, plan.obstacles)
+        elif update.mode in (Mode.ADD, Mode.FOLLOW) and _is_foreign(download, plan, manifest, rows):
+            raise errors.target_exists(copy, [])
+        if rows and not update.mode.is_automatic and not download.obeyed:
+            new = (step.path.partition("/")[2] for step in plan.puts)
+            download.obeyed = list(islice(each_obeyed("", new), NAMED_MAX))
         kept = {step.new.content: step.new for step in plan.keeps if step.new and step.new.size_bytes}
         held = {row.content for row in rows.values() if row.listing is Listing.LISTED and row.content in kept}
         held |= store.index.statuses(copy.group, kept.keys() - held).keys()
@@ -294,7 +288,13 @@ class DownloadRunner:
             and _differs(manifest, path, row)
             for path, row in others
         )
-        return _Work(plan, rows, needed, held)
+        download.is_own_copy = not kept.keys() <= held
+        takes_all = (
+            update.selection.has_patterns
+            and (manifest.kind == "file" or all(f"{copy.top}/{path}" in wanted for path in manifest.paths()))
+            and all(path in wanted or selector.takes(path) for path in rows)
+        )
+        return _Work(plan, rows, needed, held, takes_all)
 
     def _local_changes(self, download: Download, tree: Tree, wanted: Container[str]) -> LocalChanges:
         """Blocks."""
@@ -384,7 +384,7 @@ class DownloadRunner:
 
     async def _wait_for_turn(self, download: Download, key: SwarmKey, turn: asyncio.Lock) -> None:
         download.set_state(State.WAITING, "another download of this version comes first")
-        for driver in self._drivers:
+        for driver in self._context.drivers:
             if driver.swarm.key == key:  # it may have another name, under which only slow peers offer it
                 self._context.peer_discovery.find(driver)
         self._queued.append(key)
@@ -427,46 +427,26 @@ class DownloadRunner:
         if is_stuck:
             have |= (await asyncio.to_thread(holding))[0]
         async with context.catalog.fetching(copy, manifest, have) as swarm:
-            driver = download.driver = swarm.driver = DownloadDriver(
-                peer_id=context.peer_id,
-                swarm=swarm,
-                staging=staging,
-                missing=missing,
-                sources=download.sources,
-                compress=context.settings.compress,
-                peer_client=context.peer_client,
-                memory_bytes=context.settings.memory_bytes,
-                executor=context.piece_threads,
-                connections=context.connections,
-                token=context.agent.credentials.token,
-                limiter=context.download_limiter,
-                find_peers=context.peer_discovery.find,
-                report=context.peer_discovery.report,
+
+            def on_answer(index: int, is_complete: bool) -> None:
+                swarm.add_pieces(is_complete << index)
+
+            answered, download.answered = download.answered, Answered()
+            driver = download.driver = context.drivers.start(
+                swarm, staging, missing, download.sources, answered, on_answer
             )
             try:
-                self._start_driver(download, driver)
+                driver.own_limiter.set_rate(download.down_bytes_per_second, asyncio.get_running_loop().time())
+                context.drivers.hold(driver, is_held=download.is_held)
+                context.drivers.update_budgets()
                 if is_complete := await self._wait_for_driver(download, driver, work.plan, staging):
                     context.catalog.keep_pieces(swarm)
                 return is_complete
             finally:
-                await finish_even_if_cancelled(driver.stop())
-                download.driver, download.done_bytes = None, download.size_bytes - staging.missing_bytes
-                self._drivers.remove(driver)
-                self.update_budgets()
-
-    def _start_driver(self, download: Download, driver: DownloadDriver) -> None:
-        context = self._context
-        self._drivers.append(driver)
-        driver.own_limiter.set_rate(download.down_bytes_per_second, asyncio.get_running_loop().time())
-        if context.agent.trackers_unreachable:
-            driver.feed(ev.TrackersAway())
-        driver.start()
-        self._hold(download, download.is_held)
-        self.update_budgets()
-        answered, download.answered = download.answered, Answered()
-        driver.ask_first(answered.seeders())
-        context.peer_discovery.add_peers(driver, answered.peers)
-        context.peer_discovery.find(driver)
+                try:
+                    await context.drivers.stop(driver)
+                finally:
+                    download.driver, download.done_bytes = None, download.size_bytes - staging.missing_bytes
 
     async def _wait_for_driver(
         self, download: Download, driver: DownloadDriver, plan: Plan, staging: Staging
@@ -525,7 +505,7 @@ class DownloadRunner:
         download.is_own_copy = not all(is_held(each.content) for each in kept)
         has_ended = may_end or (is_complete and not outcome.is_outdated)
         if has_ended and not download.outdated_files and update.mode is not Mode.HISTORY:
-            is_whole = (
+            is_whole = work.takes_all or (
                 copy.version and copy.version.manifest_id == manifest.id and copy.selection == Selection()
             )
             copy.version, copy.selection = update.version, Selection() if is_whole else update.selection
@@ -547,27 +527,21 @@ def _is_by_same_author(download: Download) -> bool:
     return copy.version is not None and not copy.is_mixed and copy.version.shared_by == author
 
 
-def _refuse_foreign_target(download: Download, plan: Plan, manifest: Manifest, rows: dict[str, Row]) -> None:
-    """Raise TrimaranError if the update would touch something of the user without leave.
+def _is_foreign(download: Download, plan: Plan, manifest: Manifest, rows: dict[str, Row]) -> bool:
+    """Whether the target only has the name of a share. No member adds files to it without leave.
 
-    No member adds files to a folder that only has the name of a share. It is taken for a copy if it has a file of the
-    version; by the follower, only if it has all, and no others.
+    It is taken for a copy if it has a file of the version; by the follower, only if it has all, and no others.
     """
     copy, update = download.copy, download.update
-    if update.mode is Mode.ADD and plan.obstacles:
-        raise errors.target_exists(copy, plan.obstacles)
     is_new = not any(row.listing is not Listing.OWN and row.content != FOLDER for row in rows.values())
-    if update.mode in (Mode.REPLACE, Mode.MIRROR, Mode.KEEP) or not is_new or (rows and copy.version):
-        return
-    if not any(_contents(Path(copy.path))):
-        return
+    if not is_new or (rows and copy.version) or not any(_contents(Path(copy.path))):
+        return False
     if update.mode is Mode.FOLLOW:
         known = {Path(copy.path, path) for path in manifest.paths()}
         if plan.puts or plan.conflicts or not all(map(known.__contains__, _contents(Path(copy.path)))):
-            raise errors.target_exists(copy, [])
+            return True
     has_file = any(step.new and step.new.content != FOLDER for step in plan.keeps)
-    if plan.puts and not has_file and not update.selection.only:
-        raise errors.target_exists(copy, [])
+    return bool(plan.puts) and not has_file and not update.selection.only
 
 
 def _contents(path: Path) -> Iterator[Path]:

@@ -19,6 +19,7 @@ from peer.download.download import Download
 from peer.download.driver import Contribution
 from peer.home.records import Copy, Selection, Update
 from peer.home.state_db import StateDatabase
+from peer.sharing.fetcher import NOBODY_RUNS, share_again
 from peer.sharing.group_changes import TAKEN_OFF
 from peer.storage.index import Reason
 from peer.storage.plan import Selector
@@ -51,6 +52,8 @@ def progress_of(download: Download) -> Progress:
             state = State.QUEUED
         elif driver.waiting is not None:
             state, reason = State.WAITING, driver.wait_message
+            if reason == NOBODY_RUNS and download.is_own_copy and not download.update.mode.is_automatic:
+                reason += share_again(download.copy.path)
     elif state is State.VERIFYING:
         done_bytes = max(done_bytes, download.read_bytes)
         reason = "reading what is there already" if download.read_bytes else ""
@@ -107,6 +110,7 @@ async def get_report(download: Download, seconds: float, *, checksum: bool) -> G
         is_own_copy=download.is_own_copy,
         trashed=len(download.trashed),
         trashed_changes=[str(copy.folder / row.path) for row in changes],
+        obeyed=download.obeyed,
         outdated_files=download.outdated_files,
     )
 
@@ -165,6 +169,7 @@ def row_of_copy(copy: Copy, swarm: Swarm | None = None, note: str = "") -> PsRow
         reason=reason,
         is_source=copy.is_source,
         is_removed=copy.is_removed,
+        is_watched=copy.is_watched,
     )
     return row if swarm is None else _with_uploads(row, swarm)
 

@@ -37,7 +37,7 @@ from peer.follow.commands import Commands
 from peer.follow.group_files import GroupFiles
 from peer.follow.line import Attempt, Line, Obstacle
 from peer.follow.reporter import Findings, Reporter
-from peer.follow.rules import NOT_TAKEN, GroupFile, HoldReason, Kind, Local, Plan, Rules
+from peer.follow.rules import NAME_TAKEN, NOT_TAKEN, GroupFile, HoldReason, Kind, Local, Plan, Rules
 from peer.follow.standings import Standings, standing_of
 from peer.home.records import Copy, GroupKey, Mode, Selection
 from peer.home.saved_setting import SavedSetting
@@ -277,6 +277,15 @@ class GroupFollower:
         await self._setting.save()
 
     # --- commands -------------------------------------------------------------------------------
+
+    def look_again(self, group_name: str, name: str) -> None:
+        """Decide about a file now, because the user has ended what stood in its way."""
+        if (group := self._groups.get(group_name)) is not None:
+            for copy in self._context.catalog.find(group_name, name):
+                group.looked_at.pop(copy.id, None)
+            group.line.obstacles.pop(name, None)
+            group.is_plan_due = True
+            self._touch(group, name)
 
     async def follow(self, name: str, folder: Path, options: FollowOptions) -> FollowReport:
         """See `Client.follow`. Raises TrimaranError."""
@@ -836,7 +845,7 @@ class GroupFollower:
             group.followed.arrived.add(file.name)  # as if the user had deleted it
             self._setting.mark_changed()
         elif error.code == "target-exists":
-            held = HoldReason(Kind.FAILED, "the folder has another file with this name")
+            held = NAME_TAKEN
         elif error.code == "not-selected":
             held = NOT_TAKEN
         if held.kind is Kind.FAILED and error.code != "cancelled":

@@ -34,6 +34,7 @@ class HoldReason(Struct, frozen=True):
 
 
 NOT_TAKEN: Final = HoldReason(Kind.UNWANTED, "not among the files to take")
+NAME_TAKEN: Final = HoldReason(Kind.FAILED, "the folder has another file with this name")
 
 
 class Local(Enum):

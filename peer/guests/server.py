@@ -32,6 +32,7 @@ from peer.guests import pages
 from peer.guests.announces import Announces
 from peer.guests.descriptions import Descriptions
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
+from peer.guests.ranges import asked_range, content_range
 from peer.guests.seeding import Seeding
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
@@ -51,7 +52,6 @@ RETRY_SECONDS: Final = 5.0  # while another program has the port
 CERTIFICATE_SECONDS: Final = 3600.0  # between readings of a certificate, which is renewed from time to time
 # Somewhere outside: guests are not where the trackers are.
 _OUTSIDE: Final = "https://192.0.2.1"
-_RANGE: Final = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 
 
 class GuestServer:
@@ -224,16 +224,11 @@ class GuestServer:
             return web.Response(
                 status=304, headers={name: headers[name] for name in ("Cache-Control", "ETag", "Vary")}
             )
-        asked = _RANGE.fullmatch(request.headers.get("Range", "").strip())
-        first, last = asked.groups() if asked is not None else (None, None)
-        if (first or last) and size_bytes > 0 and request.headers.get("If-Range", tag) == tag:
-            if first:
-                start, end = int(first), min(int(last) + 1 if last else size_bytes, size_bytes)
-            elif last:
-                start = max(0, size_bytes - int(last))
-            if start >= end:
-                return _plain(416, "The file is shorter.", {"Content-Range": f"bytes */{size_bytes}"})
-            headers["Content-Range"] = f"bytes {start}-{end - 1}/{size_bytes}"
+        if (part := asked_range(request, size_bytes, tag)) is not None:
+            if not part:
+                return _plain(416, "The file is shorter.", content_range(part, size_bytes))
+            start, end = part.start, part.stop
+            headers |= content_range(part, size_bytes)
         response = web.StreamResponse(status=206 if "Content-Range" in headers else 200, headers=headers)
         response.content_length = end - start
         if request.method == "HEAD":

@@ -117,6 +117,13 @@ class Home:
         """Blocks for a disk sync. Raises OSError."""
         write_durably(self.manifest_file(manifest.id), manifest.encode())
 
+    def keep_manifest(self, manifest: Manifest) -> None:
+        """Let a saved manifest count as new. Save it again if it was deleted as unused. Blocks, and raises OSError."""
+        try:
+            os.utime(self.manifest_file(manifest.id))
+        except FileNotFoundError:
+            self.save_manifest(manifest)
+
     def load_manifest(self, manifest_id: str) -> Manifest | None:
         """Return a saved manifest; None if it is missing or damaged. Blocks."""
         try:

@@ -73,6 +73,10 @@ class Selection(Struct, frozen=True):
         False  # the patterns see the name of the share in front of each path, as those of `follow` do
     )
 
+    @property
+    def has_patterns(self) -> bool:
+        return bool(self.only or self.exclude)
+
 
 class Update(Struct, kw_only=True):
     """An unfinished download: the version to which a copy is being brought."""
@@ -89,6 +93,8 @@ class Update(Struct, kw_only=True):
     reason: str = ""
     done_bytes: int = 0  # when it was saved
     is_begun: bool = False  # it has asked other peers; one that fails before leaves nothing behind
+    # Unless None, it asks before it replaces a file of the user or brings an obeyed name (`download/consent.py`).
+    consent: str | None = None
 
 
 class KeptVersion(Struct):
@@ -157,6 +163,11 @@ class Copy(Struct, kw_only=True, eq=False):
         return self.path.rpartition("/")[2]
 
     @property
+    def output(self) -> Path:
+        """What `get` is given to update it. A copy that was shared under another name is named by its own path."""
+        return Path(self.path) if self.is_source and self.top != self.name else self.folder
+
+    @property
     def hidden_top(self) -> str:
         """The name of a kept copy that does not have its own."""
         return f".trimaran-kept-{self.id:x}"
@@ -169,7 +180,7 @@ class Copy(Struct, kw_only=True, eq=False):
     @property
     def is_whole(self) -> bool:
         """Whether it got all files of its version, and no others."""
-        return self.selection == Selection() and not self.is_mixed
+        return not self.selection.has_patterns and not self.is_mixed
 
     def is_before(self, file_id: int) -> bool:
         """Whether this is of a file that had its name before the file with this id."""

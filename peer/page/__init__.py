@@ -8,7 +8,11 @@ The peer's process serves it on 127.0.0.1. The verb `open_page` returns its addr
               transfers.py         writes the documents of downloads, shares and followed groups
               groups.py            writes the documents of groups, files and trackers
               clusters.py          writes the documents of groups in the home's other clusters
+              downloads.py         runs the downloads that begin on the page
+              browsing.py          lists shared folders, and the folders of this computer
               actions.py           does what the user asked for, with the same verbs as the commands
+              previews.py          sends the bytes of a group's file, as a picture, sound, video or plain bytes
+              local_files.py       the actions for the trash, conflicts, and "Show in folder" (file_manager.py)
 
 While no browser shows the page, nothing is read for it.
 """

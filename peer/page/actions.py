@@ -2,43 +2,36 @@
 
 `server.py` calls `Actions.do` with the name and the arguments that a browser has sent. An action is a verb that is marked
 for the page, or one of the few here that concern the page itself.
-
-Downloads run in the background, so that they do not end with the tab that began them. The document `start/GROUP/NAME`
-says what a download waits for that has no row in `ps` yet, and `problem/GROUP/NAME` why one failed.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Struct
 
-from cluster.api.tasks import cancel_and_wait
+from peer.page import browsing
 from peer.page.board import Board
 from peer.page.clusters import ClusterDocuments
-from peer.page.dropped_files import group_folder
-from peer.verbs import files
+from peer.page.downloads import Agree, Downloads, Get
+from peer.page.local_files import LocalFiles
+from peer.page.previews import Previews
+from peer.verbs import files, first_steps, own_copies
 from peer.verbs.errors import user_error
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
-from trimaran.errors import ErrorDocument, NotFoundError, TrimaranError, usage_error
-from trimaran.reports import GetChoices, Progress
-from trimaran.values import parse_shared_name
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.protocol import Lifetime
 from trimaran.verbs.verb import VERBS
-
-# Codes of errors that end a `get`, and that the row of the transfer shows anyway, such as a pause.
-_SHOWN_BY_THE_TRANSFER: Final = frozenset({"cancelled", "unfinished", "peer-stopped"})
 
 S = TypeVar("S")
 
 
 class FileArguments(Struct, frozen=True, forbid_unknown_fields=True):
     shared: str
-    only: tuple[str, ...] = ()  # patterns of the wanted files of a folder; without any, all of them
 
 
 class CopyArguments(Struct, frozen=True, forbid_unknown_fields=True):
@@ -48,39 +41,84 @@ class CopyArguments(Struct, frozen=True, forbid_unknown_fields=True):
     replace: bool
 
 
+class LinkArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    shared: str
+    valid_seconds: int
+
+
+class ShareArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+    path: str
+
+
+class AddressArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    address: str
+
+
 class ClusterArguments(Struct, frozen=True, forbid_unknown_fields=True):
     home: str
 
 
 class Actions:
-    def __init__(self, board: Board, host: Host, other_clusters: ClusterDocuments) -> None:
-        self._board = board
+    def __init__(
+        self, board: Board, host: Host, other_clusters: ClusterDocuments, previews: Previews
+    ) -> None:
         self._host = host
         self._other_clusters = other_clusters
+        self._previews = previews
+        self._local = LocalFiles(host)
         self.copies: set[str] = set()  # of dropped files that are not shared yet
-        self._downloads: dict[str, asyncio.Task[None]] = {}  # by GROUP/NAME
+        self._downloads = Downloads(board, host)
 
     async def stop(self) -> None:
-        await cancel_and_wait(*self._downloads.values())
+        await self._downloads.stop()
 
-    async def do(self, action: str, arguments: dict[str, Any]) -> Any:
-        """Return the result of an action. Raises TrimaranError."""
+    async def do(self, action: str, arguments: dict[str, Any], token: str) -> Any:
+        """Return the result of an action that the browser with this token has asked for. Raises TrimaranError."""
+        if (local := self._local.actions.get(action)) is not None:
+            kind, work = local
+            try:
+                return await work(_converted(arguments, kind))
+            except OSError as error:
+                raise user_error(error, self._host.home.folder) from None
         match action:
             case "page.get":
-                return self._start_download(_converted(arguments, FileArguments))
+                return await self._downloads.start(_converted(arguments, Get))
+            case "page.agree":
+                return await self._downloads.agree(_converted(arguments, Agree))
+            case "page.browse":
+                return await browsing.list_shared(self._host, _converted(arguments, browsing.BrowseArguments))
+            case "files.diff":
+                return await browsing.diff(self._host, _converted(arguments, browsing.DiffArguments))
+            case "files.stat":
+                return await browsing.stat(self._host, _converted(arguments, FileArguments).shared)
+            case "page.list_local":
+                return await asyncio.to_thread(
+                    browsing.list_local, _converted(arguments, browsing.LocalArguments)
+                )
+            case "page.name_for":
+                chosen = _converted(arguments, ShareArguments)
+                return await own_copies.name_for(self._host, chosen.group, Path(chosen.path))
             case "page.share_copy":
                 return await self._share_copy(_converted(arguments, CopyArguments))
+            case "page.guest_link":  # the verb can also write files, which the page must not
+                link = msgspec.structs.asdict(_converted(arguments, LinkArguments))
+                return await perform(self._host, "guest_links.create", link, lambda callback, value: None)
             case "page.dismiss":
-                return self._board.remove(f"problem/{_converted(arguments, FileArguments).shared}")
+                return self._downloads.dismiss(_converted(arguments, FileArguments).shared)
             case "page.open_cluster":
                 return await self._other_clusters.open_page(_converted(arguments, ClusterArguments).home)
-            case "downloads.cancel" if download := self._downloads.get(
-                _converted(arguments, FileArguments).shared
-            ):
-                await cancel_and_wait(download)  # it has no row in `ps` before a peer has answered
-                with suppress(NotFoundError):
-                    await self._perform(action, arguments)
-                return None
+            case "page.preview":
+                return await self._previews.grant(_converted(arguments, FileArguments).shared, token)
+            case "page.preview_problem":
+                return self._previews.problem(_converted(arguments, AddressArguments).address)
+            case "page.get_instead":
+                get = _converted(arguments, Get)
+                return await self._downloads.start(get, await self._local.folder_to_replace_in(get.shared))
+            case "downloads.cancel":
+                return await self._downloads.cancel(_converted(arguments, FileArguments).shared)
+            case "client.keep" if self._host.lifetime is Lifetime.ON_DEMAND:
+                await first_steps.keep_running(self._host.options)  # a keeper must outlast the tab
             case "client.join":
                 report = await self._perform(action, arguments)
                 await self._other_clusters.read()
@@ -108,64 +146,17 @@ class Actions:
             )
 
     async def _share_copy(self, dropped: CopyArguments) -> None:
-        """Share the copy of a dropped file. A new version takes the place of the old one in the group's folder, and a
-        copy that is refused is deleted."""
-        host, group, path = self._host, dropped.group, Path(dropped.path)
+        """Share the copy of a dropped file. One that is refused is deleted, because the user still has the file."""
         if dropped.path not in self.copies:
             raise usage_error("That is no dropped file. Nothing was done.", "Drop it again.")
         self.copies.remove(dropped.path)
-        arguments = {"path": dropped.path, "group": group, "name": dropped.name, "replace": dropped.replace}
+        arguments = msgspec.structs.asdict(dropped)
         try:
-            shared = await self._perform("client.share", arguments)
+            await perform(self._host, "client.share_copy", arguments, lambda callback, value: None)
         except TrimaranError as error:
             if error.outcome == "definite":
-                await asyncio.to_thread(path.unlink, missing_ok=True)
+                await asyncio.to_thread(Path(dropped.path).unlink, missing_ok=True)
             raise
-        if shared.is_waiting:
-            return
-        old_path = str(path.resolve().with_name(shared.name))
-        if path.name != shared.name and any(
-            (row.group, row.path) == (group, old_path) for row in await files.ps(host)
-        ):
-            await files.get(
-                host,
-                group,
-                f"{shared.name}@@{shared.version}",
-                path.parent,
-                GetChoices(replace=True),
-                lambda _: None,
-            )
-            await files.delete_source(host, group, shared.name, path)
-
-    def _start_download(self, file: FileArguments) -> None:
-        if file.shared not in self._downloads:
-            task = asyncio.create_task(self._download(*parse_shared_name(file.shared), file.only))
-            self._downloads[file.shared] = task
-            task.add_done_callback(lambda _: self._downloads.pop(file.shared))
-
-    async def _download(self, group: str, name: str, only: tuple[str, ...]) -> None:
-        """Download a file to where this peer has a previous version of it, else into the folder of its group."""
-        problem, start = f"problem/{group}/{name}", f"start/{group}/{name}"
-        self._board.remove(problem)
-
-        def put_start(progress: Progress) -> None:
-            self._board.put(start, {"state": progress.state, "reason": progress.message})
-
-        try:
-            rows = [row for row in await files.ps(self._host) if (row.group, row.name) == (group, name)]
-            rows = [row for row in rows if row.manifest_id]  # a share that waits is no earlier copy
-            paths = [Path(row.path) for row in rows if Path(row.path).name == name and not row.is_removed]
-            to = paths[-1].parent if paths else await asyncio.to_thread(group_folder, group)
-            # Only an earlier copy is replaced. What the user has edited in it goes to the trash.
-            await files.get(
-                self._host, group, name, to, GetChoices(only=only, replace=bool(paths)), put_start
-            )
-        except (TrimaranError, OSError) as error:
-            shown = user_error(error, self._host.home.folder)
-            if shown.code not in _SHOWN_BY_THE_TRANSFER:
-                self._board.put(problem, ErrorDocument.of(shown))
-        finally:
-            self._board.remove(start)
 
 
 def _converted(arguments: Any, kind: type[S]) -> S:

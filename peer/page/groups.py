@@ -1,12 +1,15 @@
 """The documents of the page that come from the trackers: the groups of the user, their files, and the trackers.
 
-    group/GROUP       name, owner, role, `requested`, `members`, and for admins the `requests` to join
-    file/GROUP/NAME   a file of a group, as `files.list` describes it
+    group/GROUP       name, owner, role, `requested`, `members`, and for admins the `requests` to join; `changes`
+                      counts its events that concern no file, and `newest` is its latest version as NAME@@N;
+                      `is_key` says that an access key is signed in; writers get the settings `editors` and `guest_links`
+    file/GROUP/NAME   a file of a group, as `files.list` describes it, with `may_replace` and `may_manage`
     trackers          the nodes, and whether changes are possible; with `error` while none answers
     account           the signed-in user; with `as_of` while the groups are only those that the peer knew
 
 `server.py` runs `keep_reading` while a tab is open. The verb `groups.watch` says which group or file has changed; that one
-is then read again.
+is then read again. Links, keys, keepers and safety are no documents: the page asks for them while it shows them, and
+again when `changes` grows.
 """
 
 from __future__ import annotations
@@ -25,6 +28,8 @@ from cluster.api.network.backoff import backoff_seconds
 from peer.page.board import Board
 from peer.verbs import accounts, files, first_steps, groups, offline
 from peer.verbs.host import Host
+from peer.verbs.rights import Describe, with_rights
+from state_machine.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.reports import Change, Trackers
 
@@ -48,6 +53,8 @@ class GroupDocuments:
         self._board = board
         self._host = host
         self._changes: set[Change] = set()
+        self._change_counts = Counter[str]()  # by group
+        self._describers: dict[str, Describe] = {}  # by group
         self._has_changes = asyncio.Event()
         self._reread_seconds = REREAD_SECONDS
 
@@ -69,9 +76,15 @@ class GroupDocuments:
             return
         known, user = await offline.known(self._host), (await accounts.saved(self._host)).user
         for group in known.groups():
-            listed = {f"file/{group.name}/{file.name}": file for file in known.files(group.name)}
+            self._describers[group.name] = with_rights(user or "", group.role)
+            listed = {
+                f"file/{group.name}/{file.name}": self._describers[file.group](file)
+                for file in known.files(group.name)
+            }
             self._board.put(
-                f"group/{group.name}", msgspec.to_builtins(group) | {"members": [], "requests": []}
+                f"group/{group.name}",
+                msgspec.to_builtins(group)
+                | {"members": [], "requests": [], "is_key": is_key_user(user or "")},
             )
             self._board.replace_all(f"file/{group.name}/", listed)
             self._board.put("account", {"user": user, "as_of": known.rights.heard_at_ms(group.name)})
@@ -96,6 +109,8 @@ class GroupDocuments:
         self._board.put(key, {"error": ErrorDocument.of(error), "since": since})
 
     def _note(self, change: Change) -> None:
+        if change.group and change.name is None:
+            self._change_counts[change.group] += 1
         self._changes.add(change)
         self._has_changes.set()
 
@@ -139,6 +154,7 @@ class GroupDocuments:
         for name in self._board.names_below("group/") - own.keys():
             self._board.replace_all(f"file/{name}/", {})
             self._board.remove(f"group/{name}")
+            self._describers.pop(name, None)
         for name, group in own.items():
             if names is None or name in names:
                 with suppress(DeniedError, NotFoundError):  # the user was removed meanwhile; a change says so
@@ -149,12 +165,27 @@ class GroupDocuments:
         members = (await groups.members(self._host, name)).members if is_member else []
         requests = await groups.requests(self._host, name) if is_admin else []
         listed = await files.list_files(self._host, name) if is_member else []
-        self._board.put(f"group/{name}", group | {"members": members, "requests": requests})
-        self._board.replace_all(f"file/{name}/", {f"file/{name}/{file.name}": file for file in listed})
+        newest = max(listed, key=lambda file: file.shared_at, default=None)
+        group |= {"members": members, "requests": requests, "changes": self._change_counts[name]}
+        user = (await accounts.saved(self._host)).user or ""
+        group["is_key"] = is_key_user(user)
+        if is_admin or group["role"] == "member":
+            settings = await groups.settings(self._host, name)
+            group |= {"editors": settings.editors, "guest_links": settings.guest_links}
+        self._describers[name] = with_rights(user, group["role"], group.get("editors"))
+        self._board.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@@{newest.version}"})
+        self._board.replace_all(
+            f"file/{name}/",
+            {f"file/{name}/{file.name}": self._describers[file.group](file) for file in listed},
+        )
 
     async def _read_file(self, shared: str) -> None:
         try:
-            self._board.put(f"file/{shared}", await files.show_file(self._host, shared))
+            file = await files.show_file(self._host, shared)
+            with suppress(TrimaranError):  # trackers of earlier builds know no copies
+                counted = await groups.read(self._host, lambda at: at.list_copies(file.group, file.name))
+                file = msgspec.structs.replace(file, copies=counted.copies)
+            self._board.put(f"file/{shared}", self._describers[file.group](file))
         except (DeniedError, NotFoundError):
             self._board.remove(f"file/{shared}")
 

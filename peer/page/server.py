@@ -7,6 +7,7 @@ The host of the process starts it when the user opens the page.
     GET  /api/events                server-sent events: all documents of the board, then their changes
     POST /api/do/ACTION             the arguments as JSON → {"result"}; actions.py has the actions
     PUT  /api/files/GROUP/NAME      the bytes of a file → {"result": {"path"}}, where it was saved
+    GET  /preview/SECRET            the bytes of a group's file; the action `page.preview` gives the address
 
 An error is {"error": an `ErrorDocument`}, like that of a command with `--json`.
 """
@@ -28,11 +29,21 @@ from peer.page.access import PageAccess
 from peer.page.actions import Actions
 from peer.page.board import Board
 from peer.page.clusters import ClusterDocuments
-from peer.page.dropped_files import save_copy
 from peer.page.groups import GroupDocuments
-from peer.page.site import HEADERS, json_answer, json_body, local_site, refuse, site_runner
+from peer.page.previews import Previews
+from peer.page.site import (
+    HEADERS,
+    PREVIEWS,
+    json_answer,
+    json_body,
+    local_site,
+    refuse,
+    site_runner,
+    token_of,
+)
 from peer.page.transfers import keep_reading_followed, keep_reading_transfers
 from peer.verbs.host import Host
+from peer.verbs.saved_copies import save_copy
 from trimaran.errors import ConflictError
 from trimaran.hints import command_line
 
@@ -53,7 +64,8 @@ class PageServer:
         self._opening = asyncio.Lock()
         self._board = Board()
         other_clusters = ClusterDocuments(self._board, host)
-        self._actions = Actions(self._board, host, other_clusters)
+        self._previews = Previews(host, self._access.is_valid)
+        self._actions = Actions(self._board, host, other_clusters, self._previews)
         self._readers: tuple[Reader, ...] = (
             partial(keep_reading_transfers, self._board, host),
             GroupDocuments(self._board, host).keep_reading,
@@ -82,6 +94,7 @@ class PageServer:
         app.router.add_get("/api/events", self._send_events)
         app.router.add_post("/api/do/{action}", self._do)
         app.router.add_put("/api/files/{group:[^/]+}/{name:[^/]+}", self._save_copy)  # names may have braces
+        app.router.add_get(PREVIEWS + "{secret}", self._previews.answer)
         runner = site_runner(app, shutdown_seconds=0.1)
         await runner.setup()
         try:
@@ -119,7 +132,9 @@ class PageServer:
     # --- handlers -------------------------------------------------------------------------------
 
     async def _do(self, request: web.Request) -> web.Response:
-        result = await self._actions.do(request.match_info["action"], await json_body(request))
+        result = await self._actions.do(
+            request.match_info["action"], await json_body(request), token_of(request)
+        )
         return json_answer({"result": result})
 
     async def _save_copy(self, request: web.Request) -> web.Response:

@@ -24,20 +24,12 @@ from trimaran.errors import ErrorDocument, Exit, TrimaranError
 from trimaran.hints import command_line
 
 BODY_BYTES_MAX: Final = 64 << 10
+PREVIEWS: Final = "/preview/"  # the rest of such an address is its secret; see `previews.py`
 _HOSTS: Final = frozenset({"127.0.0.1", "localhost", "::1"})
-_FILES: Final = {
-    "index.html": "text/html",
-    "welcome.html": "text/html",
-    "style.css": "text/css",
-    "icon.svg": "image/svg+xml",
-    **dict.fromkeys(
-        ("preact.js", "app.js", "group.js", "parts.js", "peer.js", "views.js", "welcome.js"),
-        "text/javascript",
-    ),
-}
+_TYPES: Final = {"html": "text/html", "css": "text/css", "svg": "image/svg+xml", "js": "text/javascript"}
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
-    "img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "img-src 'self'; media-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'",
     "Cache-Control": "no-store",
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -77,13 +69,13 @@ def local_site(first_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
 
     async def send_file(request: web.Request) -> web.Response:
         name = request.match_info["file"] or first_file
-        if name not in _FILES:
+        kind, file = _TYPES.get(name.rpartition(".")[2]), resources.files("peer.page") / "static" / name
+        if kind is None or not await asyncio.to_thread(file.is_file):
             raise web.HTTPNotFound
-        body = await asyncio.to_thread((resources.files("peer.page") / "static" / name).read_bytes)
-        return web.Response(body=body, content_type=_FILES[name], charset="utf-8")
+        return web.Response(body=await asyncio.to_thread(file.read_bytes), content_type=kind, charset="utf-8")
 
     app = web.Application(middlewares=[guard], client_max_size=BODY_BYTES_MAX)
-    app.router.add_get("/{file:[a-z.]*}", send_file)
+    app.router.add_get("/{file:[a-z._]{0,64}}", send_file)
     return app
 
 
@@ -107,17 +99,22 @@ async def _refusal(request: web.Request, is_valid: Callable[[str], bool]) -> web
         is_local = False
     if not is_local:
         return refuse(421, "other-host", "This page answers only at 127.0.0.1 and localhost.")
-    if not request.path.startswith("/api/"):
+    if not request.path.startswith(("/api/", PREVIEWS)):
         return None
     origin, site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
     if origin not in (None, f"http://{host}") or site not in ("same-origin", "none"):
         return refuse(403, "other-site", "Only the page itself may ask for this.")
-    kind, _, token = request.headers.get("Authorization", "").partition(" ")
-    if request.path != "/api/enter" and not (kind == "Bearer" and is_valid(token)):
+    needs_token = request.path != "/api/enter" and not request.path.startswith(PREVIEWS)
+    if needs_token and not is_valid(token_of(request)):
         return refuse(
             401, "not-entered", "This browser has not been let in.", f"In a terminal: {command_line('open')}"
         )
     return None
+
+
+def token_of(request: web.Request) -> str:
+    kind, _, token = request.headers.get("Authorization", "").partition(" ")
+    return token if kind == "Bearer" else ""
 
 
 async def json_body(request: web.Request) -> dict[str, Any]:

@@ -18,14 +18,14 @@ from msgspec.structs import asdict
 from peer.verbs.errors import user_error
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
-from trimaran.errors import ErrorDocument, TrimaranError, UnfinishedError
-from trimaran.hints import command_line
+from trimaran.errors import ErrorDocument, TrimaranError, interrupted
 from trimaran.protocol import (
     HELLO,
     LENGTH,
     MESSAGE_BYTES_MAX,
     Accepted,
     Call,
+    Data,
     Event,
     Failure,
     Lifetime,
@@ -33,10 +33,12 @@ from trimaran.protocol import (
     build,
     encode_message,
     other_version,
+    peer_stopped,
     short_path,
 )
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # while a client has not read so many bytes, it is sent no more progress
+DATA_BYTES_MAX: Final = 1 << 20  # in one message; a client that does not read costs no more than that
 BACKLOG: Final = 1024
 ANSWER_SECONDS_MAX: Final = 0.2  # how long a stopping server waits for the ends of calls
 
@@ -119,18 +121,35 @@ class ControlServer:
             elif callback != "on_progress" or unsent_bytes < UNSENT_BYTES_MAX:
                 send(Event(callback, value))
 
+        async def send_data(data: bytes | memoryview) -> None:
+            for start in range(0, len(data), DATA_BYTES_MAX):
+                part = memoryview(data)[start : start + DATA_BYTES_MAX]
+                send(Data(len(part)))
+                if not writer.is_closing():
+                    writer.write(part)
+                try:
+                    await writer.drain()  # only between two messages, so that a `Failure` can follow
+                except ConnectionError:
+                    raise interrupted() from None
+
         if call.verb == HELLO:
             send(Result(self._host.lifetime if call.build else self._host.lifetime is not Lifetime.COMMAND))
         elif call.build != self._build:
             send(_failure(other_version(call.build, self._build)))
         else:
             send(Accepted(self._host.lifetime))
+            with contextlib.suppress(
+                OSError
+            ):  # then most `Data` goes to the kernel at once, without a copy here
+                writer.get_extra_info("socket").setsockopt(
+                    socket.SOL_SOCKET, socket.SO_SNDBUF, DATA_BYTES_MAX
+                )
             try:
-                send(Result(await perform(self._host, call.verb, call.arguments, send_event)))
+                send(Result(await perform(self._host, call.verb, call.arguments, send_event, send_data)))
             except Exception as error:  # also from encoding the report
                 send(_failure(user_error(error, self._host.options.home_folder)))
             except asyncio.CancelledError:
-                send(_failure(_peer_stopped()))
+                send(_failure(peer_stopped()))
                 raise
         with contextlib.suppress(ConnectionError):
             await writer.drain()
@@ -151,12 +170,3 @@ async def _wait_for_end(reader: asyncio.StreamReader) -> None:
 
 def _failure(error: TrimaranError) -> Failure:
     return Failure(**asdict(ErrorDocument.of(error)), exit_code=error.exit_code)
-
-
-def _peer_stopped() -> TrimaranError:
-    return UnfinishedError(
-        "The running peer was stopped before this was done.",
-        code="peer-stopped",
-        outcome="indefinite",
-        hint=f"What is complete is kept. Repeat this command, or first start the peer again: {command_line('start')}",
-    )

@@ -25,11 +25,15 @@ from typing import Any, TypeVar
 from msgspec import structs
 
 from cluster.api import types as t
+from cluster.api.network.ports import free_port
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet
 from peer.download.driver import DownloadDriver
+from peer.download.drivers import Drivers
+from peer.download.glances import Glances
 from peer.download.manager import DownloadManager
 from peer.download.peer_discovery import PeerDiscovery
+from peer.download.readings import Readings
 from peer.errors import not_signed_in, sentence
 from peer.follow.follower import GroupFollower
 from peer.guests.links import GuestLinks
@@ -68,6 +72,7 @@ from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
 from trimaran.errors import Exit, TrimaranError, UnavailableError
 from trimaran.hints import command_line
+from trimaran.home import chosen_address
 from trimaran.reports import Limits
 
 T = TypeVar("T")
@@ -127,7 +132,10 @@ class Engine:
         self.folder_watch = FolderWatch(self, self.publisher)
         self.changes = GroupChanges(self, lambda *names: self.follower.file_renamed(*names))
         self._trial_fetch = TrialFetch(self, tls)
+        self.drivers = Drivers(self)
         self.downloads = DownloadManager(self)
+        self.glances = Glances(self, self.downloads)
+        self.readings = Readings(self)
         self.server = PieceServer(
             peer_id=self.peer_id,
             swarms=self.swarms,
@@ -176,12 +184,14 @@ class Engine:
         await self._find_addresses(host, port)
         await self.connections.start()
         await asyncio.to_thread(take_over_records, self.home, self.database)
+        await asyncio.to_thread(self.store.cache.delete_folder)
         await self.catalog.restore()
         await self.source_watch.look()
         await self.keepers.restore()
         self.run_in_background(Conversion(self, self.publisher).run())
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
+        self.run_in_background(self.readings.keep_tidying())
         self.run_in_background(self._trial_fetch.run(self.listen_address))
         self.run_in_background(self.guest_links.keep_confirming())
         self.downloads.restore()  # first, so that they hear what was removed meanwhile
@@ -228,6 +238,9 @@ class Engine:
     async def _listen(self) -> tuple[str, int]:
         """Accept connections from now on. Return the host and port in use. Raises TrimaranError."""
         host, _, port = self.settings.listen.rpartition(":")
+        is_our_choice = self.settings.listen == await asyncio.to_thread(chosen_address, self.settings.home)
+        if is_our_choice and not self.settings.advertise:  # another program may have taken the port
+            port = str(await asyncio.to_thread(free_port, int(port)))
         try:
             bound_host, bound_port = await self.server.start(
                 host.strip("[]"), int(port or 0), self.identity.server_context()
@@ -248,6 +261,7 @@ class Engine:
 
     async def stop(self) -> None:
         self.catalog.stop()
+        await self.readings.stop()
         await self.follower.stop()
         await self.keepers.stop()
         await self.downloads.stop()
@@ -261,6 +275,8 @@ class Engine:
         await self.connections.stop()
         await self.peer_client.close()
         await self.server.stop()
+        if self.store.fetched:  # a peer that runs only for `cat` ends before its first cleaning
+            await self.source_watch.clean()
         if self.port_mapping is not None:
             await self.port_mapping.close()
         self.piece_threads.shutdown(wait=False, cancel_futures=True)
@@ -291,12 +307,12 @@ class Engine:
         self._limits = limits
         self.server.uploads.limiter.set_rate(limits.up_bytes_per_second, now)
         self.download_limiter.set_rate(limits.down_bytes_per_second, now)
-        self.downloads.update_budgets()
+        self.drivers.update_budgets()
 
     # --- events of connections (ConnectionEvents) -----------------------------------------------
 
     def on_connected(self, swarm: Swarm, connection: SwarmConnection) -> None:
-        if (driver := swarm.driver) is not None:
+        for driver in swarm.drivers:
             driver.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
 
     def on_disconnected(self, swarm: Swarm, peer_id: str, *, reached: bool, leaving: bool) -> None:
@@ -306,17 +322,14 @@ class Engine:
         self._feed(swarm, ev.Have(connection.peer_id, new))
 
     def on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None:
-        driver = swarm.driver
-        if driver is None:
-            return
         for peer in peers:
             if peer.peer_id != self.peer_id:
-                driver.feed(
-                    ev.PeerJoined(peer.peer_id, tuple(peer.addresses), peer.complete, unverified=True)
+                self._feed(
+                    swarm, ev.PeerJoined(peer.peer_id, tuple(peer.addresses), peer.complete, unverified=True)
                 )
 
     def _feed(self, swarm: Swarm, event: ev.Event) -> None:
-        if (driver := swarm.driver) is not None:
+        for driver in swarm.drivers:
             driver.feed(event)
 
     # --- events of trackers (TrackerEvents) -----------------------------------------------------
@@ -339,6 +352,7 @@ class Engine:
                 self.peer_discovery.find(driver, has_news=True)
 
     def rights_changed(self) -> None:
+        self.readings.rights_changed()
         self.server.recheck()
         self.connections.close_unauthorized()
         self.downloads.rights_changed()
@@ -359,6 +373,7 @@ class Engine:
         self.follower.group_identified(group, group_id)
 
     def token_renewed(self, group: str) -> None:
+        self.readings.rights_changed()
         self.catalog.show_group(group)
         self.downloads.stop_earlier_group(group)
         self.connections.push_token(group)
@@ -376,6 +391,7 @@ class Engine:
         self._tell_keeper(file.group, file.name)
 
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
+        self.readings.look_again(group)
         self.changes.files_listed(group, listed)
         self.downloads.stop_removed(group)
         self.follower.files_listed(group, listed)
@@ -383,6 +399,7 @@ class Engine:
         self.keepers_changed(group)
 
     def file_removed(self, group: str, name: str) -> None:
+        self.readings.withdraw(group, name)
         self.changes.file_removed(group, name)
         self.downloads.stop_removed(group)
         self.follower.file_removed(group, name)
@@ -390,11 +407,13 @@ class Engine:
         self.guest_links.check()
 
     def file_renamed(self, file: t.FileView, old_name: str) -> None:
+        self.readings.rename(file.group, old_name, file.name)
         self.changes.file_renamed(file, old_name)
         self._tell_keeper(file.group, file.name)
         self.guest_links.check()
 
     def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
+        self.readings.withdraw(group, name, manifest_ids)
         self.changes.versions_unlisted(group, name, manifest_ids)
         self._tell_keeper(group, name)
         for download in self.downloads.find(group, name):
@@ -437,6 +456,7 @@ class Engine:
         self.changes.group_regained(group)
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
+        self.readings.look_again(key.group, {key.name})
         self.changes.share_rejected(key, reason)
 
     def relayed(self, opened: socket.socket, caller: str) -> None:
@@ -446,15 +466,15 @@ class Engine:
         self.server.close_relayed()
 
     def trackers_unreachable(self) -> None:
-        for driver in self.downloads.drivers():
+        for driver in self.drivers:
             driver.feed(ev.TrackersAway())
 
     def trackers_reachable(self) -> None:
-        for driver in self.downloads.drivers():
+        for driver in self.drivers:
             driver.feed(ev.TrackersBack())
 
     def _drivers(self, group: str, manifest_id: str = "") -> Iterator[DownloadDriver]:
-        """Yield the drivers of a group's running downloads; with `manifest_id`, only those of that version."""
-        for driver in self.downloads.drivers():
+        """Yield the drivers of a group's downloads and readings; with `manifest_id`, only those of that version."""
+        for driver in self.drivers:
             if driver.group == group and manifest_id in ("", driver.swarm.manifest_id):
                 yield driver

@@ -20,6 +20,7 @@ from cluster.api.types import AnnounceAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.moves import TRACKERS_PATH
 from peer.download.status import saved_rows
+from peer.errors import not_signed_in
 from peer.follow.follower import saved_reports
 from peer.guests.links import saved_guest_links
 from peer.home.account import Account
@@ -135,6 +136,8 @@ class LocalSession(AccountSession):
         """Restart the engine if it runs, because an engine belongs to one sign-in. So do the page's tokens."""
         was_running = self.engine is not None or self.is_serving
         self.events.access_ended()
+        if self.engine is not None and sign_in is None:
+            await self.engine.readings.stop(not_signed_in())
         await self._stop_engine()
         await super()._set_sign_in(sign_in)
         if sign_in is None:
@@ -263,7 +266,9 @@ class LocalSession(AccountSession):
             return False
         return (
             any(copy.is_source and not copy.is_removed for copy in engine.catalog.copies.values())
-            or any(driver.waiting is None for driver in engine.downloads.drivers())
+            or any(
+                each.driver and each.driver.waiting is None for each in engine.downloads.unfinished.values()
+            )
             or any(True for _ in engine.guest_links)
             or bool(engine.waiting_shares.tasks)
             or engine.follower.is_following

@@ -5,7 +5,7 @@ A version is offered for what the store has of its files, in any copy or trash o
 which follows from that and from the group's rights. After any change, `_show` tells the connected peers and the trackers.
 
 The publisher and the downloads add copies and offers, `source_watch.py` has copies inspected, and `group_changes.py`
-reports what the trackers say.
+reports what the trackers say. A version that is only read is no offer; see `cached_versions.py`.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from peer.sharing.inspection import inspect
 from peer.sharing.server import PieceServer
 from peer.storage.index import Listing, Signature, TrashRow
 from peer.storage.store import Store
+from peer.storage.trash import Trash
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.connections import SwarmConnections
@@ -63,6 +64,7 @@ class SharingContext(Protocol):
     home: Home
     database: StateDatabase
     store: Store
+    trash: Trash
     catalog: Catalog
     client: Trackers
     agent: TrackerAgent
@@ -581,10 +583,10 @@ class Catalog:
     @asynccontextmanager
     async def fetching(self, copy: Copy, manifest: Manifest, have: PieceSet) -> AsyncIterator[Swarm]:
         """Context manager for the one download of a version, which adds its pieces to the swarm. It begins with `have`."""
-        context, key = self._context, (copy.group, manifest.id)
+        key = copy.group, manifest.id
         assert key not in self._fetching
         self._fetching.add(key)
-        swarm = self._swarm(key, manifest.pieces)
+        swarm = self.swarm_of(key, manifest.pieces)
         swarm.is_whole = False
         self._set_pieces(swarm, have)
         try:
@@ -592,11 +594,8 @@ class Catalog:
             yield swarm
         finally:
             self._fetching.remove(key)
-            swarm.driver = None
             self._show_version(key)
-            if not swarm.names:
-                context.connections.leave_swarm(swarm, "paused")
-                context.swarms.remove(swarm)
+            self._settle(swarm, "paused")
 
     def keep_pieces(self, swarm: Swarm) -> None:
         """Go on offering the pieces of a complete download while its files are put in place."""
@@ -607,7 +606,12 @@ class Catalog:
         for name in list(self._names.get(key, ())):
             self._show(self._offers[key[0], name][key[1]])
 
-    def _swarm(self, key: SwarmKey, pieces: int) -> Swarm:
+    def show_swarm(self, swarm: Swarm) -> None:
+        """Apply a change of `Swarm.cached`."""
+        self._show_version(swarm.key)
+        self._settle(swarm, "it is not offered any more")
+
+    def swarm_of(self, key: SwarmKey, pieces: int) -> Swarm:
         if (swarm := self._context.swarms.get(key)) is None:
             self._context.swarms.add(swarm := Swarm(self._context.peer_id, *key, pieces))
         return swarm
@@ -620,7 +624,7 @@ class Catalog:
         if holding in (Holding.NOTHING, Holding.REFUSED):
             self._hide(offer)
             return
-        swarm = self._swarm((offer.group, offer.manifest_id), offer.pieces)
+        swarm = self.swarm_of((offer.group, offer.manifest_id), offer.pieces)
         swarm.names.add(offer.name)
         if holding is not Holding.FETCHING:
             swarm.is_whole = offer.is_whole
@@ -634,14 +638,31 @@ class Catalog:
             return
         context.agent.announcer.withdraw(offer.key)
         swarm.names.discard(offer.name)
-        if not swarm.names:
-            context.connections.leave_swarm(swarm, "it is not offered any more")
-            if swarm.key not in self._fetching:
-                context.swarms.remove(swarm)
+        self._settle(swarm, "it is not offered any more")
         context.server.recheck()
+
+    def _settle(self, swarm: Swarm, reason: str) -> None:
+        """Leave a swarm that has no offer, unless the read cache needs it."""
+        context, cached, is_fetching = self._context, swarm.cached, swarm.key in self._fetching
+        if cached is not None and cached.is_announced:
+            for name in cached.names.keys() - swarm.names:
+                context.agent.announcer.announce(
+                    ShareKey(swarm.group.name, name, swarm.manifest_id), complete=False
+                )
+        if swarm.names:
+            return
+        if cached is None:
+            context.connections.leave_swarm(swarm, reason)
+            if not is_fetching:
+                context.swarms.remove(swarm)
+        elif not is_fetching:
+            swarm.is_whole = False
+            self._set_pieces(swarm, 0)
 
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
         """Tell the connected peers which pieces this peer has now."""
+        if swarm.cached is not None:
+            have |= swarm.cached.have
         new, lost = swarm.add_pieces(have), without(swarm.have, have)
         if lost:
             swarm.remove_pieces(lost)

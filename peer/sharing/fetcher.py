@@ -63,6 +63,8 @@ class Asked(NamedTuple):
     manifest_id: str
     on_waiting: Callable[[str], None] = lambda reason: None
     patience_seconds: float | None = None
+    slow_seconds_max: float = 0.0  # a longer patience, while peers are still sending when a round ends
+    advice: str = ""  # follows the reason if no peer runs
 
 
 class Answered(Struct):
@@ -76,6 +78,11 @@ class Answered(Struct):
 
     def seeders(self) -> list[t.SwarmPeer]:
         return [peer for peer in self.all() if peer.complete]
+
+
+def share_again(path: str) -> str:
+    """Return what follows `NOBODY_RUNS` if the target of a download has something. Only the user may offer that (decision 509)."""
+    return f". If {path} is the same, cancel the download, and share it again"
 
 
 def quick_client(context: SharingContext) -> Trackers:
@@ -94,17 +101,28 @@ class Fetcher:
         self._context = context
         self._asked = asked
         self._turn_seconds = TURN_SECONDS
+        self._was_round_cut = False
         self.answered = answered or Answered()
 
     async def manifest(self) -> Manifest:
         """Return the manifest, and save it in the home. Raises ManifestError if it cannot be used."""
         context, (group, name, manifest_id, *_) = self._context, self._asked
         # The home has the manifests of all groups, so a saved one counts only if it has come from this group.
-        is_known = context.catalog.knows((group, manifest_id)) or any(
-            (copy.group, copy.publishing) == (group, manifest_id)
-            for copy in context.catalog.find(group.name, name)
+        key = group, manifest_id
+        is_known = (
+            context.catalog.knows(key)
+            or key in context.store.fetched
+            or any(
+                (copy.group, copy.publishing) == (group, manifest_id)
+                for copy in context.catalog.find(group.name, name)
+            )
         )
-        if is_known and (saved := await asyncio.to_thread(context.store.manifest, manifest_id)) is not None:
+        if (
+            is_known
+            and (saved := await asyncio.to_thread(context.store.keep_manifest, manifest_id)) is not None
+        ):
+            if key not in context.store.fetched:  # a read may outlast the offer
+                context.store.fetched.append(key)
             return saved
 
         def decode(body: memoryview) -> Manifest | None:
@@ -115,6 +133,7 @@ class Fetcher:
 
         manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
         await asyncio.to_thread(context.store.save_manifest, manifest)
+        context.store.fetched.append(key)
         return manifest
 
     async def lists(self, manifest: Manifest, numbers: Sequence[int]) -> None:
@@ -199,19 +218,24 @@ class Fetcher:
                     return found
                 if context.authorizer.is_quarantined(asked.group.name, context.peer_id):
                     raise in_quarantine(asked.group.name, context.peer_id)
-                if patience_seconds is not None and loop.time() - started_at >= patience_seconds:
-                    raise self._no_peers(_reason(others, failures))
-                asked.on_waiting(_reason(others, failures))
+                reason = _reason(others, failures) + ("" if others else asked.advice)
+                slow_seconds = asked.slow_seconds_max if self._was_round_cut else 0.0
+                if patience_seconds is not None and loop.time() - started_at >= max(
+                    patience_seconds, slow_seconds
+                ):
+                    raise self._no_peers(reason)
+                asked.on_waiting(reason)
                 await asyncio.sleep(NEWS_SECONDS_MIN)
                 await news.wait(RETRY_SECONDS * _jitter() - NEWS_SECONDS_MIN)
 
     async def _round(
         self, peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]
     ) -> T | None:
-        started_at, found = time.monotonic(), None
+        started_at, found, self._was_round_cut = time.monotonic(), None, True
         with suppress(TimeoutError):
             async with asyncio.timeout(TURNS_PER_ROUND * self._turn_seconds):
                 found = await _first_result(peers, ask, self._turn_seconds)
+                self._was_round_cut = False
         if found is None and time.monotonic() - started_at >= self._turn_seconds:
             self._turn_seconds *= 2
         return found

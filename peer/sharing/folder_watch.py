@@ -28,7 +28,7 @@ from peer.home.records import Copy
 from peer.paths import with_folders
 from peer.sharing.catalog import SharingContext
 from peer.sharing.choices import Choices, SavedChoices
-from peer.sharing.publisher import Publisher, other_version
+from peer.sharing.publisher import Publisher, got_all_files, other_version
 from peer.storage.hasher import with_folder_rows
 from peer.storage.index import FOLDER, Row, is_file
 from peer.storage.scanner import Scan, Seen
@@ -244,7 +244,7 @@ class FolderWatch:
             if current is None or not is_same_file or context.agent.credentials.is_earlier_group(*copy.group):
                 raise ConflictError("The group does not have this file any more.", code="conflict")
             is_same = before is not None and await asyncio.to_thread(before.has_content_of, manifest)
-            has_current = current.manifest_id == copy.version.manifest_id and (copy.is_whole or is_same)
+            has_current = current.manifest_id == copy.version.manifest_id and (got_all_files(copy) or is_same)
             if not has_current and current.manifest_id != copy.publishing:
                 if is_same:  # nothing has changed here, so nothing is unpublished
                     return

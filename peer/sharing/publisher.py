@@ -30,9 +30,11 @@ from peer.paths import PathError, check_name
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import Choices, Given, SavedChoices, changed
 from peer.sharing.fetcher import Asked, Fetcher
+from peer.sharing.file_rights import FileRights
+from peer.sharing.saved_place import take_place
 from peer.storage.hasher import Hasher, manifest_of, with_folder_rows
 from peer.storage.index import Row, is_file, link_target
-from peer.storage.plan import beside
+from peer.storage.plan import beside, two_sides
 from peer.storage.scanner import Scan, ScanOptions, scan
 from peer.storage.staging import sync_new_files
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError
@@ -63,9 +65,13 @@ class Publisher:
         force: bool = False,
         given: Given = Given(),  # noqa: B008 - it is frozen
         message: str = "",
+        is_saved: bool = False,
         on_progress: OnProgress,
     ) -> ShareReport:
-        """See `Client.share`. It reads all files, because some change without a trace."""
+        """See `Client.share`. It reads all files, because some change without a trace.
+
+        A file that `is_saved` only for this then moves to its place (`saved_place.py`).
+        """
         key = await self._group(group)  # before hashing, which may take long
         choices, kept = await self.choose(path, key, name, given)
         name, saved = choices.name, SavedChoices(self._context.database, group)
@@ -101,13 +107,7 @@ class Publisher:
                     code="conflict",
                     hint="Take from it what you need, delete it, and share again.",
                 )
-            if (
-                replace
-                and not force
-                and current
-                and current.shared_by != self._context.signed_in_as
-                and _would_undo(copy, current, manifest)
-            ):
+            if replace and not force and current and self._would_undo(copy, current, manifest):
                 raise other_version(copy, current, "Nothing was shared, because your copy would undo it.")
             if copy.is_watched and given.watch is None:
                 kept.append("--watch")
@@ -120,9 +120,15 @@ class Publisher:
             ):
                 current = await self.file_in_group(group, name)  # its own watch has published meanwhile
             file = await self.publish(copy, manifest, replaces=current if replace else None, message=message)
-            await asyncio.to_thread(saved.save, choices)
+            if not is_saved:  # its path does not last
+                await asyncio.to_thread(saved.save, choices)
             copy.is_watched = copy.is_watched and not copy.is_removed if given.watch is None else given.watch
-            await finish_even_if_cancelled(self.record(copy, file, manifest, rows))
+
+            async def record() -> tuple[str, list[str]]:
+                await self.record(copy, file, manifest, rows)
+                return await take_place(self._context, copy) if is_saved else ("", [])
+
+            saved_at, warnings = await finish_even_if_cancelled(record())
         await self._forget_missing(key, name)
         await self.flush_announcements()
         return ShareReport(
@@ -135,7 +141,8 @@ class Publisher:
             left_out=source.left_out,
             kept=tuple(kept),
             version=file.version,
-            warnings=(*source.warnings, *self._other_watches(copy)),
+            warnings=(*source.warnings, *warnings, *self._other_watches(copy, saved_at)),
+            saved_at=saved_at,
         )
 
     async def unshare(self, group: str, name: str) -> int:
@@ -258,12 +265,8 @@ class Publisher:
                 body=msgspec.msgpack.encode(body),
             )
         except TrackerError as error:
-            if error.code == "conflict" and replaces is None and await self._is_own(group, name):
-                raise ConflictError(
-                    f"You share other content as {group}/{name} already. Nothing was changed.",
-                    code="conflict",
-                    hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
-                ) from error
+            if error.code == "conflict" and replaces is None:
+                await self._refuse_own(group, name)  # for a file of another member, the trackers advise
             raise translate_tracker_error(error) from error
         return answer.file
 
@@ -358,22 +361,32 @@ class Publisher:
         except (TrimaranError, TimeoutError) as error:
             if replaces:
                 return None
+            way_out = "choose another name with --name"
+            if (await self._rights(group.name)).may_replace(current):
+                way_out = "make yours the new version, with --replace"
             raise ConflictError(
                 f"{group.name}/{current.name} has the same size as yours, but no peer that has it answers. So it is not "
                 "known whether they are the same. Nothing was shared.",
                 code="conflict",
-                hint="Share it again when such a peer runs. Or make yours the new version, with --replace.",
+                hint=f"Share it again when such a peer runs. Or {way_out}.",
             ) from error
         if not replaces and theirs.kind == manifest.kind == "file":
             return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else None
         return theirs if await asyncio.to_thread(theirs.has_content_of, manifest) else None
 
-    async def _is_own(self, group: str, name: str) -> bool:
-        """Whether this user shared the file that the group has under a name."""
+    async def _refuse_own(self, group: str, name: str) -> None:
+        """Raise TrimaranError if this user shared what the group has under a name, and may replace it."""
         with contextlib.suppress(TrackerError):
             file = (await self._context.client.show_file(group, name)).file
-            return file.shared_by == self._context.signed_in_as
-        return False
+            if file.shared_by == self._context.signed_in_as and (await self._rights(group)).may_replace(file):
+                raise ConflictError(
+                    f"You share other content as {group}/{name} already. Nothing was changed.",
+                    code="conflict",
+                    hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
+                )
+
+    async def _rights(self, group: str) -> FileRights:
+        return await FileRights.ask(self._context.client, group, self._context.signed_in_as)
 
     async def _forget_missing(self, group: GroupKey, name: str) -> None:
         """Forget where a file was shared from before the user moved it."""
@@ -382,11 +395,18 @@ class Publisher:
             if is_left and not await asyncio.to_thread(os.path.lexists, copy.path):
                 await self._catalog.delete(copy)
 
-    def _other_watches(self, copy: Copy) -> list[str]:
+    def _would_undo(self, copy: Copy, current: t.FileView, manifest: Manifest) -> bool:
+        """Whether a copy has only a part of its version, or is older than the current version of another member."""
+        if copy.version is None or copy.is_removed or current.manifest_id in (manifest.id, copy.publishing):
+            return False
+        is_old = copy.version.manifest_id != current.manifest_id
+        return not got_all_files(copy) or (is_old and current.shared_by != self._context.signed_in_as)
+
+    def _other_watches(self, copy: Copy, moved_to: str) -> list[str]:
         return [
             f"This peer also watches {other.path} as {copy.name}. That is published only while it has the group's version."
             for other in self._catalog.find(copy.group.name, copy.name)
-            if other is not copy and other.is_watched and not other.is_removed
+            if other is not copy and other.path != moved_to and other.is_watched and not other.is_removed
         ]
 
 
@@ -395,22 +415,21 @@ def _is_fresh(row: Row) -> bool:
     return is_file(row.content) and time.time_ns() - row.ctime_ns < UNSYNCED_SECONDS * 1e9
 
 
-def _would_undo(copy: Copy, current: t.FileView, manifest: Manifest) -> bool:
-    """Whether a copy has come from an earlier version than the current one, or has only a part of that."""
-    if copy.version is None or copy.is_removed or current.manifest_id in (manifest.id, copy.publishing):
-        return False
-    return copy.version.manifest_id != current.manifest_id or not copy.is_whole
+def got_all_files(copy: Copy) -> bool:
+    """Whether each file of its version has reached a copy, at least beside the user's. Else it would publish their removal."""
+    return copy.is_whole and all(why == two_sides(path) for path, why in copy.conflicts.items())
 
 
 def other_version(copy: Copy, current: t.FileView, outcome: str = "") -> TrimaranError:
     """Return the error for a copy with changes, which does not have all of the group's version."""
-    folder = copy.folder if copy.top == copy.name or not copy.is_source else copy.path
-    theirs = command_line("get", f"{copy.group.name}/{copy.name}", output=folder, replace=True)
+    is_part = copy.version is not None and copy.version.manifest_id == current.manifest_id
+    why = "Your copy has only a part of version" if is_part else "The group has another version now:"
+    theirs = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
     mine = command_line("share", copy.path, group=copy.group.name, force=True)
     return ConflictError(
-        f"The group has another version now: {current.version}, by {current.shared_by}. {outcome}".rstrip(),
+        f"{why} {current.version}, by {current.shared_by}. {outcome}".rstrip(),
         code="stale-copy",
-        hint=f"To take it, and put your changes into the trash: `{theirs}`. To put yours in its place: {mine}",
+        hint=f"To take it, and put your changes into the trash: `{theirs}`. To put yours in its place, if you may replace it: {mine}",
     )
 
 

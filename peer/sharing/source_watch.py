@@ -34,7 +34,7 @@ class SourceWatch:
             await asyncio.sleep(pause_seconds)
             if loop.time() >= clean_at:
                 clean_at = loop.time() + CLEAN_SECONDS
-                await asyncio.to_thread(self._clean, self._context.agent.clock.trackers_seconds())
+                await self.clean(self._context.agent.clock.trackers_seconds())
             started_at = loop.time()
             await self.look()
             pause_seconds = max(PAUSE_SECONDS_MIN, PAUSE_FACTOR * (loop.time() - started_at))
@@ -54,8 +54,16 @@ class SourceWatch:
         found = ((copy, inspect(copy, self._context.store, (), {}, None)) for copy in copies)
         return [copy for copy, each in found if each.rows or each.has_unread or each.state is not copy.state]
 
-    def _clean(self, trackers_seconds: float | None) -> None:
-        """Delete the trash whose time is over, and the manifests and chunk lists that nothing needs. Blocks."""
+    async def clean(self, trackers_seconds: float | None = None) -> None:
+        """Delete the manifests and chunk lists that nothing needs; with the trackers' time also the expired trash."""
+        cached = [(each.manifest_id, each.cached.file_hashes) for each in self._context.swarms if each.cached]
+        manifest_ids = {manifest_id for manifest_id, _ in cached}
+        file_hashes = {each for _, hashes in cached for each in hashes}
+        await asyncio.to_thread(self._clean, trackers_seconds, manifest_ids, file_hashes)
+
+    def _clean(
+        self, trackers_seconds: float | None, read_manifest_ids: set[str], read_file_hashes: set[bytes]
+    ) -> None:
         context = self._context
         try:
             if trackers_seconds is not None:
@@ -65,8 +73,8 @@ class SourceWatch:
             needed |= {copy.version.manifest_id for copy in copies if copy.version}
             needed |= {copy.update.version.manifest_id for copy in copies if copy.update}
             needed.update(*(copy.kept.versions for copy in copies if copy.kept))
-            context.home.delete_unused_manifests(needed)
+            context.home.delete_unused_manifests(needed | read_manifest_ids)
             if not any(copy.update for copy in copies):
-                context.store.index.delete_unused_lists()
+                context.store.index.delete_unused_lists(read_file_hashes)
         except (OSError, sqlite3.Error) as error:
             log.warning("the home or a trash could not be cleaned: %s", error)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,8 @@ from peer.home.state_db import StateDatabase
 from peer.sharing.catalog import SharingContext
 from peer.sharing.choices import Given
 from peer.sharing.publisher import Publisher
+from peer.sharing.saved_place import put_into_trash
+from peer.storage.trash import location
 from trimaran.errors import ConflictError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, PsRow, ShareReport, State
@@ -41,6 +44,7 @@ class ShareRequest(Struct):
     force: bool
     message: str
     given: Given
+    is_saved: bool = False  # the path is a file that was saved only for this; see `saved_place.py`
     # Of a request that waits:
     group_id: int = 0
     size_bytes: int = 0
@@ -78,8 +82,13 @@ class WaitingShares:
             if group_id is None:
                 raise
             return await self._add(request, group_id)
-        await self.drop(report.group, report.name)
-        return report
+        async with self._changing:
+            earlier = await self._stop(setting := f"{_PREFIX}{report.group}/{report.name}")
+            if earlier is None:
+                return report
+            await self._delete(setting)
+            warnings = await self._give_way(earlier, request)
+        return msgspec.structs.replace(report, warnings=(*report.warnings, *warnings))
 
     def task_of(self, group: str, name: str) -> asyncio.Task[ShareReport | Exception] | None:
         """Return the task that publishes a waiting request. It is cancelled if the request is replaced or dropped."""
@@ -87,12 +96,36 @@ class WaitingShares:
 
     async def drop(self, group: str, name: str) -> bool:
         """Forget the request for a name. Return whether there was one."""
-        setting, database = f"{_PREFIX}{group}/{name}", self._context.database
         async with self._changing:
-            await cancel_and_wait(self.tasks.pop(setting, None))
-            if was_saved := await asyncio.to_thread(database.setting, setting) is not None:
-                await self._delete(setting)
-        return was_saved
+            if earlier := await self._stop(f"{_PREFIX}{group}/{name}"):
+                await self._delete(earlier.setting)
+        return earlier is not None
+
+    async def _stop(self, setting: str) -> ShareRequest | None:
+        """End the task of a request, and return the request if it is still saved."""
+        await cancel_and_wait(self.tasks.pop(setting, None))
+        body = await asyncio.to_thread(self._context.database.setting, setting)
+        return None if body is None else msgspec.msgpack.decode(body, type=ShareRequest)
+
+    async def _give_way(self, earlier: ShareRequest | None, request: ShareRequest) -> list[str]:
+        """Move the saved file of a request that another has replaced into the trash. Return what to tell the user."""
+        if earlier is None or not earlier.is_saved:
+            return []
+        context = self._context
+
+        def real_paths() -> list[Path]:
+            return [Path(each.path).resolve() for each in (earlier, request, *_load(context.database))]
+
+        path, new_path, *waiting = await asyncio.to_thread(real_paths)
+        if path == new_path:
+            return []
+        said = "This replaces an earlier input that waited for a tracker, and that is not shared now."
+        if not context.catalog.copies_within(str(path)) and path not in waiting:
+            key = GroupKey(earlier.group, earlier.group_id)
+            with suppress(OSError, TrimaranError):
+                row = await put_into_trash(context, context.catalog.copy_at(key, earlier.name or "", path))
+                return [f"{said} It is in the trash: {location(row)}"] if row else []
+        return [f"{said} It stays in {path}."]
 
     async def _add(self, request: ShareRequest, group_id: int) -> ShareReport:
         """Scan the path first, so that the user hears of secrets and bad names now."""
@@ -106,9 +139,10 @@ class WaitingShares:
         request.size_bytes = sum(seen.signature.size_bytes for seen in found.files.values())
         request.known_manifest_id = known.manifest_id if known else None
         async with self._changing:
-            await cancel_and_wait(self.tasks.pop(request.setting, None))
+            earlier = await self._stop(request.setting)
             await self._save(request)
             self._begin(request)
+            replaced = await self._give_way(earlier, request)
         warning = f"{group} has a file {choices.name}. If yours differs, it needs --replace."
         return ShareReport(
             group=group,
@@ -119,8 +153,9 @@ class WaitingShares:
             files=len(found.files),
             left_out=found.left_out,
             kept=tuple(kept),
-            warnings=(*found.warnings, *([warning] if known and not request.replace else [])),
+            warnings=(*found.warnings, *replaced, *([warning] if known and not request.replace else [])),
             is_waiting=True,
+            saved_at=request.path if request.is_saved else "",
         )
 
     def _begin(self, request: ShareRequest) -> None:
@@ -170,6 +205,7 @@ class WaitingShares:
             force=request.force,
             message=request.message,
             given=request.given,
+            is_saved=request.is_saved,
             on_progress=on_progress,
         )
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
 from pathlib import Path
 from typing import Any, Final
@@ -164,6 +164,21 @@ class Index:
                 )
             if len(found) < _PAGE_ROWS:
                 return
+
+    def held_at(self, copy: Copy, path: str) -> tuple[bytes, Status] | None:
+        """Return the content and the status of the row at a path, if there is one."""
+        sql = "SELECT content, status FROM files WHERE copy=? AND is_pending=0 AND path=?"
+        found = self._database.read(sql, (copy.id, path))
+        return (found[0][0], Status(found[0][1])) if found else None
+
+    def held_bytes_below(self, copy: Copy, folder: str) -> int:
+        """Return the size of what a copy has below a folder. "0" is the character after "/"."""
+        sql = (
+            "SELECT total(size) FROM files "
+            "WHERE copy=? AND is_pending=0 AND path>? AND path<? AND content!=? AND status!=?"
+        )
+        values = copy.id, f"{folder}/", f"{folder}0", FOLDER, int(Status.GONE)
+        return int(self._database.read(sql, values)[0][0])
 
     def held_by(self, copy: Copy) -> Iterator[bytes]:
         """Yield the `LISTED` and unchanged content of a copy."""
@@ -367,14 +382,16 @@ class Index:
         for short, file_hash, offset in self._in_batches(sql, group, by_short):
             yield by_short[short], file_hash, offset
 
-    def delete_unused_lists(self) -> None:
+    def delete_unused_lists(self, needed: Container[bytes]) -> None:
         """Call this only while no download is unfinished: the index does not know which lists those need."""
         with self._database.transaction() as sql:
-            if sql.execute(
-                "DELETE FROM lists WHERE used_at<? AND file_hash NOT IN (SELECT content FROM files) "
+            unused = sql.execute(
+                "SELECT id, file_hash FROM lists WHERE used_at<? AND file_hash NOT IN (SELECT content FROM files) "
                 "AND file_hash NOT IN (SELECT content FROM trash)",
                 (time.time() - _UNUSED_SECONDS,),
-            ).rowcount:
+            )
+            if ids := [(list_id,) for list_id, file_hash in unused if file_hash not in needed]:
+                sql.executemany("DELETE FROM lists WHERE id=?", ids)
                 sql.execute("DELETE FROM chunks WHERE list NOT IN (SELECT id FROM lists)")
 
     # --- the trash ------------------------------------------------------------------------------

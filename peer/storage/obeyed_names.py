@@ -1,14 +1,15 @@
 """Names and places that programs obey: a file there is read as settings, or run, although nobody opened it.
 
-The follower holds back shares with such names (`first_obeyed`). No download writes where Trimaran keeps its own settings
-(`refuse_homes`). The lists name what common programs do; they cannot be complete (`SECURITY.md`).
+The follower holds back shares with such names (`first_obeyed`), and the page asks first (`download/consent.py`). No download
+writes where Trimaran keeps its own settings (`refuse_homes`).
+The lists name what common programs do; they cannot be complete (`SECURITY.md`).
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -42,26 +43,29 @@ _FOLDERS_OF_A_HOME: Final = frozenset({"manifests", "maps", "links", "clusters",
 
 
 def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:
-    """Return the name of a share, or one of the `paths` in it, if programs obey it; else None.
+    return next(each_obeyed(name, paths), None)
+
+
+def each_obeyed(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
+    """Yield the name of a share, and those of the `paths` in it, that programs obey.
 
     The share's own name is judged more strictly: the folder around it may be the user's own, and further shares
     beside "HEAD" would make that folder a Git repository.
     """
     plain = _plain(name)
     if _OBEYED.fullmatch(plain) or plain == "head" or (plain.startswith(".") and plain not in _HARMLESS):
-        return name
+        yield name
     seen: dict[tuple[str, str], str] = {}  # paths, by their folder and plain name
     for path in sorted(with_folders(paths)):
         folder, _, last = path.rpartition("/")
         if _OBEYED.fullmatch(plain := _plain(last)):
-            return path
+            yield path
         if plain in ("head", "refs", "commondir"):
             seen[fold(folder), plain] = path
     # Git knows a bare repository by these names (gitrepository-layout(5)).
     for (folder, last), path in seen.items():
         if last == "head" and ((folder, "refs") in seen or (folder, "commondir") in seen):
-            return path
-    return None
+            yield path
 
 
 def _plain(name: str) -> str:

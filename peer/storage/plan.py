@@ -175,6 +175,11 @@ def beside(path: str) -> str:
     return f"{folder}{slash}{stem.encode()[:room].decode(errors='ignore')}{_BESIDE}{dot}{ending}"
 
 
+def two_sides(path: str) -> str:
+    """Return the words for a conflict in which the group's content lies `beside` the user's."""
+    return f"yours stays; the group's is {beside(path).rpartition('/')[2]}"
+
+
 def make_plan(
     wanted: Mapping[str, Wanted],
     rows: Mapping[str, Row],
@@ -207,7 +212,7 @@ def make_plan(
         elif beside(path) not in wanted and planner.settle(path, new):
             continue
         elif beside(path) not in wanted and planner.want(beside(path), new):
-            planner.plan.conflicts[path] = f"yours stays; the group's is {beside(path).rpartition('/')[2]}"
+            planner.plan.conflicts[path] = two_sides(path)
         else:
             planner.plan.conflicts[path] = f"yours stays, and so does your {beside(path).rpartition('/')[2]}"
     for path in sorted(rows.keys() - wanted.keys() - planner.placed, reverse=True):

@@ -12,6 +12,7 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,8 +22,8 @@ from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, hash_of, is_hole
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.atomic import remove_tree, reserve, sync_file_system
-from peer.storage.index import Place, Status
-from peer.storage.store import Store, opened
+from peer.storage.index import Place
+from peer.storage.store import Store, existing, opened
 from trimaran.ownership import is_own
 
 RESERVE_BYTES_MIN: Final = 1 << 20  # the room of smaller files is not reserved
@@ -31,7 +32,6 @@ SYNC_EACH_MAX: Final = 64  # with more files, one sync of the whole file system 
 UNCACHED_BYTES_MIN: Final = 256 << 20
 _COPIED_BYTES: Final = 4 << 20  # at once
 _LOOKED_UP: Final = 500  # files or chunks at once
-_SOURCES_MAX: Final = 4  # tried for one chunk
 
 
 class WrongChunkError(Exception):
@@ -39,12 +39,34 @@ class WrongChunkError(Exception):
 
 
 class Missing(NamedTuple):
-    """A chunk that a download still needs. `start` is its place in the joined files of the version."""
+    """A chunk that a download or a reader still needs. `start` is its place in the joined files of the version."""
 
     start: int
     entry: FileEntry
     number: int
     chunk: Chunk
+
+
+def checked_chunks(
+    missing: Iterable[Missing], parts: Sequence[tuple[int, memoryview]]
+) -> tuple[list[tuple[Missing, memoryview]], bool]:
+    """Find chunks among `parts`, which are ranges of the joined files; both are in order. Raises WrongChunkError.
+
+    Return those that are there, each with a buffer that begins with it, and whether these are all.
+    """
+    found, is_complete, at = [], True, 0
+    for each in missing:
+        start, chunk = each.start, each.chunk
+        while at < len(parts) and parts[at][0] + len(parts[at][1]) < start + chunk.length:
+            at += 1
+        if at == len(parts) or parts[at][0] > start:
+            is_complete = False
+            continue
+        data = parts[at][1][start - parts[at][0] :]
+        if hash_of(data[: chunk.length]) != chunk.digest:
+            raise WrongChunkError
+        found.append((each, data))
+    return found, is_complete
 
 
 def file_system_of(folder: Path) -> str:
@@ -64,6 +86,8 @@ def sync_new_files(folder: Path, paths: Iterable[str]) -> None:
 
 class Staging:
     """Opens the folder at `path`, and makes it if needed. Call `want` first. All methods raise OSError."""
+
+    is_missing_in_memory = False
 
     def __init__(self, path: Path, group: GroupKey, store: Store) -> None:
         with suppress(FileExistsError):
@@ -182,12 +206,16 @@ class Staging:
                         for run in self._runs(entry, entry.size_bytes):
                             reserve(file, run[0][1].offset, run[-1][1].offset + run[-1][1].length)
 
-    def _runs(self, entry: FileEntry, bytes_max: int) -> Iterator[list[tuple[int, Chunk]]]:
+    def _runs(
+        self, entry: FileEntry, bytes_max: int, only: Callable[[Chunk], bool] | None = None
+    ) -> Iterator[list[tuple[int, Chunk]]]:
         """Yield the missing chunks with their numbers, consecutive ones together."""
         chunks = self._chunks(entry)
         run: list[tuple[int, Chunk]] = []
         for number in self._missing_numbers(entry):
             chunk = chunks[number]
+            if only is not None and not only(chunk):
+                continue
             if run and (run[-1][0] != number - 1 or chunk.offset - run[0][1].offset > bytes_max):
                 yield run
                 run = []
@@ -202,12 +230,16 @@ class Staging:
     ) -> None:
         """Copy all chunks that the store has: first from files with the same hash, then from any other, `also` from these."""
         entries = [entry for entry in self._entries() if not self.has(entry.file_hash)]
+        cache_path = self._store.cache.path_of(self._group)
         for start in range(0, len(entries), _LOOKED_UP):
             batch = entries[start : start + _LOOKED_UP]
             places = self._store.places(self._group, (entry.file_hash for entry in batch))
             for entry in batch:
                 own = self._path_of(entry.file_hash)
-                if others := _existing(each for each in places.get(entry.file_hash, ()) if each.path != own):
+                found = [each for each in places.get(entry.file_hash, ()) if each.path != own]
+                if cached := [each for each in found if each.path == cache_path]:
+                    self._copy_file(entry, cached, on_read, partial(self._store.cache.has, self._group))
+                if others := existing(each for each in found if each.path != cache_path):
                     self._copy_file(entry, others, on_read)
                 if entry.size_bytes > SMALL_BYTES_MAX:
                     self._copy_chunks(entry, on_read, also or {})
@@ -215,8 +247,14 @@ class Staging:
             remove_tree(self.path / name)
         self._missing = {file_hash: self._missing[file_hash] for file_hash in self._needed}
 
-    def _copy_file(self, entry: FileEntry, places: Sequence[Place], on_read: Callable[[int], object]) -> None:
-        for run in self._runs(entry, _COPIED_BYTES):
+    def _copy_file(
+        self,
+        entry: FileEntry,
+        places: Sequence[Place],
+        on_read: Callable[[int], object],
+        only: Callable[[Chunk], bool] | None = None,
+    ) -> None:
+        for run in self._runs(entry, _COPIED_BYTES, only):
             chunks, base = [chunk for _, chunk in run], run[0][1].offset
             buffer = memoryview(bytearray(sum(chunk.length for chunk in chunks)))
             absent = set(self._store.read(places, chunks, buffer))
@@ -230,23 +268,11 @@ class Staging:
     ) -> None:
         chunks, numbers = self._chunks(entry), self._missing_numbers(entry)
         for start in range(0, len(numbers), _LOOKED_UP):
-            batch = [(number, chunks[number]) for number in numbers[start : start + _LOOKED_UP]]
-            listed = self._store.index.files_with(self._group, (chunk.digest for _, chunk in batch))
-            found = [each for each in listed if each[1] != entry.file_hash]
-            by_file = self._store.places(self._group, (file_hash for _, file_hash, _ in found))
-            places = {file_hash: _existing(each) for file_hash, each in by_file.items()}
-            sources: dict[bytes, list[tuple[list[Place], int]]] = {}
-            for digest, file_hash, offset in found:
-                if source := places.get(file_hash) or also.get(file_hash):
-                    sources.setdefault(digest, []).append((source, offset))
-            for number, chunk in batch:
-                for source, offset in sources.get(chunk.digest, ())[:_SOURCES_MAX]:
-                    buffer = memoryview(bytearray(chunk.length))
-                    # As changed: a hostile list may give the hash another length, and the file is not at fault.
-                    hints = [Place(each.copy_id, each.path, Status.CHANGED) for each in source]
-                    if not self._store.read(hints, [chunk._replace(offset=offset)], buffer):
-                        self._write(entry, [(number, chunk, buffer)])
-                        break
+            batch = {chunks[number]: number for number in numbers[start : start + _LOOKED_UP]}
+            for chunk, buffer in self._store.read_from_others(
+                self._group, entry.file_hash, list(batch), also
+            ):
+                self._write(entry, [(batch[chunk], chunk, buffer)])
             on_read(0)
 
     # --- content from other peers ---------------------------------------------------------------
@@ -280,22 +306,13 @@ class Staging:
                         found.append(Missing(self.manifest.starts[number] + chunk.offset, entry, each, chunk))
         return found
 
-    def receive(self, index: int, parts: Sequence[tuple[int, memoryview]]) -> tuple[int, bool]:
-        """Check and write the missing chunks of a piece that are among `parts`: ranges of the joined files, in order.
-
-        Return how many bytes were new, and whether the piece is complete. Raises WrongChunkError, and then writes nothing.
-        """
+    def receive(
+        self, index: int, parts: Sequence[tuple[int, memoryview]], asked: list[Missing] | None = None
+    ) -> tuple[int, bool]:
+        """Check and write the missing chunks of a piece that are among `parts`. See `Sink` in `download/driver.py`."""
+        found, is_complete = checked_chunks(self.missing_in(index), parts)
         by_file: dict[FileEntry, list[tuple[int, Chunk, memoryview]]] = {}
-        is_complete, at = True, 0
-        for start, entry, number, chunk in self.missing_in(index):
-            while at < len(parts) and parts[at][0] + len(parts[at][1]) < start + chunk.length:
-                at += 1
-            if at == len(parts) or parts[at][0] > start:
-                is_complete = False
-                continue
-            data = parts[at][1][start - parts[at][0] :]
-            if hash_of(data[: chunk.length]) != chunk.digest:
-                raise WrongChunkError
+        for (_, entry, number, chunk), data in found:
             by_file.setdefault(entry, []).append((number, chunk, data))
         return sum(self._write(entry, chunks) for entry, chunks in by_file.items()), is_complete
 
@@ -377,8 +394,3 @@ def _write_all(file: int, data: memoryview, offset: int) -> None:
     while data:
         count = os.pwrite(file, data, offset)
         data, offset = data[count:], offset + count
-
-
-def _existing(places: Iterable[Place]) -> list[Place]:
-    """Leave out the unfinished downloads that do not have the file. That saves reading attempts for each chunk."""
-    return [each for each in places if each.copy_id is not None or os.path.lexists(each.path)]

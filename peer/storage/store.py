@@ -1,6 +1,6 @@
 """The store: reads the content of a group by its hash, wherever this peer has it.
 
-That may be a copy, a trash, or an unfinished download. Every chunk is hashed when it is read, so it does not matter whether
+That may be a copy, a trash, an unfinished download, or the read cache. Every chunk is hashed when it is read, so it does not matter whether
 a file has changed, or what a path leads to by now: only bytes that the group knows leave the store. Uploads, guests and
 downloads that reuse content all read through it. Any thread may call it.
 """
@@ -11,8 +11,8 @@ import errno
 import os
 import stat
 import threading
-from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections import OrderedDict, deque
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, Generic, TypeVar
 
@@ -21,14 +21,17 @@ from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, ChunkListError, cut, 
 from peer.home.home import Home
 from peer.home.records import Copy, GroupKey
 from peer.manifest import FileEntry, Manifest
+from peer.storage.cache import ReadCache
 from peer.storage.index import Index, Place, Status
 
 T = TypeVar("T")
 
 FILES_CACHED: Final = 120_000  # in all manifests that are kept in memory
+FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
 # In a staging folder: where a new folder is put together, so that it appears complete.
 NEW_TREE: Final = "tree"
+_SOURCES_MAX: Final = 4  # other files that are tried for one chunk
 
 _READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC  # O_NONBLOCK: the file may have become a pipe
 # Do not record the time of access: that can wait for the file system's journal, and delay all readers.
@@ -66,12 +69,17 @@ class Store:
         self, home: Home, index: Index, copies: Mapping[int, Copy], on_doubt: Callable[[int, str], object]
     ) -> None:
         self.index = index
+        self.cache = ReadCache(home.folder / "read-cache")
         self._home = home
         self._copies = copies
         self._on_doubt = on_doubt
         self.stagings: dict[str, GroupKey] = {}  # the folders of unfinished downloads
         self.doubted_parts: set[str] = set()  # files in those folders that lacked a chunk when it was read
-        self._manifests: _Cache[Manifest] = _Cache(FILES_CACHED, lambda each: len(each.files) + 10)
+        self._manifests: _Cache[Manifest] = _Cache(
+            FILES_CACHED, lambda each: len(each.files) + len(each.links) + len(each.empty_folders) + 10
+        )
+        # The manifests that have come from a group since the start, also those that were only looked into.
+        self.fetched: deque[tuple[GroupKey, str]] = deque(maxlen=FETCHED_KEPT_MAX)
         self._lists: _Cache[ChunkList] = _Cache(LIST_BYTES_CACHED, lambda each: len(each.encoded) + 300)
 
     def manifest(self, manifest_id: str) -> Manifest | None:
@@ -82,6 +90,12 @@ class Store:
         """Raises OSError."""
         self._home.save_manifest(manifest)
         self._manifests.get(manifest.id, lambda: manifest)
+
+    def keep_manifest(self, manifest_id: str) -> Manifest | None:
+        """`manifest`, for a caller that will need it in the home. Raises OSError."""
+        if (manifest := self.manifest(manifest_id)) is not None:
+            self._home.keep_manifest(manifest)
+        return manifest
 
     def chunks(self, group: GroupKey, file_hash: bytes, size_bytes: int) -> ChunkList | None:
         """Return the chunks of a file; None if its list is not here. Raises ChunkListError if it has another size."""
@@ -127,7 +141,7 @@ class Store:
     # --- reading --------------------------------------------------------------------------------
 
     def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[Place]]:
-        """Return where each of these files may be, also in unfinished downloads."""
+        """Return where each of these files may be, also in unfinished downloads and the read cache."""
         wanted = set(file_hashes)
         found = self.index.places(group, wanted)
         for places in found.values():
@@ -142,11 +156,17 @@ class Store:
                     found.setdefault(file_hash, []).append(
                         Place(None, f"{folder}/{file_hash.hex()}", Status.CHANGED)
                     )
+        if (cached := self.cache.path_of(group)) in self.cache.groups:
+            for file_hash in wanted:
+                found.setdefault(file_hash, []).insert(0, Place(None, cached, Status.CHANGED))
         return found
 
-    def read(self, places: Iterable[Place], chunks: Sequence[Chunk], buffer: memoryview) -> Sequence[Chunk]:
+    def read(
+        self, places: Iterable[Place], chunks: Sequence[Chunk], buffer: memoryview, *, may_lack: bool = False
+    ) -> Sequence[Chunk]:
         """Read consecutive chunks of one file into a buffer of their length. Return those that no place has.
 
+        An unfinished download that lacks one is hashed again, unless it `may_lack` it.
         Raises OSError only if this process cannot open more files now.
         """
         base = chunks[0].offset
@@ -156,9 +176,12 @@ class Store:
                 continue
             path = place.path if copy is None else f"{copy.path.rpartition('/')[0]}/{place.path}"
             try:
-                with opened(path) as descriptor:
-                    chunks = _read_chunks(descriptor, chunks, buffer, base)
-                if chunks and path.rpartition("/")[0] in self.stagings:
+                if (group := self.cache.groups.get(path)) is not None:
+                    chunks = self.cache.read(group, chunks, buffer, base)
+                else:
+                    with opened(path) as descriptor:
+                        chunks = _read_chunks(descriptor, chunks, buffer, base)
+                if chunks and not may_lack and path.rpartition("/")[0] in self.stagings:
                     self.doubted_parts.add(path)
             except OSError as error:
                 if error.errno in NO_RESOURCES:
@@ -168,6 +191,35 @@ class Store:
             if copy is not None and place.status is Status.HELD:
                 self._on_doubt(copy.id, place.path)
         return chunks
+
+    def read_from_others(
+        self,
+        group: GroupKey,
+        file_hash: bytes,
+        chunks: Sequence[Chunk],
+        also: Mapping[bytes, list[Place]] | None = None,
+    ) -> Iterator[tuple[Chunk, memoryview]]:
+        """Yield those chunks of a file that other files of the group have, or the files in `also`. Raises as `read` does."""
+        listed = self.index.files_with(group, (chunk.digest for chunk in chunks))
+        found = [each for each in listed if each[1] != file_hash]
+        cache_path = self.cache.path_of(group)
+        by_file = self.places(group, (other for _, other, _ in found))
+        places = {
+            other: existing(each for each in all_places if each.path != cache_path)
+            for other, all_places in by_file.items()
+        }
+        sources: dict[bytes, list[tuple[list[Place], int]]] = {}
+        for digest, other, offset in found:
+            if source := places.get(other) or (also or {}).get(other):
+                sources.setdefault(digest, []).append((source, offset))
+        for chunk in chunks:
+            for source, offset in sources.get(chunk.digest, ())[:_SOURCES_MAX]:
+                buffer = memoryview(bytearray(chunk.length))
+                # As changed: a hostile list may give the hash another length, and the file is not at fault.
+                hints = [Place(each.copy_id, each.path, Status.CHANGED) for each in source]
+                if not self.read(hints, [chunk._replace(offset=offset)], buffer, may_lack=True):
+                    yield chunk, buffer
+                    break
 
     def read_range(self, group: GroupKey, entry: FileEntry, start: int, end: int) -> memoryview | None:
         """Return some bytes of a file; None if this peer lacks any of them. Raises OSError as `read` does."""
@@ -206,6 +258,15 @@ class Store:
                 return False
             on_read(length)
         return True
+
+
+def existing(places: Iterable[Place], cached: Container[str] = ()) -> list[Place]:
+    """Leave out the unfinished downloads that do not have the file. That saves reading attempts for each chunk."""
+    return [
+        each
+        for each in places
+        if each.copy_id is not None or each.path in cached or os.path.lexists(each.path)
+    ]
 
 
 @contextmanager

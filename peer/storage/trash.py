@@ -26,7 +26,7 @@ from peer.chunks import hash_of
 from peer.home.records import Copy, GroupKey
 from peer.paths import MARK, PART_BYTES_MAX, staging_name
 from peer.storage.atomic import PROCESS_UMASK, At, Tree, remove_tree, rename_new, sync_file_system
-from peer.storage.index import Index, Listing, Reason, Signature, TrashRow, disk_bytes, is_file
+from peer.storage.index import Index, Listing, Reason, Row, Signature, Status, TrashRow, disk_bytes, is_file
 from peer.storage.plan import Step
 from peer.storage.staging import Staging
 from peer.storage.store import Store, opened
@@ -112,6 +112,36 @@ class Trash:
             self._index.put_trash(changed)
             self._on_deleted(gone + changed)
         return rows
+
+    def put(self, copy: Copy, tree: Tree, path: str, known: Row | None = None) -> TrashRow:
+        """Move something of a copy into the trash. It is a local change, unless it looks as its `known` row says.
+
+        The caller marks the folder as `busy`.
+        """
+        make_trash(copy.folder)
+        at = tree.at(path)
+        row = TrashRow(
+            stored=stored_name(path),
+            group_key=str(copy.group),
+            name=copy.name,
+            folder=str(copy.folder),
+            path=path,
+            reason=Reason.CHANGED,
+            version=copy.version.number if copy.version else 0,
+            trashed_at=time.time(),
+            content=b"",
+            listing=Listing.OWN,
+            **asdict(Signature.of(at.status())),
+        )
+        if known is not None and known.status is Status.HELD and known.signature == row.signature:
+            reason = Reason.SHARED if known.ctime_ns else Reason.REPLACED
+            row = replace(row, reason=reason, content=known.content, listing=known.listing)
+        self._index.put_trash([row])  # first, so that a kill leaves nothing in the trash that is not listed
+        with Tree(tree.root) as other:
+            target = other.at(f"{TRASH}/{row.stored}")
+            rename_new(at, target)
+            sync_open_folder(target.folder)
+        return row
 
     def delete(self, rows: Iterable[TrashRow]) -> None:
         rows = [row for row in rows if not self.busy[row.folder] or os.path.lexists(location(row))]

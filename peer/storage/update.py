@@ -239,8 +239,9 @@ class Updater:
                 return False
         elif new.entry is not None and staging.has(new.content):
             name = self._own_file(new.content.hex(), name, staging)
+            mode = (0o777 if new.executable else 0o666) & ~self._umask & ~self._withheld_rights(step)
             with suppress(PermissionError):  # some disks have no modes
-                os.chmod(name, (0o777 if new.executable else 0o666) & ~self._umask, dir_fd=staging.folder)
+                os.chmod(name, mode, dir_fd=staging.folder)
             os.utime(name, ns=(new.entry.mtime_ns, new.entry.mtime_ns), dir_fd=staging.folder)
             staging.mark_unsynced(name)
         else:
@@ -248,6 +249,16 @@ class Updater:
         signature = Signature.of(At(staging.folder, name).status())
         self._staged[step.path] = name, Row(new.content, signature, new.executable)
         return True
+
+    def _withheld_rights(self, step: Step) -> int:
+        """Return the mode bits of those who may not read the file that is replaced, if the user has shared it from here."""
+        if step.old is None or not self._copy.is_source:
+            return 0
+        try:
+            mode = (self._copy.folder / step.path).lstat().st_mode
+        except OSError:
+            return 0
+        return (0 if mode & stat.S_IRGRP else stat.S_IRWXG) | (0 if mode & stat.S_IROTH else stat.S_IRWXO)
 
     def _own_file(self, staged: str, spare: str, staging: Staging) -> str:
         """Return the name of a staged file for one path. Each further path with the same content gets a copy."""

@@ -151,6 +151,12 @@ class BudgetChanged(Struct, frozen=True, gc=False):
     bytes_per_second: float = 0.0  # our own download limit; 0: none
 
 
+class Wanted(Struct, frozen=True, gc=False):
+    """Readers want these pieces now, in this order, and no others. A piece may be wanted again, for other chunks."""
+
+    pieces: tuple[int, ...]
+
+
 class TrackersAway(Struct, frozen=True, gc=False):
     """No tracker answers."""
 
@@ -180,6 +186,7 @@ Event: TypeAlias = (
     | PieceWrong
     | PieceFailed
     | BudgetChanged
+    | Wanted
     | TrackersAway
     | TrackersBack
     | TokenExpired

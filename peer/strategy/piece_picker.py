@@ -8,6 +8,8 @@ it for each piece to request. The picker applies these rules in this order:
    downloaders need it most.
 3. Pick at random among equally rare pieces, so that downloaders do not all request the same one.
 
+For readers, the order in which they want the pieces takes the place of rules 2 and 3.
+
 The picker updates its count of copies with each piece of news, so that a choice needs no loop over all pieces.
 """
 
@@ -15,7 +17,7 @@ from __future__ import annotations
 
 import random
 
-from peer.bitfield import PieceCounts, PieceSet, any_of, full_mask, without
+from peer.bitfield import PieceCounts, PieceSet, any_of, full_mask, mask_of, without
 
 
 class PiecePicker:
@@ -27,6 +29,7 @@ class PiecePicker:
         self.have: PieceSet = have & self._all
         self.free: PieceSet = self._all ^ self.have  # missing, and not requested from any peer
         self.missing = pieces - self.have.bit_count()
+        self.order: tuple[int, ...] | None = None  # see `want`
         self._copies = PieceCounts()
         self._rng = rng
 
@@ -40,6 +43,12 @@ class PiecePicker:
 
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)
+
+    def want(self, order: tuple[int, ...], requested: PieceSet) -> None:
+        """Let only these pieces be missing from now on, and pick them in this order."""
+        wanted = mask_of(order)
+        self.order, self.missing = order, len(order)
+        self.have, self.free = without(self._all, wanted), without(wanted, requested)
 
     def add_copies(self, pieces: PieceSet) -> None:
         """Count pieces that a connected peer has. Call this once for each peer and piece."""
@@ -58,6 +67,8 @@ class PiecePicker:
         candidates = among & self.free
         if not candidates:
             return None
+        if self.order is not None:
+            return next(index for index in self.order if candidates >> index & 1)
         _, rarest = self._copies.fewest(candidates)
         return any_of(rarest, self._rng)
 

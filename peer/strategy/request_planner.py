@@ -108,7 +108,7 @@ class RequestPlanner:
     def _request_free_pieces(self, sources: list[SourcePeer], now: float) -> None:
         """Make one request to each source in turn, until no source has room or the limit of requests is reached."""
         limit = self._requests_max()
-        has_leechers = self._peers.has_leechers()
+        has_leechers = self._picker.order is None and self._peers.has_leechers()  # readers choose themselves
         while sources:
             with_room: list[SourcePeer] = []
             for source in sources:

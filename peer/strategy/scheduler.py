@@ -20,7 +20,7 @@ import random
 from collections.abc import Callable
 from typing import Any, Final
 
-from peer.bitfield import PieceSet
+from peer.bitfield import PieceSet, mask_of
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateMeter
 from peer.strategy.events import Action, Event, Failure, Fault, WaitReason
@@ -106,6 +106,7 @@ class PieceScheduler:
             ev.PieceWrong: self._on_piece_wrong,
             ev.PieceFailed: self._on_piece_failed,
             ev.BudgetChanged: self._on_budget_changed,
+            ev.Wanted: self._on_wanted,
             ev.TrackersAway: self._on_trackers_away,
             ev.TrackersBack: self._on_trackers_back,
             ev.TokenExpired: self._on_token_expired,
@@ -313,6 +314,16 @@ class PieceScheduler:
     def _on_budget_changed(self, event: ev.BudgetChanged, now: float) -> None:
         self._planner.set_budget(event.pieces, event.bytes_per_second)
 
+    def _on_wanted(self, event: ev.Wanted, now: float) -> None:
+        self.picker.want(
+            event.pieces, mask_of(each.index for each in self.requests if each.index is not None)
+        )
+        for request in self.requests:
+            # A piece that has arrived is still checked, so that a liar is found out.
+            if request.index not in event.pieces and request.stage is not Stage.CHECKING:
+                self.requests.cancel(request, now)
+        self.peers.add_all_candidates()
+
     def _on_trackers_away(self, event: ev.TrackersAway, now: float) -> None:
         self._has_tracker = False
 
@@ -351,15 +362,16 @@ class PieceScheduler:
             return
         is_moving = self.peers.connection_count and now - self._progress_at < CONNECTION_SECONDS_MIN
         missing_bytes = self.picker.missing * self._piece_bytes
-        if is_moving and missing_bytes < self._progress.bytes_per_second(now) * CONNECTION_SECONDS_MIN:
+        ends_soon = missing_bytes < self._progress.bytes_per_second(now) * CONNECTION_SECONDS_MIN
+        if is_moving and ends_soon and self.picker.order is None:
             self.peers.connect_at = now + CHECK_SECONDS  # the download may become slower
         else:
             self.peers.open_connections(now)
 
     def _report_done(self) -> None:
-        if not self._is_done_reported:
+        self.wait_reason = None
+        if not self._is_done_reported and self.picker.order is None:  # readers may want more
             self._is_done_reported = True
-            self.wait_reason = None
             self._actions.append(ev.Done())
 
     def _find_peers_if_needed(self, now: float) -> None:

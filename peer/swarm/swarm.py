@@ -8,6 +8,7 @@ The piece server, the connections and the download of a file share this state. U
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
 
 from cluster.api.tokens import Claims
@@ -26,12 +27,27 @@ SwarmKey: TypeAlias = tuple[GroupKey, str]  # with the id of the manifest
 
 
 class SwarmDownload(Protocol):
-    """What a swarm needs of its running download (`DownloadDriver`)."""
+    """What a swarm needs of a running download or reading (`DownloadDriver`)."""
 
     group: str
 
     def feed(self, event: Event) -> None: ...
     def on_connected(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None: ...
+
+
+@dataclass(slots=True)
+class Cached:
+    """What the read cache has of a version. See `sharing/cached_versions.py`."""
+
+    names: dict[str, int] = field(
+        default_factory=dict
+    )  # under which it was read, with the ids of their files
+    file_hashes: set[bytes] = field(
+        default_factory=set
+    )  # of the files that were read; their chunk lists stay
+    have: PieceSet = 0  # while it is read, also pieces that have left the cache
+    is_announced: bool = False
+    used_at: float = 0.0
 
 
 class Swarm:
@@ -49,6 +65,7 @@ class Swarm:
         self.is_whole = False  # this peer has all files of the version
         self.all_pieces = full_mask(pieces)
         self.names: set[str] = set()
+        self.cached: Cached | None = None  # while the version is read, or is in the read cache
         self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, 0)
         self.head_start = HeadStart()
         self.connections: dict[str, SwarmConnection] = {}  # by peer_id
@@ -58,11 +75,16 @@ class Swarm:
         self.banned: set[str] = set()
         self.uploaded_bytes = 0
         self.upload_rate = ShownRate()
-        self.driver: SwarmDownload | None = None  # while this peer downloads the file
+        self.drivers: list[SwarmDownload] = []  # of its download, and of its reading
 
     @property
     def key(self) -> SwarmKey:
         return self.group, self.manifest_id
+
+    @property
+    def known_names(self) -> list[str]:
+        """The names under which the trackers list the version. Without any, it is not offered."""
+        return sorted(self.names.union(self.cached.names if self.cached else ()))
 
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)
@@ -112,7 +134,7 @@ class Swarms:
     def offered_to(self, claims: Claims, manifest_id: str) -> Swarm | None:
         """Return the swarm that is offered to the group of a token, and not to another group of that name."""
         swarm = self.get((GroupKey(claims.group, claims.group_id), manifest_id))
-        return swarm if swarm is not None and swarm.names else None
+        return swarm if swarm is not None and (swarm.names or swarm.cached) else None
 
     def add(self, swarm: Swarm) -> None:
         self._by_key[swarm.key] = swarm

@@ -25,6 +25,7 @@ from peer.home.home import Home, HomeInUseError
 from peer.trackerless.file_link import SECRET_BYTES, FileLink
 
 UNUSED_SECONDS: Final = 30 * 86_400.0  # a home that no command opened for so long is deleted
+STARTING_SECONDS: Final = 60.0  # after that, a home for reading that is not locked was left by a kill
 _FILE: Final = "link.json"
 
 
@@ -68,6 +69,11 @@ def home_for_receiving(home: Path, link: FileLink, target: Path) -> FileLinkHome
     return FileLinkHome(folder=folder, secret=link.secret)
 
 
+def home_for_reading(home: Path, link: FileLink) -> FileLinkHome:
+    """Return a new home for a link whose file goes to a pipe. That cannot be continued, so the caller deletes it."""
+    return FileLinkHome(folder=_folder(home, "read", secrets.token_bytes(16)), secret=link.secret)
+
+
 def _path_bytes(path: Path) -> bytes:
     return os.fsencode(path.expanduser().resolve())
 
@@ -83,8 +89,8 @@ def _folder(home: Path, kind: str, what: bytes) -> Path:
 
 def delete_unused_homes(home: Path) -> None:
     """Delete the homes that no command opened for `UNUSED_SECONDS`. Blocks."""
-    oldest = time.time() - UNUSED_SECONDS
     for folder in (home / "links").glob("*-*"):
+        oldest = time.time() - (STARTING_SECONDS if folder.name.startswith("read-") else UNUSED_SECONDS)
         with contextlib.suppress(OSError, HomeInUseError):
             if (folder / "lock").stat().st_mtime < oldest:
                 _delete(folder)

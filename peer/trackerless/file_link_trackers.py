@@ -126,6 +126,9 @@ class FileLinkTrackers:
     async def list_versions(self, group: str, name: str) -> t.VersionsAnswer:
         return t.VersionsAnswer(versions=[(await self.show_file(group, name)).file])
 
+    async def show_group(self, group: str) -> t.GroupAnswer:
+        raise _refusal(problems.NOT_FOUND, "A file link has no group.")
+
     async def list_files(self, group: str) -> t.FilesAnswer:
         return t.FilesAnswer(files=list(self.files.values()))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -35,7 +36,8 @@ from peer.verbs.accounts import sign_in_anywhere
 from peer.verbs.first_steps import TRACKER_SECONDS_MAX
 from peer.verbs.host import Host, performs
 from peer.verbs.link_use import has_ca_of
-from state_machine.names import ANY_KEY
+from state_machine.limits import ACCESS_KEY_NAME_CHARS_MAX
+from state_machine.names import ACCESS_KEY_NAME_PATTERN, ANY_KEY
 from trimaran import reports as r
 from trimaran.errors import ConflictError, DeniedError, UnavailableError, usage_error
 from trimaran.hints import command_line
@@ -47,6 +49,12 @@ from trimaran.verbs.groups import Keys
 
 @performs(Keys.create)
 async def create(host: Host, group: str, name: str, write: bool, valid_seconds: int | None) -> r.AccessKey:
+    if not re.fullmatch(ACCESS_KEY_NAME_PATTERN, name):
+        raise usage_error(
+            f"{name[:100]!r} cannot be the name of a key. No key was made.",
+            f"Use up to {ACCESS_KEY_NAME_CHARS_MAX} letters a-z, digits, dots and dashes, such as render-farm. Begin with a letter or digit.",
+            code="bad-name",
+        )
     async with host.account() as account:
         trackers = account.trackers
         if account.ca is None:

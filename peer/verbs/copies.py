@@ -6,7 +6,7 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -104,9 +104,11 @@ async def set_copies(
 
 async def _find_keeper(host: Host, group: str, typed: str) -> str:
     """Return the peer id. Names are not unique among users, so one that two keepers have is refused."""
-    found = [
+    listed = (await keepers(host, group)).keepers
+    # A whole id comes first: a member could give it to their own computer as its name.
+    found = [each for each in listed if each.peer_id == typed] or [
         each
-        for each in (await keepers(host, group)).keepers
+        for each in listed
         if typed in (each.computer, f"{each.user}/{each.computer}")
         or (len(typed) > 7 and each.peer_id.startswith(typed))
     ]
@@ -174,29 +176,39 @@ async def refuse_last_copy(host: Host, group: str, name: str) -> None:
         )
 
 
-async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> str:
-    """Say why the cluster cannot lose a computer, and what cures that; "" if it can."""
+class _Fault(NamedTuple):
+    reason: str
+    cure: str
+
+
+async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
+    """Say why the cluster cannot lose a computer, and what cures that; None if it can."""
     voters = [each for each in nodes if each.role not in ("learner", "removed")]
     running = [each for each in voters if each.reachable]
     computers = await _computers_of(host, running)
     most = max(computers, key=computers.count, default="")
     together = [node for node, computer in zip(running, computers, strict=True) if computer == most]
     if len(running) - len(together) > len(voters) // 2:
-        return ""
+        return None
     has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
     there = "" if has_own else " on a computer with a tracker"
     invite = command_line("invite", tracker=True)
     if silent := next((each for each in voters if not each.reachable), None):
-        return (
-            f"the tracker {silent.id} at {_host_of(silent)} does not answer. Switch its computer on. If it is lost for "
-            f"good, type{there} `{command_line('cluster remove', silent.id)}`, and then for a new one: {invite}"
+        return _Fault(
+            f"the tracker {silent.id} at {_host_of(silent)} does not answer",
+            "Switch its computer on. If it is lost for "
+            f"good, type{there} `{command_line('cluster remove', silent.id)}`, and then for a new one: {invite}",
         )
     if len(voters) < 3:
-        return f"it has {format_count(len(voters), 'tracker')}, and needs three. To add one, type{there}: {invite}"
+        return _Fault(
+            f"it has {format_count(len(voters), 'tracker')}, and needs three",
+            f"To add one, type{there}: {invite}",
+        )
     spare = min(reversed(together), key=lambda node: node.role == "leader")  # a leader cannot be removed
-    return (
-        f"the trackers {format_names([each.id for each in together])} run on one computer. Type{there} `{invite}`, "
-        f"use the link on a computer that has none, and then type: {command_line('cluster remove', spare.id)}"
+    return _Fault(
+        f"the trackers {format_names([each.id for each in together])} run on one computer",
+        f"Type{there} `{invite}`, "
+        f"use the link on a computer that has none, and then type: {command_line('cluster remove', spare.id)}",
     )
 
 
@@ -219,7 +231,15 @@ def _host_of(node: t.NodeView) -> str:
     return urlsplit(node.address).hostname or node.address
 
 
-async def safety_of(host: Host, names: list[str], of_trackers: str) -> list[r.Safety]:
+@performs(Copies.safety)
+async def safety(host: Host, group: str) -> r.Safety:
+    async with host.account() as account:
+        trackers = account.trackers.within(RISK_SECONDS_MAX)
+        nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
+    return _safety(group, risk, await trackers_fault(host, nodes))
+
+
+async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.Safety]:
     """Say whether each of these groups can lose a computer. `of_trackers` is what `trackers_fault` says."""
     found = []
     with suppress(TrimaranError):  # trackers of earlier builds know no copies
@@ -230,10 +250,10 @@ async def safety_of(host: Host, names: list[str], of_trackers: str) -> list[r.Sa
     return found
 
 
-def _safety(group: str, risk: t.RiskAnswer, of_trackers: str) -> r.Safety:
+def _safety(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r.Safety:
     """A person's copy may change at any moment. So two running keepers must hold each version that any computer has."""
     if fault := _copies_fault(group, risk) or of_trackers:
-        sentence = f"{group} cannot lose a computer: {fault}"
+        sentence = f"{group} cannot lose a computer: {fault.reason}. {fault.cure}"
     else:
         lost = (
             f"{format_count(risk.lost, 'earlier version')} {'is' if risk.lost == 1 else 'are'} lost already"
@@ -246,48 +266,60 @@ def _safety(group: str, risk: t.RiskAnswer, of_trackers: str) -> r.Safety:
         at_risk=risk.at_risk,
         sentence=sentence,
         waiting_keepers=[_name(each) for each in risk.keepers if not each.accepted],
+        reason=fault.reason if fault else "",
+        needs_keeper=bool(fault and fault.cure == _another_keeper(group, risk)),
     )
 
 
-def _copies_fault(group: str, risk: t.RiskAnswer) -> str:
-    """Say what the copies lack, and what cures that; "" if nothing."""
+def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
+    """Say what the copies lack, and what cures that."""
     weak, counting = risk.weakest, [each for each in risk.keepers if each.counts]
     if weak and weak.is_claimed:
         step = "Share it again if no keeper fetches it." if counting else _another_keeper(group, risk)
-        return f"only readers or access keys say that they have {weak.name}, and their copies do not count. {step}"
+        return _Fault(
+            f"only readers or access keys say that they have {weak.name}, and their copies do not count", step
+        )
     if weak and not weak.holder:
-        return f"no computer has {weak.name} as it was shared last. Share it again, or {_do_without(group, weak)}"
+        return _Fault(
+            f"no computer has {weak.name} as it was shared last",
+            f"Share it again, or {_do_without(group, weak)}",
+        )
     if len({each.machine for each in counting}) < 2:
-        fault = f"only {_name(counting[0])} keeps it" if counting else "it has no keeper that counts"
-        return f"{fault}, and it needs two. {_another_keeper(group, risk)}"
+        if counting:
+            fault = f"it needs two keepers, and only {_name(counting[0])} keeps it"
+        else:
+            none = "none that works" if risk.keepers else "none"
+            fault = f"it needs two keepers (computers that store its files), and has {none}"
+        return _Fault(fault, _another_keeper(group, risk))
     if risk.copies < 2:
-        return (
-            f"it wants only one copy. An admin can ask for more: {command_line('group copies', group, '2')}"
+        return _Fault(
+            "it wants only one copy", f"An admin can ask for more: {command_line('group copies', group, '2')}"
         )
     running = {each.machine for each in counting if not each.off_since}
     if len(running) < 2:
         off = [each for each in counting if each.machine not in running]
-        return f"fewer than two of its keepers run. {_switch_on_or_remove(group, off)}"
+        return _Fault("fewer than two of its keepers run", _switch_on_or_remove(group, off))
     if not weak or not (holder := weak.holder):
-        return ""
+        return None
     what = weak.name if weak.is_current else f"version {weak.version} of {weak.name}"
     more = f" and {format_count(risk.weak - 1, 'other file')}" if risk.weak > 1 else ""
-    fault = f"fewer than two running keepers hold {what}{more}."
+    fault = f"fewer than two running keepers hold {what}{more}"
     # While a running peer has it, the others fetch it, unless they wait for a keeper that still counts.
     awaited = {each.peer_id for each in weak.off if each.kept or holder.off_since}
     if off := [each for each in risk.keepers if each.accepted and each.peer_id in awaited]:
-        return f"{fault} {_switch_on_or_remove(group, off)}"
+        return _Fault(fault, _switch_on_or_remove(group, off))
     if holder.off_since:
         lost = "If it is lost for good" if len(weak.off) < 2 else "If all that have it are lost for good"
-        return (
-            f"{fault} Switch {format_names(sorted(map(_name, weak.off or [holder])))} on. "
-            f"{lost}, an admin can {_do_without(group, weak)}"
-        )
+        names = format_names(sorted(map(_name, weak.off or [holder])))
+        return _Fault(fault, f"Switch {names} on. {lost}, an admin can {_do_without(group, weak)}")
     if len({each.machine for each in counting if not each.full and not each.off_since}) >= 2:
-        return f"{fault} They are fetching. If this lasts, ask on each keeper why: {command_line('keep')}"
+        return _Fault(
+            fault, f"They are fetching. If this lasts, ask on each keeper why: {command_line('keep')}"
+        )
     if full := next((each for each in counting if each.full), None):
-        return f"{fault} {_name(full)} is full. Make room on its disk, or type there: {command_line('keep', group, room='SIZE')}"
-    return f"{fault} {_another_keeper(group, risk)}"
+        room = command_line("keep", group, room="SIZE")
+        return _Fault(fault, f"{_name(full)} is full. Make room on its disk, or type there: {room}")
+    return _Fault(fault, _another_keeper(group, risk))
 
 
 def _switch_on_or_remove(group: str, off: list[t.KeeperView]) -> str:

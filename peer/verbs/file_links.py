@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -33,13 +34,14 @@ from peer.trackerless.file_link import FileLink, parse_file_link
 from peer.trackerless.file_link_homes import (
     FileLinkHome,
     delete_unused_homes,
+    home_for_reading,
     home_for_receiving,
     home_for_sending,
 )
 from peer.trackerless.file_link_trackers import GROUP
 from peer.trackerless.meeting import MeetingPlace
-from peer.verbs import files
-from peer.verbs.host import Host, Port, performs
+from peer.verbs import files, pipes
+from peer.verbs.host import Host, Port, SendData, performs
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import ConflictError, TrimaranError, usage_error
@@ -118,6 +120,7 @@ async def send(
     host: Host,
     path: Path,
     on_ready: Callable[[r.SendReport], None],
+    name: str | None,
     valid_seconds: ValidSeconds | None,
     exclude: tuple[str, ...],
     takes_secrets: bool,
@@ -141,7 +144,7 @@ async def send(
             shared = await (await linked.engine()).publisher.share(
                 path,
                 GROUP,
-                None,
+                name,
                 replace=False,
                 given=Given(exclude=exclude, takes_secrets=takes_secrets, dereference=dereference or None),
                 on_progress=on_progress,
@@ -240,10 +243,7 @@ async def receive(
     on_progress: r.OnProgress,
     on_note: r.OnNote,
 ) -> r.GetReport:
-    try:
-        parsed = parse_file_link(link)
-    except LinkError as error:
-        raise usage_error(error.message, error.hint) from error
+    parsed = _parsed(link)
     on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from the peers that have this link.")
     settings, places = _without_trackers(host), _places(meeting, on_note, lan=parsed.lan, dht=parsed.dht)
     home = home_for_receiving(settings.home, parsed, to)
@@ -257,6 +257,49 @@ async def receive(
             await session.serve_forever()
         await _serve_others(session, on_note)
         return report
+
+
+@performs(Client.read_link)
+async def read_link(
+    host: Host, link: str, on_data: SendData, on_ready: Callable[[r.Entry], None], meeting: r.Meeting
+) -> None:
+    parsed = _parsed(link)
+    if parsed.kind == "folder":
+        raise usage_error(
+            f"The link is for a folder, {parsed.name}. Only a single file can go to a pipe.",
+            f"Download it: {command_line('get', 'LINK')}",
+            code="is-folder",
+        )
+    settings = _without_trackers(host)
+    places = _places(meeting, lambda _: None, lan=parsed.lan, dht=parsed.dht)
+    home = await asyncio.to_thread(home_for_reading, settings.home, parsed)
+    try:
+        async with await _link_host(host, settings, home, parsed, places) as linked:
+            engine = await linked.engine()
+            await engine.agent.ensure_token(GROUP)
+            entry = r.Entry(
+                group=GROUP,
+                group_id=engine.agent.credentials.require_group_id(GROUP),
+                name=parsed.name,
+                version=0,
+                manifest_id=parsed.manifest_id,
+                path="",
+                kind="file",
+                size_bytes=parsed.size_bytes,
+                modified_at="",
+            )
+            on_ready(entry)
+            await pipes.read(linked, entry, 0, entry.size_bytes, on_data)
+            await asyncio.sleep(ARRIVAL_SECONDS)  # so that the sender sees that all has arrived
+    finally:
+        await asyncio.to_thread(shutil.rmtree, home.folder, ignore_errors=True)
+
+
+def _parsed(link: str) -> FileLink:
+    try:
+        return parse_file_link(link)
+    except LinkError as error:
+        raise usage_error(error.message, error.hint) from error
 
 
 async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:

@@ -14,7 +14,6 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.download.completion_wait import ALONE_SECONDS
 from peer.download.manager import Wish
 from peer.home.records import Mode, Selection
 from peer.session.by_link import LinkSession
@@ -37,7 +36,7 @@ from trimaran.errors import (
 )
 from trimaran.hints import command_line, shell_line
 from trimaran.protocol import Lifetime
-from trimaran.values import parse_path_in_group, parse_shared_name, split_version
+from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs.files import Downloads, Files, GuestLinks
 
 REVISION_SECONDS_MAX: Final = 1.0
@@ -69,16 +68,8 @@ async def share(
         raise DeniedError(
             f"{path} looks secret, and was not shared.", code="secrets", hint="To share it, add --all."
         )
-    is_offline = await offline.are_trackers_away(host)
-    await groups.refuse_reader(host, group, is_offline=is_offline)
-    if wait and not is_offline:
-        with suppress(UnavailableError):  # then the share waits, and the keepers are counted later
-            await copies.require_other_keeper(host, group)
-    if is_group_new := not is_offline and await groups.is_missing(host, group):
-        own = [each.name for each in await groups.list_groups(host, own=True) if each.role]
-        if own and not creates_group:
-            closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
-            raise NotFoundError(f"There is no group {group}. You are in: {closest}.", code="new-group")
+    is_offline, is_group_new = await check_group(host, group, creates_group=creates_group, wait=wait)
+    if is_group_new:
         await groups.create(host, group)
     given = Given(exclude=exclude, takes_secrets=takes_secrets, dereference=dereference, watch=watch)
     request = ShareRequest(str(path), group, name, replace or force, force, message, given)
@@ -86,6 +77,25 @@ async def share(
     if wait:
         report = await copies.wait_for_keepers(host, report, timeout_seconds, on_progress)
     return msgspec.structs.replace(report, is_group_new=is_group_new)
+
+
+async def check_group(host: Host, group: str, *, creates_group: bool, wait: bool) -> tuple[bool, bool]:
+    """Refuse a share before any work is done. Return whether the trackers are away, and whether the group is missing."""
+    is_offline = await offline.are_trackers_away(host)
+    await groups.refuse_reader(host, group, is_offline=is_offline)
+    if wait and not is_offline:
+        with suppress(UnavailableError):  # then the share waits, and the keepers are counted later
+            await copies.require_other_keeper(host, group)
+    if is_missing := not is_offline and await groups.is_missing(host, group):
+        own = [each.name for each in await groups.list_groups(host, own=True) if each.role]
+        if own and not creates_group:
+            closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
+            raise NotFoundError(
+                f"There is no group {group}. You are in: {closest}.",
+                code="new-group",
+                hint="To create it, add --yes.",
+            )
+    return is_offline, is_missing
 
 
 def check_message(message: str) -> None:
@@ -104,15 +114,6 @@ async def unshare(host: Host, shared: str, force: bool) -> r.Done:
     revision = await engine.publisher.unshare(group, name)
     engine.guest_links.check()
     return r.Done(revision=revision)
-
-
-async def delete_source(host: Host, group: str, name: str, path: Path) -> None:
-    """Delete a file that the page has made only to share it, and forget it."""
-    catalog = (await host.engine()).catalog
-    for copy in catalog.find(group, name):
-        if copy.path == str(path.resolve()):
-            await catalog.delete(copy)
-    await asyncio.to_thread(path.unlink)
 
 
 @performs(Files.forget)
@@ -137,7 +138,7 @@ async def resolve(host: Host, group: str, name: str) -> tuple[str, int | None]:
     base, version = split_version(name)
     if version is None or name == f"{base}@@{version}":
         return base, version
-    whole, versioned = await _find_file(host, group, name), await _find_file(host, group, base)
+    whole, versioned = await find_file(host, group, name), await find_file(host, group, base)
     if versioned is None or (whole is not None and versioned.version < version):
         return name, None
     if whole is None:
@@ -148,7 +149,7 @@ async def resolve(host: Host, group: str, name: str) -> tuple[str, int | None]:
     )
 
 
-async def _find_file(host: Host, group: str, name: str) -> t.FileView | None:
+async def find_file(host: Host, group: str, name: str) -> t.FileView | None:
     try:
         return (await groups.read(host, lambda at: at.show_file(group, name))).file
     except NotFoundError:
@@ -216,18 +217,6 @@ async def info(host: Host, shared: str) -> r.FileInfo:
     return msgspec.convert(found, r.FileInfo, from_attributes=True)
 
 
-@performs(Files.list_folder)
-async def list_folder(host: Host, shared: str) -> list[r.FolderFile]:
-    group, name, path = parse_path_in_group(shared)
-    downloads = (await host.engine()).downloads
-    name, version = await resolve(host, group, name)
-    file = await downloads.find_file(group, name, version)
-    assert file is not None
-    manifest = await downloads.fetch_manifest(file, ALONE_SECONDS if await _gives_up(host) else None)
-    listed = [r.FolderFile(path=entry.path or name, size_bytes=entry.size_bytes) for entry in manifest.files]
-    return [file for file in listed if not path or f"{file.path}/".startswith(f"{path}/")]
-
-
 # --- downloads ----------------------------------------------------------------------------------
 
 
@@ -236,7 +225,7 @@ async def get(
     host: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
 ) -> r.GetReport:
     r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
-    session, downloads = await host.session(), (await host.engine()).downloads
+    session = await host.session()
     name, version = (name, None) if isinstance(session, LinkSession) else await resolve(host, group, name)
     wish = Wish(
         version=version,
@@ -247,6 +236,13 @@ async def get(
         checksum=choices.checksum,
         gives_up=await _gives_up(host),
     )
+    return await _download(host, group, name, to, wish, on_progress)
+
+
+async def _download(
+    host: Host, group: str, name: str, to: Path, wish: Wish, on_progress: r.OnProgress
+) -> r.GetReport:
+    session, downloads = await host.session(), (await host.engine()).downloads
     try:
         return await downloads.get(group, name, to, wish, on_progress)
     except asyncio.CancelledError:
@@ -254,6 +250,23 @@ async def get(
         if not session.is_closing:
             await downloads.interrupt(group, name, to)
         raise
+
+
+async def get_asking(
+    host: Host,
+    group: str,
+    name: str,
+    to: Path,
+    only: tuple[str, ...],
+    consent: str,
+    on_progress: r.OnProgress,
+) -> r.GetReport:
+    """Bring a copy to the current version, for a front end that can ask. Raises TrimaranError.
+
+    A ConsentError is the question. Its `consent` is the answer; before that, pass "".
+    """
+    wish = Wish(mode=Mode.REPLACE, selection=Selection(only), consent=consent, gives_up=await _gives_up(host))
+    return await _download(host, group, name, to, wish, on_progress)
 
 
 async def _gives_up(host: Host) -> bool:

@@ -30,7 +30,7 @@ from trimaran.client import Client
 from trimaran.connection import peer_lifetime
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
-from trimaran.home import KEEP_RUNNING, has_tracker, lock_holder, other_homes
+from trimaran.home import KEEP_RUNNING, chosen_address, has_tracker, lock_holder, other_homes
 from trimaran.protocol import Lifetime
 from trimaran.reports import OnNote, StartReport, Status, TrackerCount
 from trimaran.settings import HomeOptions, options_of_home, read_file, uses_cluster_of_home
@@ -67,8 +67,14 @@ async def start(
         options = _prepare_account(options, name, tracker_port)
     has_started = await keep_running(options, listen)
     login_file = str(start_at_login(home)) if at_login else None
+    now, usual = await call_peer(options, Client.status), chosen_address(home)
+    is_usual_kept = usual is not None and usual == read_file("", options.home).get("listen")
+    if has_started and is_usual_kept and now.listen not in (None, usual):
+        on_note(
+            f"{usual} is in use, so this time the peer listens on {now.listen}. A firewall may have to allow that port."
+        )
     return StartReport(
-        **asdict(await call_peer(options, Client.status)),
+        **asdict(now),
         started=has_started,
         has_tracker=has_tracker(home),
         outside_url=outside_url(home),

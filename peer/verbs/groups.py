@@ -212,7 +212,17 @@ performs(Groups.transfer)(_changes_member("transfer"))
 @performs(Groups.set_role)
 async def set_role(host: Host, group: str, user: str, role: Literal["member", "reader"]) -> t.Done:
     await read(host, require_readers)
-    return await _changes_member(role)(host, group, user)
+
+    async def change(trackers: TrackerClient, key: str) -> t.Done:
+        # The trackers would end the links that make members, also for one who is a reader already.
+        now = await trackers.list_members(group)
+        if now.role in ("owner", "admin") and (user, role) in (
+            (each.user, each.role) for each in now.members
+        ):
+            return t.Done(revision=now.revision)
+        return await trackers.put_member(group, user, role, key=key)
+
+    return await write(host, (role, group, user), change)
 
 
 async def require_readers(trackers: TrackerClient) -> None:
@@ -281,5 +291,7 @@ async def watch(host: Host, on_change: Callable[[Change], None]) -> None:
                             match event.path.split("/"):
                                 case ["", "groups", group, "files", name, *_]:
                                     on_change(Change(group=group, name=name))
+                                    if event.type == "file.renamed":
+                                        on_change(Change(group=group, name=event.value["old_name"]))
                                 case ["", "groups", group, *_]:
                                     on_change(Change(group=group))

@@ -29,6 +29,7 @@ from trimaran.settings import HomeOptions
 from trimaran.verbs.verb import Verb, name_of
 
 Port = Annotated[int, Meta(ge=0, le=65_535)]
+SendData = Callable[[bytes | memoryview], Awaitable[None]]  # `on_data`; it waits while the client is slow
 R = TypeVar("R")
 Performer = TypeVar("Performer", bound=Callable[..., Awaitable[Any]])
 PERFORMERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # by the name of the verb

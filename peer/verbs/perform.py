@@ -12,6 +12,8 @@ import msgspec
 from peer.verbs import (  # noqa: F401
     access_keys,
     accounts,
+    browse,
+    consequences,
     copies,
     file_links,
     files,
@@ -19,11 +21,13 @@ from peer.verbs import (  # noqa: F401
     group_links,
     groups,
     join,
+    pipes,
     rollout,
+    saved_copies,
     versions,
 )
 from peer.verbs.errors import user_error
-from peer.verbs.host import PERFORMERS, Host
+from peer.verbs.host import PERFORMERS, Host, SendData
 from trimaran.errors import usage_error
 from trimaran.verbs.verb import VERBS
 
@@ -32,17 +36,25 @@ SendEvent = Callable[[str, Any], None]  # gets the name of a callback, and its a
 _types_of = functools.cache(functools.partial(get_type_hints, include_extras=True))
 
 
-async def perform(host: Host, name: str, data: dict[str, Any], send_event: SendEvent) -> Any:
+async def perform(
+    host: Host, name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None = None
+) -> Any:
     """Check the arguments of a verb, add its defaults, and return its report. Raises only `TrimaranError`."""
     try:
-        return await PERFORMERS[name](host, **_arguments(name, data, send_event))
+        return await PERFORMERS[name](host, **_arguments(name, data, send_event, send_data))
     except Exception as error:
         raise user_error(error, host.options.home_folder) from None
 
 
-def _arguments(name: str, data: dict[str, Any], send_event: SendEvent) -> dict[str, Any]:
+def _arguments(
+    name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None
+) -> dict[str, Any]:
     types = _types_of(PERFORMERS[name])
-    callbacks = {each: functools.partial(send_event, each) for each in types if each.startswith("on_")}
+    callbacks = {
+        each: send_data if each == "on_data" else functools.partial(send_event, each)
+        for each in types
+        if each.startswith("on_")
+    }
     try:
         arguments = VERBS[name].bind(**data, **callbacks)
     except TypeError as error:

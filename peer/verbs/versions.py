@@ -6,15 +6,19 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.download.completion_wait import ALONE_SECONDS
-from peer.home.records import Selection
+from peer.download.manager import Wish
+from peer.home.records import Copy, Mode, Selection
 from peer.manifest import Manifest
 from peer.paths import PathError, check_name
+from peer.session.engine import Engine
+from peer.sharing.publisher import other_version
 from peer.storage.index import TrashRow, is_file, link_target
 from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.trash import ID_CHARS, Trash, location
@@ -29,9 +33,12 @@ from trimaran.values import parse_shared_name
 from trimaran.verbs import files as declared
 from trimaran.verbs.files import Files
 
+# So long `revert` waits for a watched copy. Then that goes back in the background.
+TAKE_BACK_SECONDS: Final = 10.0
+
 
 @performs(Files.revert)
-async def revert(host: Host, shared: str, message: str) -> t.FileView:
+async def revert(host: Host, shared: str, message: str) -> r.RevertedFile:
     group, typed = parse_shared_name(shared)
     name, version = await resolve(host, group, typed)
     if version is None:
@@ -46,7 +53,52 @@ async def revert(host: Host, shared: str, message: str) -> t.FileView:
         ("revert", group, f"{name}@{version}"),
         lambda at, key: at.revert_file(group, name, version, message=message, key=key),
     )
-    return answer.file
+    warnings = await _take_watched_back(host, answer.file)
+    return replace(msgspec.convert(answer.file, r.RevertedFile, from_attributes=True), warnings=warnings)
+
+
+async def _take_watched_back(host: Host, file: t.FileView) -> list[str]:
+    """Bring the watched copies of a file to its new version, or their watch would wait. Return what the user must know."""
+    if not (engine := host.open_session and host.open_session.engine):
+        return []
+    tasks = {
+        engine.run_in_background(_take_back(engine, copy, file)): copy
+        for copy in engine.catalog.find(file.group, file.name)
+        if copy.is_watched
+        and not (copy.is_removed or engine.agent.credentials.is_earlier_group(*copy.group))
+        and not (copy.is_whole and copy.version and copy.version.manifest_id == file.manifest_id)
+    }
+    if tasks:
+        await asyncio.wait(tasks, timeout=TAKE_BACK_SECONDS)
+    warnings = (
+        task.result()
+        if task.done() and not task.cancelled()
+        else f"{copy.path} is still going back. Edit it when that has ended; see: {command_line('ps')}"
+        for task, copy in tasks.items()
+    )
+    return list(filter(None, warnings))
+
+
+async def _take_back(engine: Engine, copy: Copy, file: t.FileView) -> str:
+    """Return why the watch has stopped, if it has. This replaces no unpublished edit, and brings no obeyed name."""
+    wish = Wish(version=file.version, mode=Mode.REPLACE, consent="", gives_up=False)
+    why = "Files of it are gone or have moved, or its disk is not connected."
+
+    def is_in_place() -> bool:
+        paths = (Path(copy.path), *(copy.folder / path for path in engine.store.index.rows(copy)))
+        return os.path.realpath(copy.path) == copy.path and all(map(os.path.lexists, paths))
+
+    try:
+        if await asyncio.to_thread(is_in_place):
+            await engine.downloads.get(file.group, file.name, copy.output, wish, lambda _: None)
+            copy.is_pinned = False  # the number only kept a later version of another member out
+            await engine.catalog.save_if_possible(copy)
+            return ""
+    except TrimaranError as error:
+        why = " ".join((error.message, *(f"{each}." for each in error.details)))
+    except OSError as error:
+        why = f"The disk reports: {error.strerror}."
+    return f"The watch of {copy.path} has stopped, because that cannot go back. {why} {other_version(copy, file).hint}"
 
 
 @performs(Files.rename)
@@ -83,13 +135,23 @@ async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
 
 @performs(Files.diff)
 async def diff(host: Host, shared: str, other: str | None) -> list[r.Difference]:
-    downloads = (await host.engine()).downloads
+    return await compare(host, shared, other)
+
+
+async def compare(
+    host: Host, shared: str, other: str | None, seconds_max: float | None = None
+) -> list[r.Difference]:
+    """With `seconds_max`, it raises `still-fetching` if a manifest takes longer."""
+    engine = await host.engine()
+    downloads = engine.downloads
 
     async def manifest_of(text: str, *, is_current: bool = False) -> Manifest:
         group, typed = parse_shared_name(text)
         name, version = await resolve(host, group, typed)
         file = await downloads.find_file(group, name, None if is_current else version)
         assert file is not None
+        if seconds_max is not None:
+            return await engine.glances.manifest(file, seconds_max)
         return await downloads.fetch_manifest(file, ALONE_SECONDS / 6)
 
     if other is None and "@" not in shared:

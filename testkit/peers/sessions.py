@@ -15,11 +15,10 @@ from peer.process.serving import ServingHost
 from peer.session.local import LocalSession
 from peer.settings import FollowOptions, PeerSettings
 from peer.sharing.choices import Given
-from peer.verbs import files
+from peer.verbs import browse, files
 from testkit.trackers.in_memory import PASSWORD, Trackers
 from trimaran.protocol import Lifetime
 from trimaran.reports import (
-    FolderFile,
     FollowReport,
     GetChoices,
     GetReport,
@@ -60,8 +59,9 @@ class Session(LocalSession):
     async def forget_group(self, group: str) -> int:
         return await files.forget(host_of(self), group)
 
-    async def list_folder(self, group: str, name: str) -> list[FolderFile]:
-        return await files.list_folder(host_of(self), f"{group}/{name}")
+    async def paths_of_files(self, group: str, name: str) -> list[str]:
+        found = await browse.browse(host_of(self), f"{group}/{name}", True, "", "name", False, 0, None)
+        return [entry.path for entry in found.entries if entry.kind == "file"]
 
     async def pause(self, group: str, name: str) -> None:
         await (await self.start_engine()).downloads.pause(group, name)

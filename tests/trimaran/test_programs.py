@@ -121,6 +121,15 @@ def test_a_program_shares_and_gets_a_folder(ana: Person, ben: Programmer, has_pe
     assert lock_holder(ben.person.home) is not None, "the peer stays, because it shares"
 
 
+def test_fsspec_finds_the_file_system_in_the_wheel(python: Path, tmp_path: Path) -> None:
+    program = "import fsspec, inspect; print(inspect.getfile(fsspec.get_filesystem_class('trimaran')))"
+    found = subprocess.check_output([python, "-I", "-c", program], cwd=tmp_path, text=True)
+    assert Path(found.strip()).is_relative_to(python.parents[1])
+    assert (
+        b"[fsspec.specs]" in next(python.parents[1].glob("lib/*/*/trimaran-*/entry_points.txt")).read_bytes()
+    )
+
+
 def test_mypy_accepts_the_program_and_finds_a_wrong_one(python: Path, tmp_path: Path) -> None:
     (tmp_path / "right.py").write_text(SHARE_AND_GET)
     (tmp_path / "wrong.py").write_text('import trimaran\ntrimaran.get("a/b", too="c").pathh\ntrimaran.gett')

@@ -14,6 +14,7 @@ import orjson
 import pytest
 
 from trimaran.errors import Exit
+from trimaran_cli.cli.arguments import command_first
 from trimaran_cli.cli.command_tree import COMMANDS, build_app
 
 
@@ -46,6 +47,31 @@ def test_help_is_printed_on_stdout(tmp_path: Path, argv: tuple[str, ...]) -> Non
     done = trimaran(*argv, home=tmp_path)
     assert (done.returncode, done.stderr) == (Exit.DONE, b"")
     assert done.stdout.startswith(b"Usage: trimaran")
+
+
+@pytest.mark.parametrize("argv", [("--help",), ("-h",), ()])
+def test_the_help_fits_one_screen_and_names_every_command(tmp_path: Path, argv: tuple[str, ...]) -> None:
+    text = trimaran(*argv, home=tmp_path, environment={"COLUMNS": "80"}).stdout.decode()
+    lines = text.splitlines()
+    assert len(lines) < 24  # the prompt takes the last line
+    assert max(map(len, lines)) <= 80
+    assert lines[2].split()[0] == "start"
+    assert {name for name in build_app() if not name.startswith("-")} <= set(text.split())
+    assert "trimaran help" in lines[-1]
+
+
+def test_the_long_help_has_all_summaries_the_settings_and_the_exit_codes(tmp_path: Path) -> None:
+    text = trimaran("help", home=tmp_path, environment={"COLUMNS": "400"}).stdout.decode()
+    assert "config.toml" in text and "130 interrupted" in text and "Resume a paused download." in text
+    assert b"Usage: trimaran group kick" in trimaran("help", "group", "kick", home=tmp_path).stdout
+
+
+def test_common_options_may_stand_before_every_command_with_subcommands() -> None:
+    app = build_app()
+    for name in app:
+        for second in () if name.startswith("-") else app[name]:
+            if not second.startswith("-"):
+                assert command_first(["--json", name, second]) == [name, second, "--json"]
 
 
 def test_the_version(tmp_path: Path) -> None:

@@ -1,15 +1,21 @@
-"""Real shells complete commands and options."""
+"""Real shells complete commands, options, groups and shared files."""
 
 from __future__ import annotations
 
+import os
+import re
 import shutil
 import subprocess
+import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from testkit.people import Person
+from testkit.ports import free_base_port
 
+HOSTILE_NAME = "x$(touch ran)"
 # Each prints what the shell offers after TYPED. zsh completes only in a terminal, so it gets one of its own.
 OFFERS = {
     "bash": """source SCRIPT; COMP_LINE='TYPED'; COMP_POINT=${#COMP_LINE}; COMP_WORDS=($COMP_LINE)
@@ -20,22 +26,44 @@ OFFERS = {
 }
 
 
+@pytest.fixture(scope="module")
+def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+    ana = Person(tmp_path_factory.mktemp("ana") / "home", variables={"TRIMARAN_LISTEN": "0.0.0.0:0"})
+    (ana.home.parent / HOSTILE_NAME).write_text("content")
+    try:
+        ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
+        ana.answer("share", HOSTILE_NAME, "--group", "crew")
+        yield ana
+    finally:
+        ana.run("stop")
+
+
 @pytest.mark.parametrize("shell", OFFERS)
-def test_a_shell_completes_commands_and_options(shell: str, tmp_path: Path) -> None:
+def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, tmp_path: Path) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")
     (script := tmp_path / "script").write_text(Person(tmp_path / "home").run("completion", shell).stdout)
+    environment = ana.environment | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     for line, word in (
         ("trimaran unsh", "unshare"),
         ("trimaran group ki", "kick"),
         ("trimaran share --excl", "--exclude"),
         ("trimaran share scr", "script"),
+        ("trimaran share x -g cr", "crew"),
+        ("trimaran get crew/x", "touch"),
     ):
         program = OFFERS[shell].replace("SCRIPT", str(script)).replace("TYPED", line)
         offered = subprocess.run(
-            [shell, "-c", program], capture_output=True, text=True, timeout=60, cwd=tmp_path, check=False
+            [shell, "-c", program],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            cwd=tmp_path,
+            env=environment,
+            check=False,
         )
-        assert word in offered.stdout.split(), offered
+        assert word in re.findall(r"[\w-]+", offered.stdout), offered
+    assert not (tmp_path / "ran").exists()  # the zsh of this test has run the completed line
 
 
 def test_completion_is_installed_for_new_shells(tmp_path: Path) -> None:

@@ -66,7 +66,6 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
     [
         (("register",), "`trimaran register` needs USER.", "See: trimaran register --help"),
         (("share",), "`trimaran share` needs PATH.", "See: trimaran share --help"),
-        (("help",), 'Unknown command "help". Did you mean "--help"?', "See: trimaran --help"),
         (("version",), 'Unknown command "version". Did you mean "--version"?', "See: trimaran --help"),
         (("ls",), 'Unknown command "ls". Did you mean "files"?', "See: trimaran --help"),
         (("list", "crew"), 'Unknown command "list". Did you mean "files"?', "See: trimaran --help"),

@@ -3,10 +3,20 @@
 from __future__ import annotations
 
 import builtins
+import io
+from collections.abc import Callable, Iterator
+from typing import Final, Literal
 
 from trimaran import reports as r
+from trimaran.errors import UnfinishedError, usage_error
+from trimaran.hints import command_line
+from trimaran.values import Source, source_of
 from trimaran.verbs.groups import WEEK_SECONDS
 from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
+
+RESTARTS_MAX: Final = 3  # of the peer during a read, without a byte between them
+LINKS_MAX: Final = 40  # on the way to one file, as in Linux
+ENTRIES_MAX: Final = 10_000  # in one answer of `browse`
 
 
 class Files(Subject):
@@ -15,8 +25,97 @@ class Files(Subject):
         """Show a shared file and the peers that have it."""
 
     @verb(page=True, repeatable=True)
-    def list_folder(self, shared: str) -> list[r.FolderFile]:
-        """List the files in a shared folder; with GROUP/NAME/PATH, those below that path."""
+    def stat(self, shared: str) -> r.Entry:
+        """Describe GROUP/NAME[@N][/PATH]. A symbolic link is not followed."""
+
+    @verb(repeatable=True)
+    def browse(
+        self,
+        shared: str,
+        *,
+        recursive: bool = False,
+        search: str = "",
+        sort: Literal["name", "modified", "size"] = "name",
+        descending: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+    ) -> r.Listing:
+        """List the entries in the folder GROUP/NAME[@N][/PATH], folders first.
+
+        With `recursive`, list those in its subfolders, too. With `search`, only those whose names contain this text, in
+        any case. IMG_2 comes before img_10. A folder has the size of all files below it, and the time of the newest one.
+        An answer holds at most 10,000 entries (`too-many-entries`). Ask for further ones with the `shared` of the folder's
+        entry, so that all are of one version.
+        """
+
+    def find_file(self, shared: str | r.Entry) -> r.Entry:
+        """Return the file that GROUP/NAME[@N][/PATH] or an entry leads to. Symbolic links within the share are followed.
+
+        A folder is refused with the code `is-folder`.
+        """
+        if isinstance(shared, r.Entry):
+            return shared if shared.kind == "file" else self._follow(shared)
+        if source_of(shared := str(shared)) is Source.FILE_LINK:
+            raise usage_error(
+                "That is a link that `send` made. Only the files of a group can be opened.",
+                f"Download it with `get`, or read it in order: {command_line('cat', 'LINK')}",
+            )
+        return self._find_file(shared)
+
+    @verb(repeatable=True)
+    def _find_file(self, shared: str) -> r.Entry:
+        """`find_file` for a name."""
+
+    @verb(repeatable=True)
+    def _follow(self, entry: r.Entry) -> r.Entry:
+        """`find_file` for an entry."""
+
+    @verb(repeatable=True)
+    def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.Reach:
+        """For fsspec: what a path leads to, and what is up to `depth` levels below that. Links are followed."""
+
+    def read(
+        self, entry: r.Entry, start: int = 0, end: int | None = None, *, on_data: Callable[[bytes], object]
+    ) -> None:
+        """Pass the verified bytes of a file from `start` up to `end` to `on_data`, in order, without downloading the file.
+
+        The peer waits while `on_data` is slow. It passes on fewer bytes only if the file ends before `end`, or if it raises.
+        The read goes on if the peer dies, and ends if the user stops it.
+        """
+        entry, restarts = self.find_file(entry), 0
+        end = entry.size_bytes if end is None else min(end, entry.size_bytes)
+
+        def take(data: bytes) -> None:
+            nonlocal start, restarts
+            on_data(data)
+            start, restarts = start + len(data), 0
+
+        while start < end:
+            try:
+                self._read(entry, start, end, take)
+                return
+            except UnfinishedError as error:
+                restarts += 1
+                if error.code != "peer-ended" or restarts > RESTARTS_MAX:
+                    raise
+
+    @verb()  # not repeatable: `on_data` would get the first bytes again
+    def _read(self, entry: r.Entry, start: int, end: int, on_data: Callable[[bytes], None]) -> None:
+        """`read`, for as long as the peer runs."""
+
+    def read_bytes(self, entry: r.Entry, start: int = 0, end: int | None = None) -> bytes:
+        """Return the verified bytes of a file from `start` up to `end`, or up to its end. See `read`."""
+        data = io.BytesIO()  # its `getvalue` makes no second copy
+        self.read(entry, start, end, on_data=data.write)
+        return data.getvalue()
+
+    def entries(self, folder: r.Entry, *, recursive: bool = False) -> Iterator[r.Entry]:
+        """Yield all entries of a folder that `stat` or `browse` has described, however many they are."""
+        offset, total = 0, 1
+        while offset < total:
+            found = self.browse(folder.shared, recursive=recursive, offset=offset, limit=ENTRIES_MAX)
+            yield from found.entries
+            offset, total = offset + ENTRIES_MAX, found.total
 
     @verb(page=True)
     def unshare(self, shared: str, *, force: bool = False) -> r.Done:
@@ -25,17 +124,17 @@ class Files(Subject):
         Without `force`, it is refused with the code `last-copy` if the trackers know of no other copy.
         """
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def remove(self, shared: str) -> r.Done:
         """Remove a file from its group (who shared it, and admins). With GROUP/NAME@N, withdraw only that earlier
-        version (also its author). Members' copies stay, and keepers hold it for 30 days."""
+        version (also its author). Members' copies stay. Keepers that have it hold it for 30 days; without one there is no undo."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def removed(self, group: str) -> list[r.RemovedFile]:
         """List the removed files of a group with the keepers that hold them, the oldest first. A plain member sees
         only those that were removed since they joined."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def restore(self, shared: str, *, file_id: int | None = None, forgotten: bool = False) -> r.SharedFile:
         """Bring back a removed file with its history: the latest of its name, or the one with `file_id` (admins).
 
@@ -49,26 +148,29 @@ class Files(Subject):
         With `forgotten`, let go the versions that this peer keeps and the trackers have forgotten.
         """
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def versions(self, shared: str) -> list[r.SharedFile]:
         """List the versions of a file, the oldest first."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def diff(self, shared: str, other: str | None = None) -> list[r.Difference]:
         """List the files in which two versions (GROUP/NAME@N) differ. Without `other`, compare with the current one."""
 
-    @verb(repeatable=True)
-    def revert(self, shared: str, *, message: str = "") -> r.SharedFile:
-        """Publish the content of GROUP/NAME@N as a new version. Refused unless a running peer has all of it."""
+    @verb(page=True, repeatable=True)
+    def revert(self, shared: str, *, message: str = "") -> r.RevertedFile:
+        """Publish the content of GROUP/NAME@N as a new version. Refused unless a running peer has all of it.
 
-    @verb(repeatable=True)
+        A copy that this computer watches goes back, too. If it cannot, `warnings` says so.
+        """
+
+    @verb(page=True, repeatable=True)
     def rename(self, shared: str, new_name: str) -> r.RenamedFile:
         """Give a file another name in its group (who shared it, and admins). Followers rename their copies.
 
         Versions get new numbers if the new name has had theirs; see `renumbered`.
         """
 
-    @verb()
+    @verb(page=True)
     def forget(self, group: str) -> int:
         """Remove the shares, downloads and following of a group that was deleted, or that you are no member of any
         more. Complete files stay. Return how many were removed."""
@@ -131,10 +233,10 @@ class GuestLinks(Subject):
         serves the torrent by BitTorrent's own protocol.
         """
 
-    @verb(asks=Asks.ANY_CLUSTER)
+    @verb(page=True, asks=Asks.ANY_CLUSTER)
     def end(self, link: str) -> r.GuestLinkReport:
         """End a guest link, given by its id or URL, and all transfers that use it."""
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    @verb(page=True, repeatable=True, asks=Asks.EACH_CLUSTER)
     def list(self) -> list[r.GuestLinkReport]:
         """List the guest links of this peer."""

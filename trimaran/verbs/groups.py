@@ -32,7 +32,7 @@ class Groups(Subject):
     def withdraw(self, group: str) -> r.Done:
         """Withdraw your request to join a group."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def leave(self, group: str) -> r.Done:
         """Leave a group. An owner is followed by the admin, else by the member, of longest standing."""
 
@@ -48,7 +48,7 @@ class Groups(Subject):
     def reject(self, group: str, user: str) -> r.Done:
         """Reject a user's request to join (admins). The user can ask again after a day."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def reject_all(self, group: str) -> r.Done:
         """Reject all requests to join (admins)."""
 
@@ -57,27 +57,37 @@ class Groups(Subject):
         """Remove another member, and end all links to the group and that member's access keys (admins). Running peers
         stop sending to that user at once."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
+    def consequences(self, group: str, act: r.Act, whom: str = "") -> r.Consequences:
+        """Say what an act would end, and which last copies it would cost. Nothing is changed.
+
+        `whom` is a member; for "unkeep", a keeper. Without it, the act concerns you, or this computer.
+        """
+
+    @verb(page=True, repeatable=True)
     def unaware_peers(self, group: str, user: str) -> r.UnawarePeers:
         """List the peers that have not confirmed the removal of a user (admins). Running ones get three seconds."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def promote(self, group: str, user: str) -> r.Done:
         """Make a member an admin (owner)."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def demote(self, group: str, user: str) -> r.Done:
         """Make an admin a plain member (owner)."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def set_role(self, group: str, user: str, role: Literal["member", "reader"]) -> r.Done:
-        """Make a plain member a reader, who downloads and changes nothing; or a reader a plain member (admins)."""
+        """Make a plain member a reader, who downloads and changes nothing; or a reader a plain member (admins).
 
-    @verb(repeatable=True)
+        A new reader's keepers end, and so do the links that make members. For one who has the role, nothing changes.
+        """
+
+    @verb(page=True, repeatable=True)
     def transfer(self, group: str, user: str) -> r.Done:
         """Make another member the owner (owner). You become an admin."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def delete(self, group: str) -> r.Done:
         """Delete a group with its list of files (owner). Downloaded copies stay."""
 
@@ -97,11 +107,11 @@ class Groups(Subject):
     def settings(self, group: str) -> r.GroupSettings:
         """Show what the owner has allowed (members)."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def allow_guest_links(self, group: str, allowed: bool) -> r.Done:
         """Let the members make guest links, or end all of them for good (owner)."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def set_editors(self, group: str, editors: Literal["all", "sharers"]) -> r.Done:
         """Let all members replace and revert files, or only those who shared them, and admins (owner)."""
 
@@ -136,17 +146,17 @@ class GroupLinks(Subject):
         readers, who download and change nothing.
         """
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def revoke(self, group: str, link_id: str) -> r.LinksEnded:
         """End a link to a group; "all" ends every one (admins)."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def list(self, group: str) -> list[r.GroupLink]:
         """List the links to a group that can still be used (admins)."""
 
 
 class Keys(Subject):
-    @verb(asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def create(
         self, group: str, name: str, *, write: bool = False, valid_seconds: int | None = None
     ) -> r.AccessKey:
@@ -156,10 +166,10 @@ class Keys(Subject):
         change your password, or remove one of your computers.
         """
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def revoke(self, group: str, name: str) -> r.Done:
         """End an access key (admins). Running peers stop sending to its computers at once."""
 
-    @verb(repeatable=True)
+    @verb(page=True, repeatable=True)
     def list(self, group: str) -> list[r.AccessKey]:
         """List the access keys of a group (admins)."""

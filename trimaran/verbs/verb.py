@@ -2,7 +2,7 @@
 
 The declared method has only a docstring. Calling it sends the call to the peer (`trimaran/connection.py`). Parameters and
 reports must be paths, or types that msgspec converts. A parameter named `on_...` is a callback with one argument.
-A parameter `group`, or `shared` for GROUP/NAME, chooses the cluster.
+A parameter `group`, `entry`, or `shared` for GROUP/NAME, chooses the cluster.
 """
 
 from __future__ import annotations

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 
 from trimaran.home import home_folder
 from trimaran.settings import from_environment
 
-_WITH_SUBCOMMANDS = frozenset({"group", "peer", "tracker", "cluster"})
+_WITH_SUBCOMMANDS = frozenset({"group", "key", "trash", "peer", "tracker", "cluster"})
 _OPTIONS_WITH_VALUE = frozenset({"--home", "--trackers", "--ca", "--config"})
 _FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})
 
@@ -35,6 +36,19 @@ def command_first(arguments: Sequence[str]) -> list[str]:
                 break
         index += 1
     return [*command, *options, *arguments[index:]]
+
+
+def with_streams(words: Sequence[str]) -> list[str]:
+    """The same words with a path in the place of `-` for stdin or stdout. The parser would take it for an option."""
+    changed = list(words)
+    for index, (before, word) in enumerate(pairwise(words), start=1):
+        if words[0] in ("share", "send") and word == "-" and before not in ("--name", "--message", "-m"):
+            changed[index] = "/dev/stdin"
+        elif words[0] == "get" and word == "-" and before in ("-o", "--output"):
+            changed[index] = "/dev/stdout"
+        elif words[0] == "get" and word in ("-o-", "-o=-", "--output=-"):
+            changed[index] = "--output=/dev/stdout"
+    return changed
 
 
 def home_of(arguments: Sequence[str]) -> Path:

@@ -20,15 +20,16 @@ from trimaran.hints import command_line, shell_line
 from trimaran.home import NO_HOME, has_tracker, is_kept_running
 from trimaran.processes import restart_peer
 from trimaran.settings import KEY_VARIABLES, HomeOptions, from_environment, is_true, key_in_environment
+from trimaran.spool import NOTHING_KEPT
 from trimaran_cli.common_options import DEFAULTS
 from trimaran_cli.output import Output
 from trimaran_cli.signals import treat_signals_as_ctrl_c
 
-from .arguments import command_first, home_of
-from .command_tree import build_app
+from .arguments import command_first, home_of, with_streams
+from .command_tree import build_app, overview
 from .usage_errors import parser_error
 
-_WITHOUT_ACCOUNT = ("tracker", "cluster", "demo", "send", "stop", "logout", "completion")
+_WITHOUT_ACCOUNT = ("tracker", "cluster", "demo", "send", "stop", "logout", "completion", "--complete-names")
 
 
 def main() -> NoReturn:
@@ -61,16 +62,21 @@ def _run(arguments: list[str]) -> int:
             "Stdout is closed, so the answer could not be printed. Nothing was done.",
             "If you do not need the answer, add: > /dev/null",
         )
-    words = command_first(arguments)
-    app = build_app(words[0] if words else "")
+    if arguments in (["--help"], ["-h"]):
+        print(overview(), flush=True)
+        return 0
     if not arguments:
         if sys.stdin.isatty() and sys.stdout.isatty():
             from trimaran_cli.menu.main import run_menu  # noqa: PLC0415
 
             key_in_environment()  # refuses an empty one
             return run_menu(dispatch)
-        app.help_print([])
+        print(overview(), flush=True)
         return 2  # a missing command is a usage error, as it is for `uv`
+    words = with_streams(command_first(arguments))
+    if words[0] == "help":
+        words = [*words[1:], "--help"]
+    app = build_app(words[0])
     function, bound, unparsed = app.parse_args(words, exit_on_error=False, print_error=False)
     common = bound.arguments.get("common", DEFAULTS if "common" in bound.signature.parameters else None)
     if (
@@ -118,6 +124,9 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
             shown = error
         case KeyboardInterrupt():
             shown = interrupted()
+            if notes := getattr(error, "__notes__", None):  # a pipe cannot be continued
+                shown.message, shown.hint = "Interrupted.", " ".join(notes)
+                shown.outcome = "definite" if NOTHING_KEPT in notes else "indefinite"
         case CycloptsError():
             shown = parser_error(error, arguments)
         case _:

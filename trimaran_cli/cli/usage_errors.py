@@ -16,7 +16,6 @@ from .command_tree import build_app
 
 # Words that people try for commands. The parser itself suggests only names with similar letters.
 _SYNONYMS = {
-    "help": "--help",
     "version": "--version",
     "list": "files",
     "ls": "files",
@@ -29,7 +28,7 @@ _SYNONYMS = {
     "members": "group members",
     "leave": "group leave",
     "doctor": "tracker doctor",
-    "restore": "tracker restore",
+    "mv": "rename",
     "backup": "cluster snapshot save",
 }
 

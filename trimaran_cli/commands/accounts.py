@@ -14,7 +14,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import PasswordFromStdin, UserName, Yes
-from .keys import ending_keys, keys_made_by
+from .keys import ending_keys, foresee
 from .passwords import current_password, is_password_given, new_password
 
 
@@ -97,9 +97,10 @@ def passwd(
     You type both passwords, or set TRIMARAN_PASSWORD (the current one) and TRIMARAN_NEW_PASSWORD, or use
     --password-stdin with the current one on the first line and the new one on the second.
     """
+    out = Output.of(common)
     with (
         CommandClient(common) as client,
-        ending_keys(Output.of(common), keys_made_by(client, yes=yes), yes=yes),
+        ending_keys(out, foresee(out, client.peers.consequences, yes=yes).keys, yes=yes),
     ):
         if (saved := client.account.saved()).user is None:
             client.account.whoami()  # says what to do, before a password is typed
@@ -116,4 +117,4 @@ def passwd(
             else:
                 password = current_password(password_stdin, "Current password: ")
             done = client.account.change_password(new, password=password)
-    Output.of(common).answer(done, "The password is changed.")
+    out.answer(done, "The password is changed.")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Annotated
 
@@ -14,13 +13,14 @@ from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
-from trimaran.reports import CopyCount, JoinReport, Keeper, KeepReport, LastCopies, RemovedFile
+from trimaran.reports import CopyCount, JoinReport, Keeper, KeepReport, RemovedFile
 from trimaran.values import parse_shared_name, parse_size
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import GroupName, SharedName, Yes, check_name
+from .keys import foresee
 from .questions import agrees, confirm
 
 SHOWN_MAX = 10
@@ -75,7 +75,7 @@ def unkeep(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEF
     """
     out = Output.of(common)
     with CommandClient(common) as client:
-        if warn_of_last_copies(client, out, [group]):
+        if warn_of_last_copies(client, out, group):
             confirm(f"Stop keeping {group}?", yes=yes)
         client.unkeep(group)
     out.answer({"group": group}, f"This computer does not keep {group} any more. The files stay.")
@@ -124,16 +124,18 @@ def offer_to_keep(client: CommandClient, out: Output, report: JoinReport) -> Non
     if out.json or report.asked or report.role == "reader":
         return
     groups = [report.group] if report.group else report.groups
-    kept = set()
+    kept, only_read = set(), set()
     with suppress(TrimaranError):
-        groups = groups or [each.name for each in client.groups.list(own=True) if each.role]
+        own = client.groups.list(own=True)
+        groups = groups or [each.name for each in own if each.role]
+        only_read = {each.name for each in own if each.role == "reader"}
         if not report.home:  # else the name leads to another cluster
             kept = {each.group for each in client.kept()}
     if not groups:
         out.note(
             f"When you are in a group, this computer can keep its files: {command_line('keep', 'GROUP')}"
         )
-    for group in [each for each in groups if each not in kept][:SHOWN_MAX]:
+    for group in [each for each in groups if each not in kept | only_read][:SHOWN_MAX]:
         may_ask = sys.stdin.isatty() and not report.home and has_tracker(client.home_of(group))
         if may_ask and agrees(
             f"Shall this computer also keep the files of {group}, so that the group can lose another one?"
@@ -152,31 +154,11 @@ def copies_text(copies: CopyCount | None) -> str:
     return f"{copies.all}{online}{', at risk' if copies.at_risk else ''}"
 
 
-def warn_of_last_copies(
-    client: Client, out: Output, groups: Iterable[str], *, computer: str = "this"
-) -> bool:
-    """Say what no other computer has. Return whether there is any; False if the trackers cannot tell."""
-    found: list[LastCopies] = []
-    for group in groups:
-        with suppress(TrimaranError):
-            found.append(client.copies.last(group, computer=computer))
-    subject = {"this": "This computer has", "all": "Your computers have"}.get(computer, "That computer has")
-    warnings = [
-        f"{subject} the last copy of {what} in {each.group}." for each in found for what in _last(each)
-    ]
-    for warning in () if out.json else warnings:
-        out.note(warning)
-    return bool(warnings)
-
-
-def _last(found: LastCopies) -> Iterator[str]:
-    if found.files:
-        are_all_named = found.files == len(found.names)
-        yield format_names(found.names) if are_all_named else format_count(found.files, "file")
-    if found.earlier_versions:
-        yield format_count(found.earlier_versions, "earlier version")
-    if found.removed_files:
-        yield format_count(found.removed_files, "removed file")
+def warn_of_last_copies(client: Client, out: Output, group: str, keeper: str = "") -> bool:
+    """Say what only a keeper has; by default this computer. Return whether there is something to say."""
+    return bool(
+        foresee(out, lambda: client.groups.consequences(group, "unkeep", keeper), yes=True).last_copies
+    )
 
 
 # --- the keepers of a group; `groups.py` has the names of these commands ------------------------
@@ -199,9 +181,7 @@ def copies(
         listed = client.copies.keepers(group)
     text = f"{format_count(listed.copies, 'keeper')} should hold each version in {group}."
     if listed.wanted < listed.copies:
-        text += (
-            f" It has {listed.wanted} now. On a computer that is usually on: {command_line('keep', group)}"
-        )
+        text += f" It has {listed.wanted} now. {_how_to_keep(group)}"
     Output.of(common).answer({"copies": listed.copies, "wanted": listed.wanted}, text)
 
 
@@ -225,7 +205,7 @@ def keepers(
         if accept:
             client.copies.accept_keeper(group, accept)
         if remove:
-            if warn_of_last_copies(client, out, [group], computer=remove):
+            if warn_of_last_copies(client, out, group, remove):
                 confirm(f"Remove the keeper {remove}?", yes=yes)
             client.copies.remove_keeper(group, remove)
         listed = client.copies.keepers(group)
@@ -233,7 +213,13 @@ def keepers(
         listed,
         ("KEEPER", "FILES", "STATE"),
         [(f"{each.user}/{each.computer}", each.files, _state(each)) for each in listed.keepers],
-        empty=f"{group} has no keeper. On a computer that is usually on: {command_line('keep', group)}",
+        empty=f"{group} has no keeper. {_how_to_keep(group)}",
+    )
+
+
+def _how_to_keep(group: str) -> str:
+    return (
+        f"A member, but no reader, can type on a computer that is usually on: {command_line('keep', group)}"
     )
 
 

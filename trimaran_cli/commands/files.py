@@ -32,13 +32,14 @@ from .arguments import (
 )
 from .copies import copies_text
 from .keys import peer_label
+from .piped_input import is_stream, opened_stream
 from .questions import confirm
 
 
 def share(
     *paths: Annotated[
         LocalPath,
-        Parameter(name="PATH", required=True, help="One or more files or folders."),
+        Parameter(name="PATH", required=True, help="One or more files or folders, or `-` for stdin."),
     ],
     group: Annotated[
         str | None,
@@ -115,7 +116,15 @@ def share(
 
     `--wait` needs a keeper on another computer (`trimaran keep`). When it ends, you can switch this computer off. It
     also waits for trackers that do not answer.
+
+    `pg_dump | trimaran share - --name db.sql --replace` shares what a program writes. It is saved in `~/Trimaran/GROUP`, and
+    the earlier version there goes to the trash. An empty input is refused. A new group needs `--yes`.
     """
+    if any(map(is_stream, paths)) and (len(paths) > 1 or watch or exclude):
+        raise usage_error(
+            "The input is shared by itself, without --watch and --exclude. Nothing was read.",
+            "Leave them out.",
+        )
     if timeout and not wait:
         raise usage_error("--timeout is for --wait.", "Add: --wait")
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
@@ -134,6 +143,19 @@ def share(
         group = group or client.only_group()
 
         def share_one(path: Path, *, creates_group: bool) -> ShareReport:
+            if is_stream(path):  # no question is asked: its answer would come from the data
+                with opened_stream(path, name) as (source, given_name), ProgressDisplay(out) as display:
+                    return client.share_stream(
+                        source,
+                        given_name,
+                        group,
+                        replace=replace or force,
+                        message=message,
+                        creates_group=yes,
+                        wait=wait,
+                        timeout_seconds=timeout_seconds,
+                        on_progress=display.update,
+                    )
             try:
                 with ProgressDisplay(out) as display:
                     return client.share(
@@ -197,6 +219,8 @@ def _print_share(out: Output, report: ShareReport) -> None:
     out.answer(report, waits if report.is_waiting else f"Sharing {shared}: {size}.")
     for warning in report.warnings:
         out.note(warning)
+    if report.saved_at and not out.json:
+        out.note(f"It is saved as {report.saved_at}.")
     if report.version > 1 and not out.json:
         out.note(f"This is version {report.version}.")
     if report.keepers and not out.json:
@@ -237,14 +261,17 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
 def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Remove a shared file, or one version of it, from its group.
 
-    The user who shared the file may do this, and so may the group's admins. Members keep their copies. Keepers hold a removed
-    file for 30 days, in which an admin can bring it back with `trimaran restore`.
+    The user who shared the file may do this, and so may the group's admins. Members keep their copies. Keepers that have the
+    file hold it for 30 days, in which an admin can bring it back with `trimaran restore`. Without a keeper there is no undo.
 
     GROUP/NAME@3 withdraws only version 3, which its author may do, too. It must not be the current version. If a file is
     called NAME@3 as well, write NAME@@3 for the version and NAME@3@ for that file.
     """
     parse_shared_name(shared)  # a wrong name needs no question
-    confirm(f"Remove {shared} from the group, for all members?", yes=yes)
+    confirm(
+        f"Unless a keeper holds it, there is no undo. Remove {shared} from the group, for all members?",
+        yes=yes,
+    )
     with CommandClient(common) as client:
         Output.of(common).answer(
             client.files.remove(shared),
@@ -274,8 +301,13 @@ def files(
     with CommandClient(common) as client:
         group = group or client.only_group()
         if "/" in group:
-            listed = client.files.list_folder(group)
-            sizes = [(format_size(file.size_bytes), file.path) for file in listed]
+            top = client.files.stat(group)
+            entries = client.files.entries(top, recursive=True) if top.kind == "folder" else [top]
+            found = sorted(
+                (each.path or each.name, each.size_bytes) for each in entries if each.kind == "file"
+            )
+            listed = [{"path": path, "size_bytes": size_bytes} for path, size_bytes in found]
+            sizes = [(format_size(size_bytes), path) for path, size_bytes in found]
             out.answer_table(listed, ("SIZE", "NAME"), sizes, empty=f"{group} has no files.")
             if listed and not out.json:
                 folder = "/".join(group.split("/")[:2])

@@ -26,6 +26,7 @@ from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
 
 from .arguments import Advertise, DownloadLimit, Listen, LocalPath, UploadLimit, check_name
+from .cat import STDOUT, write_to_stdout
 from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
 
 CALLS_MAX = 200  # at a time; each has a thread and a socket
@@ -42,7 +43,12 @@ def get(
         ),
     ],
     output: Annotated[
-        LocalPath, Parameter(name=["--output", "-o"], metavar="DIR", help="Download into this folder.")
+        LocalPath,
+        Parameter(
+            name=["--output", "-o"],
+            metavar="DIR",
+            help="Download into this folder. With `-`, write to stdout, as `trimaran cat` does.",
+        ),
     ] = Path(),
     group: Annotated[
         str | None,
@@ -90,6 +96,18 @@ def get(
     if len(shared) > 1 and (others or source is not Source.IN_GROUP):
         raise usage_error("A link is got by itself.", "Run one command for each link.")
     with CommandClient(common, PeerOptions(listen=listen, advertise=advertise, up=up)) as client:
+        if output == STDOUT:
+            unfit = {
+                "--only": only,
+                "--down": rate,
+                "--seed": seed,
+                "--replace": replace,
+                "--checksum": checksum,
+            }
+            if option := next(filter(unfit.get, unfit), None):
+                raise usage_error(f"{option} is not possible with `-o -`.", "Leave it out.")
+            write_to_stdout(client, shared, meeting.places, has_bar=not out.quiet)
+            return Exit.DONE
         if source is Source.FILE_LINK:
             choices = GetChoices(
                 only=only, replace=replace, checksum=checksum, down_bytes_per_second=rate, umask=own_umask()
@@ -246,6 +264,10 @@ def _print_report(out: Output, report: GetReport) -> None:
         )
         listing = command_line("trash", report.path)
         lines.append(f"  {format_count(report.trashed, 'file')} went to the trash{yours}. To list: {listing}")
+    if report.obeyed:
+        lines.append(
+            f"  It has brought {format_names(report.obeyed)}, which other programs obey. Look before you work there."
+        )
     if report.outdated_files:
         whole = command_line("get", f"{report.group}/{report.name}", replace=True)
         lines.append(

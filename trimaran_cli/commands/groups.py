@@ -20,7 +20,7 @@ from trimaran_cli.output import Output
 
 from . import copies
 from .arguments import GroupName, UserName, Yes
-from .keys import ending_keys, keys_made_by, keys_of
+from .keys import ending_keys, foresee
 from .questions import confirm
 
 R = TypeVar("R")
@@ -97,11 +97,11 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
     """
     out = Output.of(common)
     with CommandClient(common) as client:
-        copies.warn_of_last_copies(client, out, [group], computer="all")
+        ending = foresee(out, lambda: client.groups.consequences(group, "leave"), yes=yes)
         question = (
             f"Only an admin can let you in again, and a group without members is deleted. Leave {group}?"
         )
-        with ending_keys(out, keys_made_by(client, group, yes=yes), yes=yes, question=question):
+        with ending_keys(out, ending.keys, yes=yes, question=question):
             out.answer(client.groups.leave(group), f"You left {group}.")
 
 
@@ -167,11 +167,13 @@ def kick(group: GroupName, user: UserName, /, *, yes: Yes = False, common: Commo
     """Remove a member from a group (admins). The other members' running peers stop sending to that user at once.
 
     It names the peers that have not confirmed this. They stop when they reach a tracker, at the latest after the group's
-    offline time. The member's access keys end; if computers run with them, it asks first.
+    offline time. The member's access keys end; if computers run with them, it asks first. So it does if the member has
+    the last copy of a file.
     """
     out, unaware = Output.of(common), None
     with CommandClient(common) as client:
-        with ending_keys(out, keys_made_by(client, group, user, yes=yes), yes=yes):
+        ending = foresee(out, lambda: client.groups.consequences(group, "kick", user), yes=yes)
+        with ending_keys(out, ending.keys, yes=yes, question=f"Remove {user}?" if ending.last_copies else ""):
             done = client.groups.kick(group, user)
         with suppress(TrimaranError):  # the member is removed anyway
             unaware = client.groups.unaware_peers(group, user)
@@ -201,11 +203,10 @@ def demote(
     The admin's access keys end. If computers run with them, it asks first.
     """
     out = Output.of(common)
-    with (
-        CommandClient(common) as client,
-        ending_keys(out, keys_made_by(client, group, user, yes=yes), yes=yes),
-    ):
-        out.answer(client.groups.demote(group, user), f"{user} is a plain member of {group}.")
+    with CommandClient(common) as client:
+        ending = foresee(out, lambda: client.groups.consequences(group, "demote", user), yes=yes)
+        with ending_keys(out, ending.keys, yes=yes):
+            out.answer(client.groups.demote(group, user), f"{user} is a plain member of {group}.")
 
 
 @app.command(name="role")
@@ -222,11 +223,12 @@ def set_role(
     A reader downloads and passes pieces on, and changes nothing. A reader's copies do not count, and its keepers end.
     The links that make members end, too, so that the reader cannot come back with one.
     """
-    links = " Earlier links that make members do not count any more." * (role == "reader")
-    Output.of(common).answer(
-        _call(common, lambda groups: groups.set_role(group, user, role)),
-        f"{user} is a {role} of {group}.{links}",
-    )
+    out, links = Output.of(common), ""
+    with CommandClient(common) as client:
+        if role == "reader":
+            ending = foresee(out, lambda: client.groups.consequences(group, "reader", user), yes=True)
+            links = " Earlier links that make members do not count any more." * bool(ending.links)
+        out.answer(client.groups.set_role(group, user, role), f"{user} is a {role} of {group}.{links}")
 
 
 @app.command
@@ -244,11 +246,10 @@ def transfer(
 def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Delete a group with its list of files (owner). Downloaded copies stay on the members' computers."""
     out, question = Output.of(common), f"Delete the group {group} for all members, with its list of files?"
-    with (
-        CommandClient(common) as client,
-        ending_keys(out, keys_of(client, group, yes=yes), yes=yes, question=question),
-    ):
-        out.answer(client.groups.delete(group), f"The group {group} is deleted.")
+    with CommandClient(common) as client:
+        ending = foresee(out, lambda: client.groups.consequences(group, "delete"), yes=yes)
+        with ending_keys(out, ending.keys, yes=yes, question=question):
+            out.answer(client.groups.delete(group), f"The group {group} is deleted.")
 
 
 @app.command

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Annotated
 
@@ -13,7 +13,7 @@ from state_machine.names import is_key_user
 from trimaran.errors import TrimaranError, UnavailableError, usage_error
 from trimaran.formatting import format_count, format_names, format_time
 from trimaran.hints import command_line
-from trimaran.reports import AccessKey, SourceReport, SwarmPeer
+from trimaran.reports import AccessKey, Consequences, SourceReport, SwarmPeer
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -101,38 +101,32 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
     """
     out = Output.of(common)
     with CommandClient(common) as client:
-        ending = [key for key in keys_of(client, group, yes=yes) if key.name == name]
+        ending = []
+        with _unless_refused(yes=yes):
+            ending = [key for key in client.keys.list(group) if key.name == name and not key.is_expired]
         with ending_keys(out, ending, yes=yes):
             out.answer(client.keys.revoke(group, name), f"The key {name} to {group} no longer works.")
 
 
-def keys_of(client: CommandClient, group: str | None = None, *, yes: bool) -> list[AccessKey]:
-    """The keys that still work in one group, or in all of the home's first cluster. Only admins see any."""
-    keys: list[AccessKey] = []
+def foresee(out: Output, ask: Callable[[], Consequences], *, yes: bool) -> Consequences:
+    """Return what an act would end, and name the last copies that it would cost."""
+    found = Consequences(links=0, keys=[], keepers=[], last_copies=[])
+    with _unless_refused(yes=yes):
+        found = ask()
+    for sentence in () if out.json else found.last_copies:
+        out.note(sentence)
+    return found
+
+
+@contextmanager
+def _unless_refused(*, yes: bool) -> Iterator[None]:
     try:
-        if group is not None:
-            keys = client.keys.list(group)
-        else:
-            first = client.clusters()[0]
-            for own in first.groups.list(own=True):
-                if own.role in ("owner", "admin"):
-                    keys += first.keys.list(own.name)
+        yield
     except UnavailableError:
         if not yes:
             raise  # else a short outage would spare the question
     except TrimaranError:
-        pass  # the command itself says what is wrong; trackers of earlier builds know no keys
-    return [key for key in keys if not key.is_expired]
-
-
-def keys_made_by(
-    client: CommandClient, group: str | None = None, user: str | None = None, *, yes: bool
-) -> list[AccessKey]:
-    """The keys that end with a user's rights; by default with those of the signed-in user."""
-    keys = keys_of(client, group, yes=yes)
-    if keys and user is None:
-        user = client.account.saved().user
-    return [key for key in keys if key.made_by == user]
+        pass  # the command itself says what is wrong
 
 
 @contextmanager

@@ -21,10 +21,9 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
-from .copies import warn_of_last_copies
 from .first_steps.status import request_line
 from .groups import note_unaware_peers
-from .keys import ending_keys, keys_made_by
+from .keys import ending_keys, foresee
 from .links.options import NO_GUEST_OPTIONS, GuestOptions
 
 app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other computers.")
@@ -144,12 +143,10 @@ def remove(
     with CommandClient(common) as client:
         removed = added = after = None
         with suppress(TrimaranError):  # the removal says what is wrong
-            groups = [each.name for each in client.groups.list(own=True) if each.role]
             removed = next((each for each in client.peers.list() if peer in (each.name, each.peer_id)), None)
-            if removed:
-                warn_of_last_copies(client, out, groups, computer=removed.peer_id)
+        ending = foresee(out, lambda: client.peers.consequences(removed.peer_id if removed else ""), yes=yes)
         question = f"Remove the computer {peer}, and the homes that were copied from it?"
-        with ending_keys(out, keys_made_by(client, yes=yes), yes=yes, question=question):
+        with ending_keys(out, ending.keys, yes=yes, question=question):
             done = client.peers.remove(peer)
         with suppress(TrimaranError):  # the computer is removed anyway
             added = _came_from(removed, client.peers.list()) if removed else None

@@ -62,14 +62,15 @@ def revert(
 ) -> None:
     """Publish the content of an earlier version as a new one.
 
-    A running peer must have all of it, in a copy or in its trash. Followers get the new version by themselves; other
-    copies, also the one that it was shared from, get it with `get --replace`.
+    A running peer must have all of it, in a copy or in its trash. Followers get the new version by themselves, and so
+    does a copy that this computer watches. Other copies get it with `get --replace`.
     """
     with CommandClient(common) as client:
         file = client.files.revert(shared, message=message)
-    Output.of(common).answer(
-        file, f"{file.group}/{file.name} is version {file.version} now, with the content of {shared}."
-    )
+    out = Output.of(common)
+    out.answer(file, f"{file.group}/{file.name} is version {file.version} now, with the content of {shared}.")
+    for warning in file.warnings:
+        out.note(warning)
 
 
 def rename(

@@ -6,6 +6,7 @@ from typing import Final, get_args
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
+from cluster.http.files import file_view
 from cluster.http.groups import as_view, carry_out, groups_page, log_view
 from cluster.http.swarms import peer_views
 from cluster.http.users import session_expiry_ms
@@ -58,7 +59,7 @@ async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
         peers=peer_views(service, name, None),
         asked_to_join=[group.name for group in queries.own_groups(state, name) if group.requested],
         files=[
-            as_view(file, t.FileView)
+            file_view(service, file)
             for group in user.groups
             for current in queries.list_files(state, group)
             for file in queries.list_versions(state, group, current.name)

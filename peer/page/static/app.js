@@ -1,14 +1,16 @@
-// The page: its frame, and which view it shows. The address says which one: #/group/NAME, #/transfers, ...
+// The page: its frame, and which view it shows. The address says which one; see place.js.
 // All that is shown comes from the documents that the peer sends; see __init__.py beside this folder.
 
 import { html, render, useEffect, useMemo, useRef, useState } from "/preact.js";
 import { act, enter, follow } from "/peer.js";
-import { Group, isKey } from "/group.js";
+import { Badge, Group } from "/group.js";
+import { Jobs } from "/jobs.js";
+import { address, usePlace } from "/place.js";
 import { NewGroup, Settings, Trackers, Transfers } from "/views.js";
-import { Icon, Speeds, Trouble, time, useAction } from "/parts.js";
+import { Icon, Trouble, isKey, speed, time, useAction } from "/parts.js";
 
 const documents = new Map(); // by key, such as "file/boats/hull.iso"
-const NOTHING = { down: 0, up: 0 };
+const revisions = {}; // by the first part of a key: how often such documents have changed
 
 function below(prefix) {
   const found = new Map();
@@ -16,100 +18,130 @@ function below(prefix) {
   return found;
 }
 
-/** The row of each file. Of several versions, the newest that is complete, or the one that arrives. */
-function rowsByFile(files) {
-  const rows = new Map();
-  for (const row of below("transfer/").values()) {
-    const name = `${row.group}/${row.name}`, known = rows.get(name), file = files.get(name);
-    if (!known || !row.manifest_id || (file && row.manifest_id === file.manifest_id)) rows.set(name, row);
+/** Keep `documents` up to date. Returns the state of the line to the peer; see `follow`. */
+function useDocuments() {
+  const [line, setLine] = useState("opening"), [, setRevision] = useState(0);
+  useEffect(() => {
+    follow(({ put, gone }, isFirst) => {
+      if (isFirst) gone = [...documents.keys()].filter((key) => !(key in put)); // while the line was down
+      for (const key in put) documents.set(key, put[key]);
+      gone.forEach((key) => documents.delete(key));
+      const kinds = new Set([...Object.keys(put), ...gone].map((key) => key.split("/")[0]));
+      for (const kind of kinds) revisions[kind] = (revisions[kind] ?? 0) + 1;
+      setRevision((before) => before + 1);
+    }, setLine);
+  }, []);
+  return line;
+}
+
+/** The row of each share of a group. Of several copies, one that arrives, else one of the current version. */
+function rowsOf(group) {
+  const rows = new Map(), isAtRest = (row) => ["complete", "changed", "missing"].includes(row.state);
+  const rank = (row) => 2 * !isAtRest(row) + (row.manifest_id === documents.get(`file/${group}/${row.name}`)?.manifest_id);
+  for (const row of below(`transfer/${group}/`).values()) {
+    if (!row.is_removed && !row.is_group_lost && (!rows.has(row.name) || rank(row) > rank(rows.get(row.name)))) rows.set(row.name, row);
   }
   return rows;
 }
 
-function usePlace() {
-  const read = () => decodeURIComponent(location.hash.slice(2));
-  const [place, setPlace] = useState(read);
-  useEffect(() => {
-    const change = () => setPlace(read());
-    addEventListener("hashchange", change);
-    return () => removeEventListener("hashchange", change);
-  }, []);
-  return place;
+/** What this computer knows of a share, with this row of `ps`. */
+function localOf({ group, name }, row) {
+  const [copy, start, problem, gets] = ["copy", "start", "problem", "gets"].map((kind) => documents.get(`${kind}/${group}/${name}`));
+  const failure = documents.get(`followed/${group}`)?.command_failures.find((each) => each.name === name)?.why;
+  return { row, copy, start, problem, gets, failure };
 }
 
-const Message = ({ title, children }) => html`<div class="alone"><img src="/icon.svg" alt="" width="48" height="48"/><h1>${title}</h1>${children}</div>`;
+function GroupOfDocuments({ group, place, me }) {
+  const files = useMemo(() => [...below(`file/${group.name}/`).values()], [revisions.file]);
+  const rows = useMemo(() => rowsOf(group.name), [revisions.file, revisions.transfer]);
+  return html`<${Group} group=${group} files=${files} rows=${rows} localOf=${(file) => localOf(file, rows.get(file.name))}
+    problems=${below(`problem/${group.name}/`)} followed=${documents.get(`followed/${group.name}`)} place=${place} me=${me}/>`;
+}
+
+const Message = ({ title, children }) => html`<main class="alone"><img src="/icon.svg" alt="" width="48" height="48"/>
+  <h1>${title}</h1>${children}</main>`;
 
 /** A group of another cluster is shown by the page of that cluster's peer. */
 function Elsewhere({ home, group }) {
   const [, error, run] = useAction();
-  useEffect(() => { run(async () => location.replace(`${await act("page.open_cluster", { home })}/group/${encodeURIComponent(group)}`)); }, []);
-  return html`<main><div class="title"><h2>${group}</h2></div>${error ? html`<${Trouble} error=${error}/>` : html`<p class="quiet" role="status">Opening…</p>`}</main>`;
+  useEffect(() => { run(async () => location.replace(await act("page.open_cluster", { home }) + address("group", group).slice(1))); }, []);
+  return html`<div class="title"><h1>${group}</h1></div>
+    ${error ? html`<${Trouble} error=${error}/>` : html`<p class="quiet" role="status">Opening…</p>`}`;
+}
+
+function Side({ names, groups, elsewhere, current, me }) {
+  const link = (parts, icon, text, count) => html`<a href=${address(...parts)} aria-current=${address(...parts) === current ? "page" : null}
+      class=${icon === "people" ? "" : "tool"} title=${text}>
+    <${Icon} name=${icon}/><span class="grow">${text}</span><${Badge} count=${count}/></a>`;
+  const { down = 0, up = 0 } = documents.get("speed") ?? {};
+  return html`<nav class="side" aria-label="Views">
+    <p class="brand"><img src="/icon.svg" alt="" width="26" height="26"/><strong class="wide-only">Trimaran</strong></p>
+    ${names.map((name) => link(["group", name], "people", name, groups.get(name)?.requests.length))}
+    ${elsewhere.map(({ home, group }) =>
+      link(["elsewhere", group, home], "people", groups.has(group) ? `${group} (other cluster)` : group))}
+    ${!isKey(me) && link(["new"], "plus", "New group")}
+    <span class="side-gap"></span>
+    ${link(["transfers"], "transfers", "Transfers")}
+    ${link(["trackers"], "trackers", "Trackers")}
+    ${link(["settings"], "settings", "Settings")}
+    <p class="me quiet wide-only"><span class="shortened">${me}</span>
+      ${(down > 0 || up > 0) && html`<span>${down > up ? `↓ ${speed(down)}` : `↑ ${speed(up)}`}</span>`}</p></nav>`;
+}
+
+function Banners({ line, account, trackers }) {
+  const awaySince = account?.as_of || (trackers?.error && trackers.since * 1000);
+  return html`${line === "ended" && html`<div class="banner" role="alert">
+      The peer does not answer. To start it, type in a terminal: <code>trimaran open</code></div>`}
+    ${line === "live" && awaySince && html`<div class="banner" role="status">No tracker answers since ${time(awaySince)}, so the lists are
+      ${" "}from then. You can get files from other members; changes have to wait.</div>`}
+    ${account?.error && html`<${Trouble} error=${account.error}/>`}`;
 }
 
 function App({ refusal }) {
-  const [line, setLine] = useState("opening"), [version, setVersion] = useState(0);
-  const place = usePlace(), last = useRef(""); // the last group that was shown
-  useEffect(() => {
-    follow(({ put, gone }) => {
-      for (const key in put) documents.set(key, put[key]);
-      gone.forEach((key) => documents.delete(key));
-      setVersion((before) => before + 1);
-    }, setLine);
-    const press = (event) => {
-      const search = document.getElementById("search");
-      if (event.key === "/" && search && !/INPUT|TEXTAREA/.test(event.target.tagName)) {
-        event.preventDefault();
-        search.focus();
-      }
-    };
-    addEventListener("keydown", press);
-    return () => removeEventListener("keydown", press);
-  }, []);
-  const files = useMemo(() => below("file/"), [version]);
-  const rows = useMemo(() => rowsByFile(files), [version]);
-
+  const line = useDocuments(), place = usePlace(), last = useRef(""); // the last group that was shown
   if (line === "out") {
     return html`<${Message} title=${refusal ? refusal.message : "This page belongs to the person who runs this peer"}>
       <p>To open it, type in a terminal:</p><p><code>trimaran open</code></p><//>`;
   }
   const account = documents.get("account"), trackers = documents.get("trackers");
-  if (!account && !trackers) return html`<${Message} title="Trimaran"><p class="late quiet" role="status">${line === "ended" ? html`The peer does not answer. Start it: <code>trimaran open</code>` : "Loading…"}</p><//>`;
-
-  const awaySince = (account && account.as_of) || (trackers && trackers.error && trackers.since * 1000);
-  const me = (account && account.user) || "", groups = below("group/");
-  const names = [...new Set([...groups.keys(), ...[...rows.values()].filter((row) => !account || account.error).map((row) => row.group)])].sort();
+  if (!account && !trackers) {
+    return html`<${Message} title="Trimaran"><p class="late quiet" role="status">
+      ${line === "ended" ? html`The peer does not answer. Start it: <code>trimaran open</code>` : "Loading…"}</p><//>`;
+  }
+  const me = account?.user ?? "", groups = below("group/"), rows = () => [...below("transfer/").values()];
+  const names = [...new Set([...groups.keys(), ...(!account || account.error ? rows().map((row) => row.group) : [])])].sort();
   const elsewhere = [...below("elsewhere/")].flatMap(([home, there]) => there.map((group) => ({ home, group })));
-  const [kind, name] = [place.split("/")[0], place.split("/").slice(1).join("/")];
+  const [kind, name, home] = place.parts;
   const shown = kind === "group" ? name : kind ? "" : last.current || names[0] || "";
   if (groups.has(shown)) last.current = shown;
-  const inGroup = (all) => new Map([...all].filter(([key]) => key.startsWith(`${shown}/`)).map(([key, value]) => [key.slice(shown.length + 1), value]));
-  const link = (to, text, icon, count) => html`<a href=${`#/${to}`} aria-current=${to === place || (shown && to === `group/${shown}`) ? "page" : null}>
-    ${icon && html`<${Icon} name=${icon}/>`}<span class="grow">${text}</span>${count > 0 && html`<span class="badge" aria-label=${`${count} to answer`}>${count}</span>`}</a>`;
   const view = () => {
-    const other = elsewhere.find(({ home, group }) => place === `elsewhere/${group}/${home}` || (place === `group/${group}` && !groups.has(group)));
-    if (other && account) return html`<${Elsewhere} key=${place} ...${other}/>`;
-    if (kind === "transfers") return html`<${Transfers} rows=${[...below("transfer/").values()]} files=${files} problems=${below("problem/")} followed=${below("followed/")} me=${me}/>`;
+    const other = elsewhere.find((each) => each.group === name && (kind === "elsewhere" ? each.home === home : !groups.has(name)));
+    if (other && account) return html`<${Elsewhere} key=${`${other.group}/${other.home}`} ...${other}/>`;
+    if (kind === "transfers") {
+      return html`<${Transfers} rows=${rows()} groups=${groups} localOf=${localOf} me=${me}
+        fileOf=${(row) => documents.get(`file/${row.group}/${row.name}`)}/>`;
+    }
     if (kind === "trackers") return html`<${Trackers} trackers=${trackers}/>`;
     if (kind === "settings") return html`<${Settings} limits=${documents.get("limits") || {}} me=${me}
-      reachability=${([...rows.values()][0] || {}).reachability}/>`;
-    if (kind === "new" || !shown) return html`<${NewGroup} isFirst=${!names.length} me=${me} onDone=${(group, home) => { location.hash = home ? `#/elsewhere/${encodeURIComponent(group)}/${encodeURIComponent(home)}` : `#/group/${encodeURIComponent(group)}`; }}/>`;
-    const group = groups.get(shown);
-    if (!group) return html`<main><div class="title"><h2>${shown}</h2></div><div class=${`card empty${last.current === shown ? "" : " later"}`}>
-      <h3>You are ${last.current === shown ? "no longer" : "not"} in ${shown}</h3><p>Files that you have stay on this computer.</p></div></main>`;
-    return html`<${Group} key=${shown} group=${group} files=${[...inGroup(files).values()]} rows=${inGroup(rows)} starts=${inGroup(below("start/"))} problems=${inGroup(below("problem/"))}
-      followed=${documents.get(`followed/${shown}`)} me=${me}/>`;
+      reachability=${rows()[0]?.reachability}/>`;
+    if (!shown) {
+      return html`<${NewGroup} isFirst=${!names.length} me=${me}
+        onDone=${(group, there) => { location.hash = there ? address("elsewhere", group, there) : address("group", group); }}/>`;
+    }
+    if (groups.has(shown)) return html`<${GroupOfDocuments} key=${shown} group=${groups.get(shown)} place=${place} me=${me}/>`;
+    return html`<div class="title"><h1>${shown}</h1></div><div class=${`empty${last.current === shown ? "" : " later"}`}>
+      <h2>You are ${last.current === shown ? "no longer" : "not"} in ${shown}</h2><p>Files that you have stay on this computer.</p></div>`;
   };
-  return html`<header><img src="/icon.svg" alt="" width="28" height="28"/><h1>Trimaran</h1><span class="quiet">${me}</span><span class="grow"></span>
-      <${Speeds} now=${documents.get("speed") || NOTHING}/></header>
-    ${line === "ended" && html`<div class="banner" role="alert">The peer does not answer. To start it, type in a terminal: <code>trimaran open</code></div>`}
-    ${line === "live" && awaySince && html`<div class="banner" role="status">No tracker answers since ${time(awaySince)}, so the lists are from then. You can get files from other members; changes have to wait.</div>`}
-    ${account && account.error && html`<div class="banner"><${Trouble} error=${account.error}/></div>`}
-    <div class="layout"><nav aria-label="Views">
-        ${names.map((each) => link(`group/${each}`, each, "", groups.get(each) ? groups.get(each).requests.length : 0))}
-        ${elsewhere.map(({ home, group }) => link(`elsewhere/${group}/${home}`, groups.has(group) ? `${group} (other cluster)` : group))}
-        ${!isKey(me) && link("new", "New group", "plus")}<hr/>
-        ${link("transfers", "Transfers", "transfers")}${link("trackers", "Trackers", "trackers")}${link("settings", "Settings", "settings")}</nav>
-      ${view()}</div>`;
+  return html`<div class="layout">
+    <${Side} names=${names} groups=${groups} elsewhere=${elsewhere} me=${me}
+      current=${shown ? address("group", shown) : address(...place.parts)}/>
+    <main><${Banners} line=${line} account=${account} trackers=${trackers}/><${Jobs}/>${view()}</main></div>`;
 }
 
+addEventListener("keydown", (event) => {
+  const search = document.getElementById("search");
+  if (event.key !== "/" || !search || event.target.closest("input:not([type=checkbox]), textarea, dialog")) return;
+  event.preventDefault();
+  search.focus();
+});
 render(html`<${App} refusal=${await enter()}/>`, document.getElementById("app"));

@@ -1,37 +1,53 @@
 // The views beside the groups: all transfers, the trackers, the settings, and a new group.
 
 import { html, useState } from "/preact.js";
-import { act } from "/peer.js";
-import { File, failureOf } from "/group.js";
-import { Ring, Trouble, counted, useAction } from "/parts.js";
+import { act, hinting } from "/peer.js";
+import { Computers } from "/computers.js";
+import { Details } from "/details.js";
+import { COLUMNS, Cells } from "/rows.js";
+import { Table, sourceOf } from "/table.js";
+import { Trouble, ask, counted, useAction } from "/parts.js";
 
-const ROWS_SHOWN = 100;
 const ORDER = ["downloading", "waiting", "verifying", "queued", "hashing", "failed", "paused", "changed", "missing", "complete"];
 
-export function Transfers({ rows, files, problems, followed, me }) {
-  const [isAll, setAll] = useState(false);
-  const sorted = [...rows].sort((one, other) => ORDER.indexOf(one.state) - ORDER.indexOf(other.state)
-    || other.upload_bytes_per_second - one.upload_bytes_per_second);
-  const shown = isAll ? sorted : sorted.slice(0, ROWS_SHOWN);
-  return html`<main><div class="title"><h2>Transfers</h2></div><section class="card" aria-label="Transfers">
-    ${shown.length ? html`<ul class="files">${shown.map((row) => html`<${File} key=${`${row.group}/${row.name}/${row.manifest_id}`} showGroup row=${row}
-        file=${files.get(`${row.group}/${row.name}`)} problem=${problems.get(`${row.group}/${row.name}`)}
-        failure=${failureOf(followed.get(row.group), row.name)} me=${me}/>`)}</ul>`
-      : html`<div class="empty"><h3>This computer has no files of a group yet</h3><p>Choose a group, and get or share a file.</p></div>`}
-    ${sorted.length > shown.length && html`<button class="wide" onClick=${() => setAll(true)}>Show all ${sorted.length}</button>`}</section></main>`;
+export function Transfers({ rows, groups, fileOf, localOf, me }) {
+  const [openedKey, setOpenedKey] = useState(null);
+  const items = rows.map((row) => {
+    const file = fileOf(row), key = `${row.group}/${row.name}/${row.manifest_id}`;
+    return { key, name: row.name, kind: file?.kind ?? "file", size: row.size_bytes, modified: file?.shared_at ?? "", file, entry: null,
+      where: [row.group], row, showsSending: true };
+  }).sort((one, other) => one.row.is_removed - other.row.is_removed || ORDER.indexOf(one.row.state) - ORDER.indexOf(other.row.state)
+    || (other.row.upload_bytes_per_second > 0) - (one.row.upload_bytes_per_second > 0) || (one.key < other.key ? -1 : 1));
+  const opened = items.find((item) => item.key === openedKey && item.file);
+  const cells = (item) => html`<${Cells} item=${item} local=${localOf(item.row, item.row)} group=${groups.get(item.row.group)}
+    onOpen=${() => setOpenedKey(item.key)}/>`;
+  return html`<div class="title"><h1>Transfers</h1></div><div class="browser">
+    <${Table} label="Transfers" source=${sourceOf(items)} columns=${COLUMNS} cells=${cells}>
+      ${!items.length && html`<div class="empty"><h2>This computer has no files of a group yet</h2>
+        <p>Choose a group, and get or share a file.</p></div>`}<//></div>
+    ${opened && html`<${Details} group=${groups.get(opened.row.group)} file=${opened.file} entry=${null} row=${opened.row} me=${me}
+      onClose=${() => setOpenedKey(null)}/>`}`;
+}
+
+function stateOfNode(node) {
+  if (!node.reachable) return "Does not answer";
+  const behind = node.committed - node.applied;
+  return `${node.role === "leader" ? "Works, and leads" : "Works"}${behind > 100 ? `, ${behind} changes behind` : ""}`;
 }
 
 export function Trackers({ trackers }) {
-  if (!trackers) return html`<main><div class="title"><h2>Trackers</h2></div><p class="quiet">Asking them…</p></main>`;
-  const nodes = trackers.nodes || [], reached = nodes.filter((node) => node.reachable).length;
-  const words = (node) => !node.reachable ? "Does not answer" : `${node.role === "leader" ? "Works, and leads" : "Works"}${node.committed - node.applied > 100 ? `, ${node.committed - node.applied} changes behind` : ""}`;
-  return html`<main><div class="title"><h2>Trackers</h2></div>
-    ${trackers.error && html`<${Trouble} error=${trackers.error}/>`}
-    ${nodes.length > 0 && html`<section class="card"><p>${reached === nodes.length ? (reached === 1 ? "The tracker answers." : `All ${reached} trackers answer.`) : `${reached} of ${counted(nodes.length, "tracker")} answer.`}
-      ${trackers.quorum ? "" : " Changes have to wait until most of them answer. Downloads continue."}</p>
-      <ul class="files">${nodes.map((node) => html`<li class="file" key=${node.id}><${Ring} share=${node.reachable ? 1 : 0} tone=${node.reachable ? "good" : "bad"} icon=${node.reachable ? "done" : ""}/>
-        <div class="what"><span class="name">${node.id}</span><div class="quiet">${node.address}</div><div class=${`state ${node.reachable ? "good" : "bad"}`}>${words(node)}</div></div></li>`)}</ul></section>`}
-    <p class="quiet">Trackers know who is in a group and who has which file. The files go directly from person to person.</p></main>`;
+  const nodes = trackers?.nodes ?? [], reached = nodes.filter((node) => node.reachable).length;
+  const answers = reached < nodes.length ? `${reached} of ${counted(nodes.length, "tracker")} answer.`
+    : reached === 1 ? "The tracker answers." : `All ${reached} trackers answer.`;
+  return html`<div class="title"><h1>Trackers</h1></div>
+    <p class="quiet">Trackers know who is in a group and who has which file. The files go directly from person to person.</p>
+    ${!trackers && html`<p class="quiet">Asking them…</p>`}
+    ${trackers?.error && html`<${Trouble} error=${trackers.error}/>`}
+    ${nodes.length > 0 && html`<section class="card">
+      <p>${answers} ${!trackers.quorum && "Changes have to wait until most of them answer. Downloads continue."}</p>
+      <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>State</th></tr></thead>
+        <tbody>${nodes.map((node) => html`<tr key=${node.id}><td>${node.id}</td><td class="quiet wide-only">${node.address}</td>
+          <td class=${`state ${node.reachable ? "" : "bad"}`}>${stateOfNode(node)}</td></tr>`)}</tbody></table></section>`}`;
 }
 
 const MEBIBYTE = 1 << 20;
@@ -45,16 +61,23 @@ export function Settings({ limits, me, reachability }) {
     const change = { up_bytes_per_second: rate("up"), down_bytes_per_second: rate("down") };
     setSaved(Boolean(await run(() => act("client.limits", change))));
   };
-  const field = (name, label, bytes) => html`<label>${label}<span class="row"><input name=${name} pattern="[0-9]*[.,]?[0-9]+" title="A number, like 2.5" inputmode="decimal"
-    value=${typed[name] ?? (bytes ? Number((bytes / MEBIBYTE).toFixed(3)) : "")} placeholder="no limit" onInput=${type}/> MiB/s</span></label>`;
-  return html`<main><div class="title"><h2>Settings</h2></div>
-    <form class="card" onSubmit=${save}><h3>Speed limits of this computer</h3>
-      <div class="fields">${field("down", "Receive at most", limits.down_bytes_per_second)}${field("up", "Send at most", limits.up_bytes_per_second)}</div>
-      <div class="row"><button class="main" disabled=${busy}>Save</button>${isSaved && html`<span class="state good" role="status">Saved</span>`}</div>
+  const field = (name, label, bytes) => html`<label>${label}<span class="row">
+    <input name=${name} pattern="[0-9]*[.,]?[0-9]+" title="A number, like 2.5" inputmode="decimal"
+    value=${typed[name] ?? (bytes ? Number((bytes / MEBIBYTE).toFixed(3)) : "")} placeholder="no limit"
+      onInput=${type}/> MiB/s</span></label>`;
+  return html`<div class="title"><h1>Settings</h1></div>
+    <form class="card" onSubmit=${save}><h2>Speed limits of this computer</h2>
+      <div class="fields">${field("down", "Receive at most", limits.down_bytes_per_second)}
+        ${field("up", "Send at most", limits.up_bytes_per_second)}</div>
+      <div class="row"><button class="main" disabled=${busy}>Save</button>${isSaved
+        && html`<span class="state good" role="status">Saved</span>`}</div>
       ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}</form>
-    ${reachability && html`<section class="card"><h3>Connections</h3><p>${reachability}</p></section>`}
-    <section class="card"><h3>Account</h3><p>You are signed in as <strong>${me}</strong>. To choose a password, type in a terminal: <code>trimaran passwd</code></p></section>
-    <section class="card"><h3>Files</h3><p>What you get or drop on this page goes to the folder <code>Trimaran</code> in your home folder.</p></section></main>`;
+    <${Computers} me=${me}/>
+    ${reachability && html`<section class="card"><h2>Connections</h2><p>${reachability}</p></section>`}
+    <section class="card"><h2>Account</h2>
+      <p>You are signed in as <strong>${me}</strong>. To choose a password, type in a terminal: <code>trimaran passwd</code></p></section>
+    <section class="card"><h2>Files</h2>
+      <p>What you get or drop on this page goes to the folder <code>Trimaran</code> in your home folder.</p></section>`;
 }
 
 /** A link to another cluster makes an account there, under the user's name if that is free. */
@@ -62,7 +85,8 @@ async function join(link, name) {
   try {
     return await act("client.join", { link, name });
   } catch (error) {
-    const other = error.code === "conflict" && prompt(`${name} is taken there. Another name:`, `${name}2`);
+    const other = error.code === "conflict"
+      && await ask({ title: `${name} is taken there`, yes: "Join", field: { label: "Another name", value: `${name}2` } });
     if (!other) throw error;
     return join(link, other);
   }
@@ -70,17 +94,23 @@ async function join(link, name) {
 
 export function NewGroup({ isFirst, me, onDone }) {
   const [busy, error, run, forget] = useAction();
-  const send = (action) => async (event) => {
+  const send = (action, hints = {}) => async (event) => {
     event.preventDefault();
     const group = event.target.group.value.trim();
     const isLink = /#|trimaran-\w+:/i.test(group);
-    const done = await run(() => isLink ? join(group, me) : act(action, { group }));
+    const done = await run(() => isLink ? join(group, me) : act(action, { group }).catch(hinting(hints)));
     if (done) onDone(isLink ? done.group ?? done.groups[0] : group, done.home);
   };
-  return html`<main><div class="title"><h2>${isFirst ? "Welcome" : "New group"}</h2></div>
+  return html`<div class="title"><h1>${isFirst ? "Welcome" : "New group"}</h1></div>
     ${isFirst && html`<p>Files are shared in groups. You are in none yet.</p>`}
     ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
-    <form class="card" onSubmit=${send("groups.create")}><h3>Make a group</h3><div class="row"><input name="group" required maxlength="64" placeholder="family" aria-label="Name of the new group"/><button class="main" disabled=${busy}>Make it</button></div></form>
-    <form class="card" onSubmit=${send("groups.join")}><h3>Join a group</h3><div class="row"><input name="group" required placeholder="trimaran-join:…" aria-label="Link, or name of the group to join"/><button disabled=${busy}>Join</button></div>
-      <p class="quiet">Paste the link that you were sent. With only the name of a group, you ask to join it, and an admin lets you in.</p></form></main>`;
+    <form class="card" onSubmit=${send("groups.create", { conflict: "Choose another name, or ask below to join that group." })}>
+      <h2>Make a group</h2><div class="row">
+      <input name="group" required maxlength="64" placeholder="family" aria-label="Name of the new group"/>
+        <button class="main" disabled=${busy}>Make it</button></div></form>
+    <form class="card" onSubmit=${send("groups.join")}><h2>Join a group</h2><div class="row">
+      <input name="group" required placeholder="trimaran-join:…" aria-label="Link, or name of the group to join"/>
+        <button disabled=${busy}>Join</button></div>
+      <p class="quiet">Paste the link that you were sent. With only the name of a group, you ask to join it, and an admin lets you in.
+      </p></form>`;
 }

@@ -79,7 +79,7 @@ async def test_two_pauses_wait_until_a_piece_is_written(
     gate.shut()
     ben, getting = await begun(peers, source)
     await until(lambda: gate.waiting)
-    (driver,) = (await ben.start_engine()).downloads.drivers()
+    (driver,) = (await ben.start_engine()).drivers
     pausing = [asyncio.create_task(ben.pause("boats", source.name))]
     await until(lambda: driver.is_stopped)
     pausing.append(asyncio.create_task(ben.pause("boats", source.name)))
@@ -101,7 +101,7 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     monkeypatch.setattr(Staging, "sync", behind(gate, Staging.sync))
     ben, first = await begun(peers, source)
     engine = await ben.start_engine()
-    await until(lambda: any(driver.received_bytes for driver in engine.downloads.drivers()))
+    await until(lambda: any(driver.received_bytes for driver in engine.drivers))
     gate.shut()
     first.cancel()
     await until(lambda: gate.waiting)

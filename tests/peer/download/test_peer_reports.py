@@ -102,10 +102,10 @@ async def test_a_report_of_an_unreachable_peer_is_given_up_soon(
     await ada.limits(up_bytes_per_second=1 << 20)
     await share(ada, source)
     getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "bens"))
-    await until(lambda: ben.engine is not None and list(ben.engine.downloads.drivers()))
+    await until(lambda: ben.engine is not None and list(ben.engine.drivers))
     engine = ben.engine
     assert engine is not None
-    (driver,) = engine.downloads.drivers()
+    (driver,) = engine.drivers
     for fault in Fault:
         engine.peer_discovery.report(driver, "p" * 52, fault)
     await engine.peer_discovery.finish_reports()

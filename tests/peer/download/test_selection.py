@@ -44,7 +44,7 @@ async def test_one_file_of_a_folder_costs_only_its_pieces_and_the_folder_can_be_
     photos, there = make_photos(tmp_path / "photos"), tmp_path / "there"
     ada, ben = await peers.open("ada"), await peers.open("ben")
     await share(ada, photos)
-    assert len(await ben.list_folder("boats", "photos")) == 13
+    assert len(await ben.paths_of_files("boats", "photos")) == 13
     report = await get(ben, "photos", there, only=("/day1/img3.jpg",))
     assert report.path == str(there / "photos/day1/img3.jpg")
     assert report.received_bytes <= 3 * PIECE

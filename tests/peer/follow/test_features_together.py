@@ -20,7 +20,7 @@ from peer.verbs import files, versions
 from testkit.peers.sessions import Peers, Session, get, host_of, names, share
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
-from trimaran.reports import FollowReport
+from trimaran.reports import FollowReport, GetChoices
 
 
 @pytest.fixture(autouse=True)
@@ -102,7 +102,7 @@ async def test_a_watch_does_not_publish_a_part_of_a_version(editors: list[Sessio
     await share(ben, write(tmp_path / "plan", two="2", three="3"), replace=True)
     await get(ana, "plan", plan.parent, only=("two",))
     write(plan, one="edited")
-    await noted(ana, "another version now: 2")
+    await noted(ana, "only a part of version 2")
 
 
 async def test_a_watch_does_not_undo_a_revert(editors: list[Session], tmp_path: Path) -> None:
@@ -111,9 +111,92 @@ async def test_a_watch_does_not_undo_a_revert(editors: list[Session], tmp_path: 
     await get(ben, "plan", tmp_path)
     await share(ben, write(tmp_path / "plan", two="2"), replace=True)
     await get(ana, "plan", plan.parent, replace=True)
-    await versions.revert(host_of(ana), "boats/plan@1", "")
+    await files.announce_all_versions(host_of(ana), "boats", "plan")
+    await versions.revert(host_of(ben), "boats/plan@1", "")
+    await noted(ana, "the watch waits")
     write(plan, one="edited")
     await noted(ana, "another version now: 3")
+
+
+async def test_a_revert_takes_the_watched_folder_back_unless_it_has_unpublished_edits(
+    editors: list[Session], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben = editors[0], await follows(editors[1], tmp_path / "crew")
+    await share(ana, work := write(tmp_path / "work", one="1", two="1", three="1"), "plan", watch=True)
+    await arrives(tmp_path / "crew/plan/one", "1")
+    write(work, one="2")
+    await arrives(tmp_path / "crew/plan/one", "2")
+    await until(lambda: ben.engine and not ben.engine.downloads.unfinished)
+    await files.announce_all_versions(host_of(ben), "boats", "plan")
+    monkeypatch.setattr(versions, "TAKE_BACK_SECONDS", 60.0)
+    (work / "one").chmod(0o600)
+    assert (await versions.revert(host_of(ana), "boats/plan@1", "")).warnings == []
+    assert ((work / "one").read_text(), (work / "one").stat().st_mode & 0o077) == ("1", 0)
+    (work / "one").chmod(0o644)  # a private file looks secret, and would stop the watch
+    assert [Path(row.stored_at).read_text() for row in await versions.list_trash(host_of(ana), work)] == ["2"]
+    write(work, two="later")
+    await arrives(tmp_path / "crew/plan/two", "later")
+    await until(lambda: ben.engine and not ben.engine.downloads.unfinished)
+
+    await files.announce_all_versions(host_of(ben), "boats", "plan")
+    monkeypatch.setattr(folder_watch, "QUIET_SECONDS", 600.0)
+    write(work, three="unpublished")
+    (warning,) = (await versions.revert(host_of(ana), "boats/plan@2", "")).warnings
+    assert "has stopped" in warning and "'three'" in warning and f"--output {work}" in warning
+    assert [(work / name).read_text() for name in ("one", "three")] == ["1", "unpublished"]
+
+
+async def test_a_revert_does_not_fill_a_watched_folder_whose_files_are_gone(
+    editors: list[Session], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So looks the mount point of a disk that is not connected."""
+    monkeypatch.setattr(folder_watch, "QUIET_SECONDS", 600.0)
+    monkeypatch.setattr(versions, "TAKE_BACK_SECONDS", 60.0)
+    ana = editors[0]
+    await share(ana, write(tmp_path / "first", one="1"), "plan")
+    await share(ana, work := write(tmp_path / "work", one="2"), "plan", replace=True, watch=True)
+    (work / "one").unlink()
+    (warning,) = (await versions.revert(host_of(ana), "boats/plan@1", "")).warnings
+    assert "has stopped" in warning and not names(work)
+
+
+async def test_a_copy_that_lacks_files_of_the_version_does_not_remove_them_from_the_group(
+    editors: list[Session], tmp_path: Path
+) -> None:
+    ana, ben, copy = editors[0], await follows(editors[1], tmp_path / "crew"), tmp_path / "crew/plan"
+    await share(ana, plan := write(tmp_path / "plan", one="1"))
+    await arrives(copy / "one", "1")
+    write(copy, docs="ben's file is in the place of a folder")
+    write(plan / "docs", a="a")
+    await share(ana, plan, replace=True)
+    await reported(ben, lambda report: report.conflicts and not report.coming)
+    with pytest.raises(TrimaranError, match=r"only a part of version 2|is unfinished"):
+        await share(ben, write(copy, one="ben's"), replace=True)
+
+    (part := tmp_path / "part").mkdir()
+    await files.get(host_of(ana), "boats", "plan", part, GetChoices(only=("one",)), lambda _: None)
+    with pytest.raises(TrimaranError, match="only a part of version 2"):
+        await share(ana, write(part / "plan", one="ana's"), replace=True)
+
+
+@pytest.mark.parametrize("exclude", [(), ("*.log",)])
+async def test_a_follower_publishes_an_edit_unless_it_has_only_a_part(
+    editors: list[Session], tmp_path: Path, exclude: tuple[str, ...]
+) -> None:
+    ana, ben = editors[0], await follows(editors[1], crew := tmp_path / "crew", exclude=exclude)
+    write(tmp_path, note="1")
+    write(tmp_path / "plan", one="1")
+    write(tmp_path / "run", **{"one": "1", "a.log": "1"})
+    for name in ("note", "plan", "run"):
+        await share(ana, tmp_path / name)
+    await reported(ben, lambda report: report.here == 3)
+    for path in ("note", "plan/one", "run/one"):
+        (crew / path).write_text("ben's")
+    for name in ("note", "plan"):
+        assert (await share(ben, crew / name, replace=True)).version == 2
+    if exclude:
+        with pytest.raises(TrimaranError, match="only a part of version 1"):
+            await share(ben, crew / "run", replace=True)
 
 
 async def test_a_conflict_is_not_shared_and_ends_when_the_groups_side_is_deleted(

@@ -417,7 +417,7 @@ async def test_a_download_whose_seeder_has_left_gives_up_its_slot(
     await share(cho, tmp_path / "film")
     await share(ana, plan)
     stuck = asyncio.create_task(get(ben, "film", tmp_path / "got", down=100_000))
-    await until(lambda: ben.engine and any(ben.engine.downloads.drivers()))
+    await until(lambda: ben.engine and any(ben.engine.drivers))
     await peers.close(cho)
     async with asyncio.timeout(20):
         await get(ben, "plan.odt", tmp_path / "got")
@@ -438,7 +438,7 @@ async def test_a_download_on_a_slow_line_is_not_stalled(
 
     def note(progress: Progress) -> None:
         nonlocal now, seen_bytes
-        requests = [each for driver in engine.downloads.drivers() for each in driver.scheduler.requests]
+        requests = [each for driver in engine.drivers for each in driver.scheduler.requests]
         if (arrived_bytes := sum(each.received_bytes for each in requests)) > seen_bytes:
             now, seen_bytes = now + 60, arrived_bytes
             watched.note(progress)
@@ -470,7 +470,7 @@ async def test_stalled_downloads_take_turns_when_their_seeder_returns(
     await until(lambda: states_are(State.WAITING, State.WAITING, State.WAITING))
     await (await peers.add("cho")).start_engine()
     await until(lambda: states_are(State.DOWNLOADING, State.QUEUED, State.QUEUED))
-    await until(lambda: sum(bool(len(each.scheduler.requests)) for each in engine.downloads.drivers()) == 1)
+    await until(lambda: sum(bool(len(each.scheduler.requests)) for each in engine.drivers) == 1)
     engine.download_limiter.set_rate(0, asyncio.get_running_loop().time())
     await asyncio.wait_for(gets, 30)
 

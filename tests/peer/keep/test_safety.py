@@ -27,7 +27,7 @@ async def says(crew: Crew, *parts: str) -> Any:
     said = []
 
     async def has_parts() -> bool:
-        said[:] = await safety_of(host_of(crew.running["ana"]), ["boats"], "")
+        said[:] = await safety_of(host_of(crew.running["ana"]), ["boats"], None)
         return all(part in said[0].sentence for part in parts)
 
     await until(has_parts, what=f"status says {parts}")
@@ -38,7 +38,7 @@ async def says(crew: Crew, *parts: str) -> Any:
 async def test_status_asks_for_two_keepers_and_names_those_that_wait(crew: Crew) -> None:
     await crew.share(write(crew.folder / "model", weights=b"1"), wait=False)
     await get(await crew.on("eve"), "model", crew.folder / "eves")
-    await says(crew, "it has no keeper", "trimaran keep boats")
+    await says(crew, "it needs two keepers", "trimaran keep boats")
     await crew.keeper("ben")
     await crew.until_kept("model", 1)
     await says(crew, "only ben/ben keeps it", "trimaran keep boats")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.browser import Browser
+from testkit.browser import AXE, Browser
 from testkit.ports import free_ports
 
 
@@ -24,6 +24,8 @@ async def browser() -> AsyncIterator[Browser]:
     chromium = shutil.which("chromium")
     if chromium is None:
         pytest.skip("chromium is not installed")
+    if not AXE.exists():
+        pytest.skip("axe-core is not installed: make test-tools")
     playwright = pytest.importorskip("playwright.async_api", reason="playwright is not installed")
     async with playwright.async_playwright() as driver:
         running = await driver.chromium.launch(executable_path=chromium, args=["--no-sandbox"])

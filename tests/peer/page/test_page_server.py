@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import socket
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urldefrag, urlsplit
@@ -15,10 +17,13 @@ import aiohttp
 import pytest
 
 from peer.page.access import is_of_this_user
+from peer.page.browsing import LISTED_MAX, LocalArguments, list_local
 from peer.page.welcome import welcome
 from peer.settings import FollowOptions
-from testkit.peers.sessions import Peers, Session, host_of, share
+from peer.verbs.perform import perform
+from testkit.peers.sessions import Peers, Session, get, host_of, share
 from testkit.waiting import until
+from trimaran.errors import NotFoundError, TrimaranError
 from trimaran.verbs.verb import VERBS
 
 
@@ -41,6 +46,20 @@ class Client:
         status, answer = await self.ask("POST", "/api/enter", json={"code": self.code})
         self.token = answer.get("token", "")
         return status
+
+    async def document(self, key: str, test: Callable[[Any], object] = bool) -> Any:
+        """Wait until a live document passes the test."""
+        headers = {"Authorization": f"Bearer {self.token}"}
+        async with asyncio.timeout(60), self._http.get(f"{self.site}/api/events", headers=headers) as events:
+            async for line in events.content:
+                found = line.startswith(b"data: ") and json.loads(line[6:])["put"].get(key)
+                if found and test(found):
+                    return found
+        raise AssertionError("the events have ended")
+
+
+async def do(session: Session, verb: str, **arguments: object) -> Any:
+    return await perform(host_of(session), verb, arguments, lambda *_: None)
 
 
 @pytest.fixture
@@ -154,12 +173,68 @@ async def test_the_page_cannot_sign_in_or_read_the_disk(
     assert list(tmp_path.rglob("*.copy")) == []
 
 
+async def test_a_get_adds_to_one_that_is_paused(
+    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path, home_folder: Path
+) -> None:
+    ben, folder = await peers.open("ben"), tmp_path / "shoot"
+    folder.mkdir()
+    for name in "abcd":
+        (folder / name).write_bytes(os.urandom(3_000_000))
+    await share(ana, folder)
+    await ben.limits(down_bytes_per_second=20_000)
+    page = Client(http, await host_of(ben).open_page())
+    await page.enter()
+
+    async def is_running() -> bool:
+        return [row.state for row in await ben.ps()] == ["downloading"]
+
+    await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": ["/a"]})
+    await until(is_running)
+    await ben.pause("boats", "shoot")
+    for pattern in ("/b", "/c"):
+        await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": [pattern]})
+    await ben.limits(down_bytes_per_second=0)
+    await until((home_folder / "Trimaran/boats/shoot/c").exists)
+    assert {each.name for each in (home_folder / "Trimaran/boats/shoot").iterdir()} == set("abc")
+
+
+def test_the_chooser_lists_a_bounded_part_of_what_can_be_shared(home_folder: Path) -> None:
+    for name in (".ssh", "zoo"):
+        (home_folder / name).mkdir()
+    for number in range(LISTED_MAX + 1):
+        (home_folder / f"{number}.txt").touch()
+    with suppress(OSError):  # some systems refuse such a name
+        (home_folder / os.fsdecode(b"\xff")).mkdir()
+
+    def names(**asked: Any) -> list[str]:
+        listing: Any = list_local(LocalArguments(**asked))
+        return [each.name for each in listing["entries"]]
+
+    assert names() == ["zoo"]
+    assert len(names(with_files=True)) == LISTED_MAX
+    assert names(with_files=True, search="500.T") == ["500.txt"]
+    for path in ("0.txt", "gone", "\0"):
+        with pytest.raises(NotFoundError):
+            names(path=path)
+
+
 def test_the_page_gets_no_new_right_unnoticed() -> None:
     assert {name for name, verb in VERBS.items() if verb.is_for_page} == {
         *("client.follow", "client.join", "client.limits", "client.share", "client.unfollow"),
         *("downloads.cancel", "downloads.pause", "downloads.resume"),
-        *("files.info", "files.list_folder", "files.unshare", "group_links.create"),
+        *("files.info", "files.stat", "files.unshare", "group_links.create"),
         *("groups.accept", "groups.create", "groups.join", "groups.kick", "groups.reject"),
+        *("client.rollout", "files.diff", "files.removed", "files.restore", "files.revert", "files.versions"),
+        *("files.forget", "files.remove", "files.rename"),
+        # for People and Settings; SECURITY.md says what a stolen token of a tab gains by them
+        *("client.keep", "client.kept", "client.rollout", "client.unkeep"),
+        *("copies.accept_keeper", "copies.keepers", "copies.remove_keeper", "copies.safety"),
+        *("group_links.list", "group_links.revoke", "guest_links.end", "guest_links.list"),
+        *("groups.allow_guest_links", "groups.consequences", "groups.delete", "groups.demote"),
+        *("groups.leave", "groups.promote", "groups.reject_all", "groups.set_role"),
+        "groups.set_editors",
+        *("groups.transfer", "groups.unaware_peers", "keys.create", "keys.list", "keys.revoke"),
+        *("peers.after_removal", "peers.consequences", "peers.create_link", "peers.list", "peers.remove"),
     }
 
 
@@ -185,6 +260,42 @@ async def test_the_page_obeys_the_rules_of_the_commands(
         assert (await page.ask("POST", "/api/do/client.unfollow", json={"group": "boats"}))[0] == 400
     await ana.follow("boats", tmp_path / "followed", FollowOptions())
     assert (await page.ask("POST", "/api/do/client.unfollow", json={"group": "boats"}))[0] == 200
+
+
+async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_author(
+    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    ben, cat, note = await peers.open("ben"), await peers.open("cat"), tmp_path / "note"
+
+    async def put(session: Session, text: str, *, replace: bool) -> None:
+        note.write_text(text)
+        await share(session, note, replace=replace, force=replace)
+
+    async def advice(session: Session) -> list[str]:
+        """Return the hints of `share FILE` and of `share -` for a name that is taken."""
+        with pytest.raises(TrimaranError) as of_file:
+            await put(session, "other content, of another size", replace=False)
+        with pytest.raises(TrimaranError) as of_pipe:
+            await do(session, "client.folder_for_copy", **pipe, replace=False)
+        return [of_file.value.hint, of_pipe.value.hint]
+
+    pipe = {"group": "boats", "name": "note", "message": "", "creates_group": False, "wait": False}
+    await put(ben, "first", replace=False)
+    await do(ana, "groups.set_editors", group="boats", editors="all")
+    await put(cat, "second", replace=True)
+    assert {each.owner for each in await do(cat, "files.versions", shared="boats/note")} == {"ben"}
+    pages = {each: Client(http, await host_of(each).open_page()) for each in (ben, cat)}
+    for session, page in pages.items():
+        await page.enter()
+        file = await page.document("file/boats/note")
+        assert (file["may_replace"], file["may_manage"]) == (True, session is ben)
+
+    await do(ana, "groups.set_editors", group="boats", editors="sharers")
+    await pages[cat].document("file/boats/note", lambda file: not file["may_replace"])
+    assert ["--replace" in hint for hint in await advice(ben)] == [True, True]
+    assert ["--replace" in hint for hint in await advice(cat)] == [False, False]
+    with pytest.raises(TrimaranError, match=r"ben.*Nothing was read"):
+        await do(cat, "client.folder_for_copy", **pipe, replace=True)
 
 
 async def test_wrong_arguments_are_refused(ana: Session, http: aiohttp.ClientSession) -> None:
@@ -219,12 +330,65 @@ async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
     assert own.read_text() == "ana's"
 
 
+@pytest.mark.parametrize("action", ["page.get", "page.get_instead"])
+async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_version(
+    ana: Session, peers: Peers, http: aiohttp.ClientSession, tmp_path: Path, action: str
+) -> None:
+    mal, theirs, own = await peers.open("mal"), tmp_path / "theirs/tool", tmp_path / "own/tool"
+    page = Client(http, await host_of(ana).open_page())
+    await page.enter()
+
+    def write(folder: Path, texts: dict[str, str]) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        for name, text in texts.items():
+            (folder / name).write_text(text)
+
+    async def publish(texts: dict[str, str]) -> None:
+        write(theirs, texts)
+        await share(mal, theirs, replace=True)
+
+    async def ended(count: int, action: str, **arguments: object) -> dict[str, str]:
+        """Do an action, wait for the end of its download, and return what the folder has."""
+        status, answer = await page.ask(
+            "POST", f"/api/do/{action}", json={"shared": "boats/tool"} | arguments
+        )
+        assert status == 200, answer
+        await page.document("gets/boats/tool", lambda gets: gets == count)
+        return {each.name: each.read_text() for each in own.iterdir()}
+
+    await publish({"a": "1"})
+    if action == "page.get":
+        await get(ana, "tool", own.parent)
+    write(own, mine := {"a": "1", "notes": "mine"})
+    await publish({"a": "22", "notes": "mal's"})
+    if action == "page.get_instead":
+        await ana.follow("boats", own.parent, FollowOptions())
+        (await ana.start_engine(resume=True)).follower.start()
+        await page.document(
+            "followed/boats", lambda each: [one.get("remedy") for one in each["obstacles"]] == ["replace"]
+        )
+    assert await ended(1, action) == mine
+    first = await page.document("problem/boats/tool")
+    assert "Yours: 'notes'" in str(first["details"])
+
+    await publish({".envrc": "evil"})
+    assert await ended(2, "page.agree", consent=first["consent"]) == mine
+    second = await page.document("problem/boats/tool")
+    assert "Obeyed: '.envrc'" in str(second["details"])
+    assert (await ended(3, "page.agree", consent=second["consent"]))[".envrc"] == "evil"
+    await publish({".envrc": "worse"})
+    assert (await get(ana, "tool", own.parent, replace=True)).obeyed == [".envrc"], "a terminal is told"
+    assert (await page.ask("POST", "/api/do/page.get", json={"shared": "boats/tool", "replace": True}))[
+        0
+    ] == 400
+
+
 async def test_a_copy_never_replaces_a_file(
     ana: Session, http: aiohttp.ClientSession, home_folder: Path
 ) -> None:
     page = Client(http, await host_of(ana).open_page())
     await page.enter()
-    for content, name in ((b"one", "a.b.txt"), (b"two", "a.b (2).txt"), (b"three", "a.b (3).txt")):
-        status, answer = await page.ask("PUT", "/api/files/boats/a.b.txt", data=content)
-        assert (status, answer["result"]["path"]) == (200, str(home_folder / "Trimaran" / "boats" / name))
-        assert Path(answer["result"]["path"]).read_bytes() == content
+    for content in (b"one", b"two", b"three"):
+        assert (await page.ask("PUT", "/api/files/boats/a.b.txt", data=content))[0] == 200
+    saved = (home_folder / "Trimaran" / "boats").glob("a.b (new *).txt")
+    assert sorted(each.read_bytes() for each in saved) == [b"one", b"three", b"two"]

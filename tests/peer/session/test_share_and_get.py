@@ -409,7 +409,7 @@ async def test_a_cancelled_name_is_not_offered_beside_another_name_of_the_same_c
     await share(ada, source, "two.bin")
     one = asyncio.create_task(get(ben, "hull.bin", tmp_path / "one", down=400_000))
     engine = await ben.start_engine()
-    await until(lambda: list(engine.downloads.drivers()))
+    await until(lambda: list(engine.drivers))
     two = asyncio.create_task(get(ben, "two.bin", tmp_path / "two"))
     await until(lambda: any(len(swarm.names) == 2 for swarm in engine.swarms))
     await ben.cancel("boats", "two.bin")

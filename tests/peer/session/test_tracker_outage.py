@@ -91,10 +91,10 @@ async def test_a_dead_seeder_is_replaced_by_one_from_peer_exchange(peers: Peers,
     await get(ben, "hull.bin", tmp_path / "bens")
     getting = asyncio.create_task(get(cho, "hull.bin", tmp_path / "chos", down=3 << 20))
     engine = cho.engine
-    while engine is None or not list(engine.downloads.drivers()):
+    while engine is None or not list(engine.drivers):
         await asyncio.sleep(0.01)
         engine = cho.engine
-    driver = next(engine.downloads.drivers())
+    driver = next(iter(engine.drivers))
     await until(lambda: driver.received_bytes)
     await all_gone(peers.trackers)
     await peers.close(ada)

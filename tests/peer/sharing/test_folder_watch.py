@@ -198,7 +198,7 @@ async def test_a_watched_folder_does_not_replace_the_version_of_another_member(
     await share(ada, adas, "photos", replace=True)
     (bens / "ben.jpg").write_bytes(b"b")
     assert "--replace" in (await row_with(ben, "has another version")).reason
-    assert "ada.jpg" in [file.path for file in await ben.list_folder("boats", "photos")]
+    assert "ada.jpg" in await ben.paths_of_files("boats", "photos")
 
 
 async def test_a_watch_goes_on_when_the_answer_to_its_own_version_was_lost(
@@ -223,7 +223,7 @@ async def test_a_watch_goes_on_when_the_answer_to_its_own_version_was_lost(
 
 async def has_files(session: Session, *paths: str) -> None:
     async def is_listed() -> bool:
-        return {file.path for file in await session.list_folder("boats", "photos")} == set(paths)
+        return set(await session.paths_of_files("boats", "photos")) == set(paths)
 
     await until(is_listed)
 

@@ -354,7 +354,7 @@ async def test_a_peer_with_too_many_requests_gets_busy_and_a_time_to_wait(here: 
         assert told["code"] == "busy"
         assert 0 < told["retry_after_seconds"] <= 10.0
         assert "retry-after: " in head.lower()
-        assert len(here.server.uploads)
+        await until(lambda: len(here.server.uploads))  # their pieces may still be read from the disk
     finally:
         for task in asking:
             task.cancel()

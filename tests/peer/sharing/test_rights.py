@@ -411,7 +411,7 @@ async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
                 "ships",
             }
             for each in (ben, cleo):
-                for driver in each.engine.downloads.drivers() if each.engine else ():
+                for driver in each.engine.drivers if each.engine else ():
                     assert set(driver.scheduler.peers.sources) <= {ada.identity.peer_id}
             await asyncio.sleep(0.02)
         await asyncio.gather(*fetching)

@@ -10,7 +10,8 @@ from one_seeder import PIECE, Line, Seeder
 
 from testkit.peers.sessions import Peers
 from trimaran.errors import Exit, TrimaranError
-from trimaran.reports import RATE_MAX, Limits
+from trimaran.reports import Limits
+from trimaran.values import RATE_MAX
 
 
 async def test_the_upload_limit_holds_for_all_downloaders_together(seeder: Seeder) -> None:

@@ -48,7 +48,7 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     assert "trimaran keep crew" in ben.run("join", link, "--name", "ben").stderr
     follow_hint(ben, safety(ana))  # keep
     follow_hint(ana, safety(ana))  # accept
-    assert "only ben/bens keeps it, and it needs two" in safety(ana)
+    assert "it needs two keepers, and only ben/bens keeps it" in safety(ana)
     joined = ben.run("join", ana.answer("invite", "--tracker")["link"])
     assert "signed in as ben" in joined.stdout and "keep crew" not in joined.stderr
     # Cho's computer is a fresh server. One link and one yes are enough.

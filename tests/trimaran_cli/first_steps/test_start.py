@@ -6,6 +6,7 @@ import json
 import os
 import re
 import signal
+import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -61,6 +62,8 @@ def test_the_address_that_works_is_kept_and_the_status_names_what_waits(
     listen = f"0.0.0.0:{free_ports(1)[0]}"
     eve.answer("start", "--listen", listen)
     eve.answer("stop")
+    with socket.create_server(("", base)):
+        assert "then type: trimaran start" in eve.run("start").stderr
     assert eve.answer("start")["listen"] == listen
 
     eve.answer("group", "create", "crew")
@@ -156,7 +159,29 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
     dev.answer("join", ana.answer("invite", "neighbours")["link"], "--name", "dev")
     dev.answer("stop")
     eva.answer("join", ana.answer("invite", "neighbours")["link"], "--name", "eva")
-    assert dev.answer("start")["started"]
+    again = dev.answer("start")
+    assert again["started"]
+
+    dev.answer("stop")
+    with socket.create_server(("", int(again["listen"].rpartition(":")[2]))):  # another program takes it
+        started = dev.run("start")
+        assert started.returncode == 0, started.stderr
+        assert "is in use" in started.stderr
+        assert dev.answer("status")["listen"] != again["listen"]
+        dev.answer("stop")
+    assert dev.answer("start")["listen"] == again["listen"]
+
+
+@pytest.mark.slow
+def test_a_reader_is_not_advised_to_keep(ana: Person, person: Callable[[str], Person]) -> None:
+    ana.answer("group", "create", "library")
+    ray, next_computer = person("ray"), person("ray2")
+    ray.answer("join", ana.answer("invite", "library", "--read-only")["link"], "--name", "ray")
+    joined = next_computer.run("join", ray.answer("invite", "--device")["link"])
+    assert joined.returncode == 0 and "keep library" not in joined.stderr
+    for command in ("copies", "keepers"):
+        said = ray.run("group", command, "library")
+        assert "no reader" in said.stdout + said.stderr
 
 
 @pytest.mark.slow

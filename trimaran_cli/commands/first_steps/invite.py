@@ -21,7 +21,7 @@ from trimaran_cli.commands.arguments import OperatorFolder, check_name, check_no
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
-TEXT_ROWS_MAX = 14  # that the text above a QR code takes, with the prompt below it
+TEXT_ROWS_MAX = 15  # that the text above a QR code takes, with the prompt below it
 
 
 def invite(
@@ -180,7 +180,8 @@ def _print_link(out: Output, made: GroupLink) -> None:
             f"You or another admin then accept each of them: {command_line('group requests', made.group)}"
         )
     out.lines(
-        f"They install Trimaran, and paste it after typing: {command_line('join')}",
+        "Tell them where you got Trimaran: the name on PyPI is not ours.",
+        f"They install it, and paste the link after typing: {command_line('join')}",
         f"To take it back: {command_line('invite', made.group, revoke=made.id)}",
     )
     if sys.stdout.isatty() and not out.quiet:

@@ -33,9 +33,9 @@ def start(
     at_login: Annotated[bool, Parameter(help="Start it also whenever you sign in to this computer.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Keep this home's peer running in the background, until `trimaran stop`.
+    """Keep Trimaran running in the background, until `trimaran stop`.
 
-    It shares your files and continues your downloads. The first time you only choose a name. If no cluster is known, a
+    This home's peer then shares your files and continues your downloads. The first time you only choose a name. If no cluster is known, a
     tracker is created on this computer too, so that you can invite others to your groups. Only people whom you or
     your admins invite get an account there.
     """

@@ -17,7 +17,7 @@ REASONS_SHOWN_MAX = 3
 
 
 def status(*, common: CommonOptions = DEFAULTS) -> int:
-    """Show what runs, whether others can reach this peer, and what waits for you."""
+    """Show what runs, who can reach this computer, and what waits for you."""
     out = Output.of(common)
 
     def read(client: Client) -> Status:
@@ -30,7 +30,12 @@ def status(*, common: CommonOptions = DEFAULTS) -> int:
 
 
 def status_lines(status: Status, client: Client) -> list[str]:
-    if status.since is None:
+    if status.since is None and status.listen:
+        peer = (
+            f"A command serves the shares of {status.user} from this computer, until it ends. "
+            f"To serve in the background, end it, and run: {command_line('start')}"
+        )
+    elif status.since is None:
         peer = f"Nothing runs: {status.user} shares nothing from this computer now. To start: {command_line('start')}"
     else:
         peer = f"The peer of {status.user} has run since {format_time(status.since)} (process {status.pid})."

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
@@ -10,9 +13,11 @@ from peer.settings import PeerOptions
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line, shell_line
 from trimaran.reports import SendReport
-from trimaran.values import parse_time
+from trimaran.spool import NOTHING_KEPT, Spool
+from trimaran.values import parse_host_port, parse_time
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.arguments import LocalPath, MapPort, UploadLimit
+from trimaran_cli.commands.arguments import LocalPath, MapPort, UploadLimit, check_not_empty
+from trimaran_cli.commands.piped_input import is_stream, opened_stream
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
@@ -21,9 +26,13 @@ from .meeting import NO_MEETING_OPTIONS, MeetingOptions
 
 
 def send(
-    path: Annotated[LocalPath, Parameter(help="A file or a folder.")],
+    path: Annotated[LocalPath, Parameter(help="A file or a folder, or `-` for stdin.")],
     /,
     *,
+    name: Annotated[
+        str | None,
+        Parameter(help="The name under which it arrives; else its own.", validator=check_not_empty),
+    ] = None,
     valid: Annotated[
         str,
         Parameter(name="--for", metavar="TIME", help="End after this time, like 2h or 1d. Else at Ctrl-C."),
@@ -68,8 +77,14 @@ def send(
     port there and name it with `--port` and `--address`.
 
     With `--lan` or `--dht`, the link also works for people who come after this computer has left or moved.
+
+    `tar c . | trimaran send - --name x.tar` sends what a program writes. The link comes when that program has ended. Until
+    this command ends, the input is kept in the home.
     """
     out, reports = Output.of(common), []
+    valid_seconds = parse_time(valid, "--for") if valid else None
+    for each in address:
+        parse_host_port(each, "--address")
 
     def on_ready(report: SendReport) -> None:
         reports.append(report)
@@ -85,10 +100,15 @@ def send(
             out.note(text)
 
     try:
-        with CommandClient(common, PeerOptions(up=up)) as client, ProgressDisplay(out) as display:
+        with (
+            CommandClient(common, PeerOptions(up=up)) as client,
+            ProgressDisplay(out) as display,
+            _as_file(path, name, client.home, display) as file,
+        ):
             client.send(
-                path,
-                valid_seconds=parse_time(valid, "--for") if valid else None,
+                file,
+                name=name,
+                valid_seconds=valid_seconds,
                 exclude=exclude,
                 takes_secrets=all_files,
                 dereference=dereference,
@@ -104,6 +124,24 @@ def send(
     except KeyboardInterrupt:
         if not reports:  # after that, it is the usual end
             raise
+
+
+@contextmanager
+def _as_file(path: Path, name: str | None, home: Path, display: ProgressDisplay) -> Iterator[Path]:
+    """The path itself; for a pipe, a private file with its content, which is deleted at the end."""
+    if not is_stream(path):
+        yield path
+        return
+    with opened_stream(path, name) as (source, name):
+        for folder in (home, home / "spool"):
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with Spool(home / "spool") as spool:
+            try:
+                spool.fill(source, name, display.update)
+                yield spool.path
+            except KeyboardInterrupt as error:
+                error.add_note(NOTHING_KEPT)
+                raise
 
 
 def _print_link(out: Output, report: SendReport) -> None:

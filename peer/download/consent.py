@@ -1,0 +1,62 @@
+"""The question before a download that a click has begun: it names the user's files that would go, and obeyed names.
+
+The runner calls `require_consent` for each plan. So an answer does not reach a version that came later, nor a file that the
+user has made meanwhile.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from peer.errors import ConsentError
+from peer.home.records import Copy, Update
+from peer.storage.index import Reason
+from peer.storage.obeyed_names import each_obeyed
+from peer.storage.plan import Plan
+from trimaran.formatting import format_count
+
+NAMED_MAX: Final = 10  # paths of each kind
+
+
+def require_consent(
+    copy: Copy, update: Update, plan: Plan, paths: Iterable[str], *, is_foreign: bool
+) -> None:
+    """Raise ConsentError unless a plan is harmless, or the user has agreed to just this.
+
+    `paths` are all that the copy has or gets, from its top on. It `is_foreign` if it only has the name of the share.
+    """
+    own = sorted(
+        step.path.partition("/")[2] or step.path
+        for step in (*plan.drops, *plan.puts)
+        if step.reason is Reason.CHANGED
+    )
+    # Also if only other files change: what is obeyed can link to them, or load them.
+    obeyed = list(each_obeyed(copy.top, paths)) if plan.puts else []
+    asked = (copy.path, update.version.manifest_id, own, obeyed, is_foreign)
+    consent = hashlib.sha256(msgspec.msgpack.encode(asked)).hexdigest()
+    if not (own or obeyed or is_foreign) or update.consent == consent:
+        return
+    author = update.version.shared_by
+    effects = [f"replace {format_count(len(own), 'file')} of yours"] if own else []
+    effects += ["add to a folder of yours"] if is_foreign and not own else []
+    effects += ["bring names that other programs obey"] if obeyed else []
+    hints = ["What is replaced stays in the trash for 30 days."] if own else []
+    hints += [f"Take it only if you trust {author} with this computer."] if obeyed else []
+    error = ConsentError(
+        f"Version {update.version.number} of {copy.name}, by {author}, would {', and '.join(effects)}. "
+        f"That was not done to {copy.path}.",
+        code="needs-consent",
+        hint=" ".join(hints),
+        details=(*_named("Yours", own), *_named("Obeyed", obeyed)),
+    )
+    error.consent = consent
+    raise error
+
+
+def _named(kind: str, paths: list[str]) -> list[str]:
+    more = [f"{kind}: {len(paths) - NAMED_MAX:,} more"] if len(paths) > NAMED_MAX else []
+    return [f"{kind}: {path!r}" for path in paths[:NAMED_MAX]] + more

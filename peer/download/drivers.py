@@ -1,0 +1,100 @@
+"""The running drivers of this peer, of downloads and of readings. They share the memory for pieces and the download rate."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Protocol
+
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.bitfield import PieceSet
+from peer.download.driver import Contribution, DownloadDriver, Sink
+from peer.download.peer_discovery import PeerDiscovery
+from peer.settings import PeerSettings
+from peer.sharing.catalog import SharingContext
+from peer.sharing.fetcher import Answered
+from peer.strategy import events as ev
+from peer.strategy.bandwidth import RateLimiter
+from peer.swarm.swarm import Swarm
+
+
+class DriverContext(SharingContext, Protocol):
+    """The parts of the running peer that drivers use. `Engine` implements it."""
+
+    settings: PeerSettings
+    peer_discovery: PeerDiscovery
+    download_limiter: RateLimiter
+
+
+class Drivers:
+    """For the event loop only."""
+
+    def __init__(self, context: DriverContext) -> None:
+        self._context = context
+        self._running: list[DownloadDriver] = []
+
+    def __iter__(self) -> Iterator[DownloadDriver]:
+        return iter(tuple(self._running))
+
+    def start(
+        self,
+        swarm: Swarm,
+        sink: Sink,
+        missing: tuple[PieceSet, PieceSet],
+        sources: dict[str, Contribution],
+        answered: Answered,
+        on_answer: Callable[[int, bool], None],
+    ) -> DownloadDriver:
+        """See `DownloadDriver`. It makes its first requests in the next turn of the loop. The caller must `stop` it."""
+        context = self._context
+        driver = DownloadDriver(
+            peer_id=context.peer_id,
+            swarm=swarm,
+            sink=sink,
+            missing=missing,
+            sources=sources,
+            on_answer=on_answer,
+            compress=context.settings.compress,
+            peer_client=context.peer_client,
+            memory_bytes=context.settings.memory_bytes,
+            executor=context.piece_threads,
+            connections=context.connections,
+            token=context.agent.credentials.token,
+            limiter=context.download_limiter,
+            find_peers=context.peer_discovery.find,
+            report=context.peer_discovery.report,
+        )
+        self._running.append(driver)
+        swarm.drivers.append(driver)
+        if context.agent.trackers_unreachable:
+            driver.feed(ev.TrackersAway())
+        driver.start()
+        self.update_budgets()
+        driver.ask_first(answered.seeders())
+        context.peer_discovery.add_peers(driver, answered.peers)
+        context.peer_discovery.find(driver)
+        return driver
+
+    async def stop(self, driver: DownloadDriver) -> None:
+        try:
+            await finish_even_if_cancelled(driver.stop())
+        finally:
+            self._running.remove(driver)
+            driver.swarm.drivers.remove(driver)
+            self.update_budgets()
+
+    def hold(self, driver: DownloadDriver, *, is_held: bool) -> None:
+        """A held driver keeps its connections, and leaves its budget to the others."""
+        if driver.is_held != is_held:
+            driver.is_held = is_held
+            if is_held:
+                driver.feed(ev.BudgetChanged(0, driver.own_limiter.bytes_per_second))
+            self.update_budgets()
+
+    def update_budgets(self) -> None:
+        """Divide the memory for pieces and the download rate again. Call this after a limit has changed."""
+        rate = self._context.download_limiter.bytes_per_second
+        running = [driver for driver in self._running if not driver.is_held]
+        for driver in running:
+            pieces = max(2, self._context.settings.memory_bytes // driver.piece_bytes // len(running))
+            limits = [limit for limit in (rate / len(running), driver.own_limiter.bytes_per_second) if limit]
+            driver.feed(ev.BudgetChanged(pieces, min(limits, default=0.0)))

@@ -1,0 +1,69 @@
+"""What the user may do with a file of a group. The page offers, and `share` advises, only what this allows.
+
+The trackers decide (`state_machine/rules/versions.py`). What is not known here counts as allowed, and is left to them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+from cluster.api import types as t
+from cluster.client.errors import TrackerError
+from peer.tracker.trackers import Trackers
+from state_machine.names import is_key_user
+from trimaran.errors import ConflictError, DeniedError, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import SharedFile
+
+ASK_SECONDS_MAX: Final = 5.0
+
+
+class FileRights(Struct, frozen=True):
+    """Of one user in one group. `role` and `editors` are None if they are not known."""
+
+    user: str
+    role: str | None = None
+    editors: t.EDITORS | None = None
+
+    @classmethod
+    async def ask(cls, trackers: Trackers, group: str, user: str) -> FileRights:
+        quick = trackers.within(ASK_SECONDS_MAX)
+        try:
+            return cls(
+                user, (await quick.show_group(group)).role, (await quick.list_revocations(group)).editors
+            )
+        except TrackerError:
+            return cls(user)
+
+    def may_manage(self, file: t.FileView | SharedFile) -> bool:
+        """Whether the user may rename and remove a file."""
+        if self.role == "reader" or is_key_user(self.user):
+            return False
+        return self.role != "member" or _owner(file) in (self.user, "")
+
+    def may_replace(self, file: t.FileView | SharedFile) -> bool:
+        """Whether the user may share a new version of a file, and restore an earlier one."""
+        is_open = self.editors != "sharers" or is_key_user(self.user)
+        return self.role != "reader" and (is_open or self.may_manage(file))
+
+    def name_taken(self, file: t.FileView, outcome: str) -> TrimaranError:
+        """Return the error for other content under the name of this file, with advice that can work."""
+        if self.may_replace(file):
+            return ConflictError(
+                f"{file.group} has a file {file.name} already. {outcome}",
+                code="conflict",
+                hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
+            )
+        return DeniedError(
+            f"{file.group} has a file {file.name} already, and only {_owner(file)} or an admin may replace it. {outcome}",
+            code="denied",
+            hint="Choose another name with --name. The group's owner can let all members replace files: "
+            + command_line("group editors", file.group, "all"),
+        )
+
+
+def _owner(file: t.FileView | SharedFile) -> str:
+    """Trackers of earlier builds name none. But the author of a first version is its owner."""
+    return file.owner or (file.shared_by if file.version <= 1 else "")

@@ -1,0 +1,199 @@
+"""The verbs that look into a version without downloading it. They need only its manifest."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, Literal, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.download.completion_wait import ALONE_SECONDS
+from peer.listing import LOOP, Folder, Item, Listings, Order, Tree
+from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.verbs.files import Count, resolve
+from peer.verbs.host import Host, performs
+from state_machine.timestamps import rfc3339
+from trimaran import reports as r
+from trimaran.errors import ConflictError, NotFoundError, UnavailableError, usage_error
+from trimaran.hints import command_line, shell_line
+from trimaran.values import exact_name, parse_path_in_group, split_version
+from trimaran.verbs.files import ENTRIES_MAX, Files
+
+T = TypeVar("T")
+
+# Calls come with each key of a search. Those for one manifest take turns: so a folder is sorted once, and a large one
+# leaves threads for the others. Uploads keep their own threads.
+_THREADS: Final = ThreadPoolExecutor(4, "browse")
+_TURNS: Final[WeakValueDictionary[Manifest, asyncio.Lock]] = WeakValueDictionary()
+_LISTINGS: Final = Listings()
+
+
+class Version(NamedTuple):
+    """A version, and a path in it that the caller has named."""
+
+    file: t.FileView
+    group_id: int
+    manifest: Manifest
+    share: str  # GROUP/NAME[@N], as it was typed
+    path: str
+
+    async def stat(self) -> r.Entry:
+        if (file := self.manifest.find(self.path)) is not None:
+            return self._entry(file)
+        return await self._in_turn(lambda tree: self._entry(tree.item(self._found(tree.row_at(self.path)))))
+
+    async def find_file(self) -> r.Entry:
+        if (file := self.manifest.find(self.path)) is not None:
+            return self._entry(file)
+        if (leaf := await self._in_turn(lambda tree: tree.leaf(self._found(tree.follow(self.path))))) is None:
+            raise usage_error(
+                f"{self._shown} is a folder.",
+                f"Name a file in it. To list them: {command_line('files', self._shown)}",
+                code="is-folder",
+            )
+        return self._entry(leaf)
+
+    async def browse(
+        self,
+        recursive: bool,
+        search: str,
+        sort: Literal["name", "modified", "size"],
+        descending: bool,
+        offset: int,
+        limit: int | None,
+    ) -> r.Listing:
+        def listing(tree: Tree) -> r.Listing:
+            if tree.leaf(self._found(tree.row_at(self.path))) is not None:
+                raise usage_error(
+                    f"{self._shown} is not a folder.", "Describe it with `files.stat`.", code="not-a-folder"
+                )
+            rows = _LISTINGS.find(self.manifest, Order(self.path, recursive, sort, descending), search)
+            window = rows[offset : None if limit is None else offset + limit]
+            if len(window) > ENTRIES_MAX:
+                raise usage_error(
+                    f"{self._shown} has {len(rows)} such entries, and one answer holds at most {ENTRIES_MAX}.",
+                    "Ask for some with `offset` and `limit`, or for all with `files.entries`.",
+                    code="too-many-entries",
+                )
+            return r.Listing(entries=[self._entry(tree.item(row)) for row in window], total=len(rows))
+
+        return await self._in_turn(listing)
+
+    async def reach(self, depth: int | None, offset: int, limit: int) -> r.Reach:
+        if (file := self.manifest.find(self.path)) is not None:
+            return r.Reach(top=r.Step(self._entry(file)), steps=[], total=0)
+
+        def reach(tree: Tree) -> r.Reach:
+            entry = functools.cache(
+                lambda row: self._entry(tree.item(row))
+            )  # many links may lead to one folder
+
+            def step(row: int, leads_to: int) -> r.Step:
+                return r.Step(entry(row), entry(leads_to) if 0 <= leads_to != row else None)
+
+            top = self._found(tree.follow(self.path))
+            is_entered = depth != 0 and tree.leaf(top) is None
+            rows = _LISTINGS.reach(self.manifest, top, depth) if is_entered else ()
+            window = rows[2 * offset : 2 * (offset + min(limit, ENTRIES_MAX))]
+            return r.Reach(
+                top=step(tree.follow(self.path, is_last_followed=False), top),
+                steps=list(map(step, window[::2], window[1::2])),
+                total=len(rows) // 2,
+            )
+
+        return await self._in_turn(reach)
+
+    async def _in_turn(self, work: Callable[[Tree], T]) -> T:
+        async def in_thread() -> T:
+            return await asyncio.get_running_loop().run_in_executor(_THREADS, work, Tree(self.manifest))
+
+        async with _TURNS.setdefault(self.manifest, asyncio.Lock()):
+            return await finish_even_if_cancelled(in_thread())
+
+    @property
+    def _shown(self) -> str:
+        return f"{self.share}/{self.path}".removesuffix("/")
+
+    def _found(self, row: int) -> int:
+        if row == LOOP:
+            raise ConflictError(
+                f"{self._shown} leads through too many symbolic links.",
+                code="link-loop",
+                hint="Name the file itself.",
+            )
+        if row < 0:
+            raise NotFoundError(
+                f"{self.share} has no {self.path[:300]!r}.",
+                code="no-such-path",
+                hint=f"To list what it has: {command_line('files', self.share)}",
+            )
+        return row
+
+    def _entry(self, item: Item) -> r.Entry:
+        is_link, file = isinstance(item, LinkEntry), self.file
+        mtime_ns = None if isinstance(item, LinkEntry) else item.mtime_ns
+        return r.Entry(
+            group=file.group,
+            group_id=self.group_id,
+            name=file.name,
+            file_id=file.file_id,
+            version=file.version,
+            manifest_id=file.manifest_id,
+            path=item.path,
+            kind="link" if is_link else "folder" if isinstance(item, Folder) else "file",
+            size_bytes=0 if isinstance(item, LinkEntry) else item.size_bytes,
+            modified_at=file.shared_at if mtime_ns is None else rfc3339(mtime_ns // 1_000_000),
+            file_hash=item.file_hash.hex() if isinstance(item, FileEntry) else "",
+            target=item.target if isinstance(item, LinkEntry) else "",
+        )
+
+
+async def look(host: Host, shared: str, seconds_max: float | None = None) -> Version:
+    """Find GROUP/NAME[@N][/PATH]. Raises TrimaranError.
+
+    It waits for the manifest as long as `get` does. With `seconds_max` it raises `still-fetching` after that time.
+    """
+    group, typed, path = parse_path_in_group(shared)
+    engine = await host.engine()
+    try:
+        name, version = await resolve(host, group, typed)
+    except UnavailableError as error:
+        exact = shell_line(f"{group}/{exact_name(*split_version(typed))}/{path}".removesuffix("/"))
+        error.hint = f"Only a tracker can tell that no file is called {typed}. If that is the current version, write: {exact}"
+        raise
+    file = await engine.downloads.find_file(group, name, version)
+    assert file is not None
+    group_id = engine.agent.credentials.require_group_id(group)
+    if seconds_max is None:
+        manifest = await engine.downloads.fetch_manifest(file, ALONE_SECONDS)
+    else:
+        manifest = await engine.glances.manifest(file, seconds_max)
+    return Version(file, group_id, manifest, f"{group}/{typed}", path)
+
+
+@performs(Files.stat)
+async def stat(host: Host, shared: str) -> r.Entry:
+    return await (await look(host, shared)).stat()
+
+
+@performs(Files.browse)
+async def browse(
+    host: Host,
+    shared: str,
+    recursive: bool,
+    search: str,
+    sort: Literal["name", "modified", "size"],
+    descending: bool,
+    offset: Count,
+    limit: Count | None,
+) -> r.Listing:
+    return await (await look(host, shared)).browse(recursive, search, sort, descending, offset, limit)
+
+
+@performs(Files._reach)
+async def reach(host: Host, shared: str, depth: Count | None, offset: Count, limit: Count) -> r.Reach:
+    return await (await look(host, shared)).reach(depth, offset, limit)

@@ -1,0 +1,22 @@
+"""The rights of the user for the files of a group, for front ends. `peer/sharing/file_rights.py` has the rule."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import asdict
+
+from cluster.api import types as t
+from peer.sharing.file_rights import FileRights
+from trimaran.reports import SharedFile
+
+Describe = Callable[[t.FileView | SharedFile], dict[str, Any]]
+
+
+def with_rights(user: str, role: str | None, editors: t.EDITORS | None = None) -> Describe:
+    """Return a function that gives the fields of a file, with `may_replace` and `may_manage`."""
+    rights = FileRights(user, role, editors)
+    return lambda file: (
+        asdict(file) | {"may_replace": rights.may_replace(file), "may_manage": rights.may_manage(file)}
+    )

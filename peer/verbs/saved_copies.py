@@ -1,0 +1,141 @@
+"""Sharing bytes that have no path: a file that is dropped on the page, and the input of `share -`.
+
+They are saved in the folder of their group (`trimaran/spool.py`), and that copy is shared. It then takes the place of the
+earlier copy (`sharing/saved_place.py`). Downloads that begin on the page go to the same folder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from peer.errors import translate_system_error
+from peer.paths import PathError, check_name
+from peer.sharing.choices import Given
+from peer.sharing.file_rights import FileRights
+from peer.sharing.waiting_shares import ShareRequest
+from peer.storage.obeyed_names import refuse_group_folder
+from peer.verbs import copies, files, groups
+from peer.verbs.host import Host, performs
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import (
+    DeniedError,
+    NoSpaceError,
+    UnavailableError,
+    UsageError,
+)
+from trimaran.hints import command_line
+from trimaran.spool import Spool
+
+DOWNLOADS_FOLDER: Final = "Trimaran"  # in the user's home folder
+
+
+def group_folder(group: str) -> Path:
+    """Return the folder for the files of a group, and create it. Raises TrimaranError."""
+    _check_name(group)
+    folder = Path("~", DOWNLOADS_FOLDER, group)
+    try:
+        refuse_group_folder(group, folder := folder.expanduser())
+        folder.mkdir(parents=True, exist_ok=True)
+    except (OSError, RuntimeError) as error:  # a user in a container may have no home folder
+        raise DeniedError(
+            f"The folder {folder} cannot be created: {getattr(error, 'strerror', 'this user has no home folder')}.",
+            code="folder-unusable",
+            hint=f"Choose another folder in a terminal: {command_line('get', f'{group}/NAME', output='FOLDER')}",
+        ) from error
+    return folder
+
+
+async def save_copy(group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]) -> Path:
+    """Save a dropped file in the folder of its group, and return its path. Raises TrimaranError."""
+    _check_name(name)
+    folder = await asyncio.to_thread(group_folder, group)
+    try:
+        if size_bytes is not None and size_bytes > (await asyncio.to_thread(shutil.disk_usage, folder)).free:
+            raise NoSpaceError(
+                f"There is not enough space for {name} in {folder}. Nothing was copied.",
+                code="no-space",
+                hint=f"Share it without a copy, in a terminal: {command_line('share', 'FILE', group=group)}",
+            )
+        spool = await asyncio.to_thread(Spool, folder)
+        try:
+            async for data in content:
+                await asyncio.to_thread(spool.write, data)
+            return await asyncio.to_thread(spool.keep_as, name)
+        finally:
+            await asyncio.to_thread(spool.close)
+    except OSError as error:
+        if (known := translate_system_error(error)) is None:
+            raise
+        raise known from error
+
+
+@performs(Client._folder_for_copy)
+async def folder_for_copy(
+    host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
+) -> str:
+    _check_name(name)
+    files.check_message(message)
+    engine = await host.engine()
+    is_offline, is_group_new = await files.check_group(host, group, creates_group=creates_group, wait=wait)
+    current = engine.agent.cache.file(group, name)
+    if is_group_new:
+        current = None
+    elif not is_offline or engine.agent.credentials.group_id(group) is None:
+        try:
+            current = await files.find_file(host, group, name)  # also refuses who is no member
+        except UnavailableError:
+            if engine.agent.credentials.group_id(group) is None:  # else the share can wait
+                raise
+    if current is not None:
+        user = engine.signed_in_as
+        rights = FileRights(user) if is_offline else await FileRights.ask(engine.client, group, user)
+        if not replace or not rights.may_replace(current):
+            raise rights.name_taken(current, "Nothing was read or shared.")
+    try:
+        return str(await asyncio.to_thread(group_folder, group))
+    except DeniedError as error:
+        error.hint = f"Write it into a file, and share that: {command_line('share', 'FILE', group=group)}"
+        raise
+
+
+@performs(Client._share_copy)
+async def share_copy(
+    host: Host,
+    path: Path,
+    group: str,
+    name: str,
+    replace: bool,
+    message: str,
+    wait: bool,
+    timeout_seconds: Annotated[float, msgspec.Meta(gt=0)] | None,
+    on_progress: r.OnProgress,
+    on_shared: Callable[[r.ShareReport], None],
+) -> r.ShareReport:
+    files.check_message(message)
+    engine = await host.engine()
+    is_offline, is_group_new = await files.check_group(host, group, creates_group=True, wait=False)
+    if is_group_new:
+        await groups.create(host, group)
+    request = ShareRequest(str(path), group, name, replace, replace, message, Given(), is_saved=True)
+    on_shared(report := await engine.waiting_shares.share(request, on_progress, is_offline=is_offline))
+    done = await copies.wait_for_keepers(host, report, timeout_seconds, on_progress) if wait else report
+    warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
+    return msgspec.structs.replace(done, is_group_new=is_group_new, warnings=warnings)
+
+
+def _check_name(name: str) -> None:
+    try:
+        check_name(name)
+    except PathError as error:
+        raise UsageError(
+            f"{name[:300]!r} cannot be the name of a file or folder: {error.reason}. Nothing was done.",
+            code="bad-name",
+            hint="Rename it, and try again.",
+        ) from error

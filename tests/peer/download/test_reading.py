@@ -1,0 +1,364 @@
+"""Reading a part of a file: the right bytes, few others, and an error when the bytes or the right are gone."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from contextlib import aclosing
+from functools import partial
+from itertools import count
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from cluster.api.group_links import AccessKey, new_secret
+from peer.session.engine import Engine
+from peer.storage.staging import Staging
+from peer.strategy.bandwidth import RateLimiter
+from peer.verbs import browse, files, versions
+from peer.verbs.reading import read_range
+from state_machine.names import ANY_KEY
+from testkit.peers.sessions import Peers, Session, get, host_of, share
+from testkit.trackers.in_memory import unreachable
+from testkit.waiting import until
+from trimaran.errors import DeniedError, NotFoundError, UnfinishedError
+from trimaran.reports import Entry
+
+MIB = 1 << 20
+
+
+def engine_of(session: Session) -> Engine:
+    assert session.engine is not None
+    return session.engine
+
+
+async def shared(session: Session, path: Path, data: bytes, **options: object) -> bytes:
+    path.write_bytes(data)
+    await share(session, path, **options)
+    return data
+
+
+async def stat(session: Session, path: str = "hull.bin") -> Entry:
+    return await browse.stat(host_of(session), f"boats/{path}")
+
+
+async def read(session: Session, entry: Entry, start: int = 0, end: int = 1 << 60) -> bytes:
+    async with asyncio.timeout(60):
+        return b"".join([block async for block in read_range(host_of(session), entry, start, end)])
+
+
+async def settled(session: Session) -> int:
+    """Return how many bytes have come for reads, once nothing more is wanted."""
+    engine = engine_of(session)
+    await until(lambda: all(each.scheduler.is_complete for each in engine.drivers))
+    return engine.readings.received_bytes
+
+
+def cached_bytes(session: Session) -> int:
+    folder = engine_of(session).store.cache.folder
+    return sum(each.stat().st_size for each in folder.glob("*/*"))
+
+
+# The peers use `random` while the thread of hypothesis draws.
+@pytest.mark.filterwarnings("ignore:Do not use the `random` module")
+async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cache_is_tiny(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.storage.cache.CACHE_BYTES_MAX", MIB)
+    monkeypatch.setattr("peer.storage.cache.MEMORY_BYTES_MAX", MIB)
+    twice = os.urandom(MIB)
+    contents = {
+        "a": b"",
+        "b": b"small",
+        "c": os.urandom(3 * MIB),
+        "d": twice + bytes(MIB) + twice,
+        "e": b"e" * 70_000,
+    }
+    (source := tmp_path / "boat").mkdir()
+    for name, data in contents.items():
+        (source / name).write_bytes(data)
+    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
+    await share(ada, source)
+    await get(ben, "boat", tmp_path / "bens")
+    entries = {name: await stat(cleo, f"boat/{name}") for name in contents}
+    loop, places = asyncio.get_running_loop(), st.integers(0, 3 * MIB // 997).map(lambda each: each * 997)
+
+    async def run(name: str, start: int, lengths: list[int]) -> None:
+        for length in lengths:
+            assert (
+                await read(cleo, entries[name], start, start + length)
+                == contents[name][start : start + length]
+            )
+            start += length
+
+    async def at_once(runs: list[tuple[str, int, list[int]]]) -> None:
+        await asyncio.gather(*(run(*each) for each in runs))
+
+    @settings(max_examples=15, deadline=None, database=None)
+    @example([("c", MIB, [MIB, MIB]), ("d", 997, [2 * MIB])])  # it comes first, and needs the seeders
+    @given(st.lists(st.tuples(st.sampled_from("cdeab"), places, st.lists(places, max_size=3)), max_size=4))
+    def agrees(runs: list[tuple[str, int, list[int]]]) -> None:
+        asyncio.run_coroutine_threadsafe(at_once(runs), loop).result()
+
+    # Both seeders stop in the middle of an answer. The first one that does so dies there, and the other goes on.
+    stuck: asyncio.Queue[Session] = asyncio.Queue()
+    has_died = asyncio.Event()
+
+    async def next_block(seeder: Session, calls: Iterator[int], bytes_left: int) -> int:
+        if not next(calls):
+            return bytes_left // 2
+        stuck.put_nowait(seeder)
+        await has_died.wait()
+        return bytes_left
+
+    async def kill() -> None:
+        server = engine_of(await stuck.get()).server
+        assert len(server.uploads)
+        monkeypatch.setattr(server.uploads, "wait_for_limit", Mock(side_effect=ConnectionResetError))
+        server.uploads.stop()
+        has_died.set()
+        await server.stop()  # without a goodbye
+
+    for name in "cde":  # the chunk lists are here then, so all further answers are pieces
+        await run(name, 0, [1])
+    await settled(cleo)
+    for seeder in (ada, ben):
+        monkeypatch.setattr(
+            engine_of(seeder).server.uploads, "wait_for_limit", partial(next_block, seeder, count())
+        )
+    killing = asyncio.create_task(kill())
+    await asyncio.to_thread(agrees)
+    await killing
+    await settled(cleo)
+    await asyncio.to_thread(engine_of(cleo).store.cache.flush)
+    assert cached_bytes(cleo) <= MIB
+
+
+async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_others(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
+    data = await shared(ada, tmp_path / "hull.bin", os.urandom(12 * MIB))
+    entry, engine = await stat(ben), engine_of(ben)
+    assert await read(ben, entry, 5 * MIB, 6 * MIB) == data[5 * MIB : 6 * MIB]
+    assert MIB <= (moved := await settled(ben)) <= 1.5 * MIB, "only the chunks at both ends are too long"
+    assert await read(ben, entry, 6 * MIB, 6 * MIB + 1) == data[6 * MIB : 6 * MIB + 1]
+    assert moved < await settled(ben) <= moved + MIB, "a reader in order gets a window"
+    moved = await settled(ben)
+    async with aclosing(read_range(host_of(ben), entry, 0, len(data))) as video:
+        await anext(video)
+        assert await settled(ben) <= moved + MIB, "a reader that stalls stops the fetching"
+    assert not engine.agent.announcer.offered_count, "small reads cost the trackers no write"
+
+    assert await read(ben, entry) == data
+    assert await settled(ben) == len(data), "nothing came twice"
+    await engine.agent.announcer.flush()
+    await peers.close(ada)
+    file = await engine.downloads.find_file("boats", "hull.bin")
+    assert file is not None and (file.seeders, file.leechers) == (0, 1)
+    assert not await ben.ps() and not ben.has_work()
+    monkeypatch.setattr("peer.download.readings.IDLE_SECONDS", 0.0)
+    await asyncio.to_thread(engine.store.cache.flush)
+    engine.readings.tidy()
+    await until(lambda: not list(engine.drivers))
+    assert (await get(cleo, "hull.bin", tmp_path / "cleos")).sources[0].user == "ben"
+
+    for segment in list(engine.store.cache.folder.glob("*/*"))[:3]:
+        segment.write_bytes(bytes(segment.stat().st_size))
+    assert await read(ben, entry) == data
+    assert await settled(ben) > len(data), "what was damaged has come again"
+    await ben.logout()
+    assert not engine.store.cache.folder.exists()
+
+
+async def test_an_entry_keeps_its_version_until_that_is_removed(peers: Peers, tmp_path: Path) -> None:
+    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
+    old = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
+    entry = await stat(ada)
+    assert await read(ben, entry, 0, 10) == old[:10]
+    (tmp_path / "new").mkdir()
+    await get(cleo, "hull.bin", tmp_path / "cleos")
+    new = await shared(ada, tmp_path / "new/hull.bin", old[:MIB] + b"new" + old[MIB:], replace=True)
+    assert await read(cleo, await stat(cleo)) == new
+    assert await settled(cleo) < MIB, "the other chunks are in her copy of the old version"
+    await versions.rename(host_of(ada), "boats/hull.bin", "keel.bin")
+    await until(lambda: engine_of(ben).agent.cache.file("boats", "keel.bin"))
+    assert await read(ben, entry, 0, MIB) == old[:MIB]
+    await peers.close(ben)
+    ben = await peers.open("ben")
+    assert await read(ben, entry) == old
+
+    with pytest.raises(DeniedError):
+        await read(ben, replace(entry, group_id=entry.group_id + 1))
+    with pytest.raises(NotFoundError):
+        await read(ben, replace(entry, manifest_id="ab" * 32))
+    await asyncio.to_thread(engine_of(ben).store.cache.flush)
+    await files.remove(host_of(ada), "boats/keel.bin")
+    await until(
+        lambda: not list(engine_of(ben).swarms) and not any(engine_of(ben).store.cache.folder.glob("*/*"))
+    )
+    with pytest.raises(NotFoundError, match="removed"):
+        await read(ben, entry)
+
+
+async def test_a_content_can_be_read_while_any_of_its_names_has_it(peers: Peers, tmp_path: Path) -> None:
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    data = await shared(ada, tmp_path / "a", os.urandom(2 * MIB))
+    for name in ("b", "c"):
+        await share(ada, tmp_path / "a", name=name)
+    first, second, engine = await stat(ben, "a"), await stat(ben, "c"), engine_of(ben)
+    assert first.manifest_id == second.manifest_id
+    assert await read(ben, first, 0, 1) == data[:1]
+    async with aclosing(read_range(host_of(ben), second, 0, len(data))) as blocks:
+        begin = bytes(await anext(blocks))
+        await versions.rename(host_of(ada), "boats/c", "d")
+        await files.remove(host_of(ada), "boats/a")
+        await until(
+            lambda: engine.agent.cache.file("boats", "d") and not engine.agent.cache.file("boats", "a")
+        )
+        assert begin + b"".join([each async for each in blocks]) == data
+    with pytest.raises(NotFoundError, match="removed"):
+        await read(ben, first)
+
+    await shared(ada, tmp_path / "other", b"other", name="d", replace=True)
+    await versions.revert(host_of(ada), "boats/d@1", "")
+    await files.remove(host_of(ada), "boats/d@1")
+    await files.remove(host_of(ada), "boats/b")
+    await until(lambda: not engine.agent.cache.file("boats", "b"))
+    assert await read(ben, second) == data
+    assert await settled(ben) == len(data), "the cache has stayed, because version 3 has that content too"
+    await files.remove(host_of(ada), "boats/d")
+    await until(lambda: not list(engine.swarms))
+    assert not engine.store.cache.groups
+
+
+async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.storage.index._UNUSED_SECONDS", -60)
+    monkeypatch.setattr("peer.home.home.UNUSED_SECONDS", -60)
+    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 3600)
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    for name in ("old", "daily", "seen"):
+        await shared(ada, tmp_path / name, os.urandom(MIB))
+    old, daily, engine = await stat(ben, "old"), await stat(ben, "daily"), engine_of(ben)
+    seen = await stat(ben, "seen")
+    for entry in (old, daily, seen):
+        await read(ben, entry, 0, 1)
+
+    def saved(engine: Engine) -> tuple[int, int]:
+        lists = list(engine.database.read("SELECT id FROM lists", ()))
+        return len(lists), len(list(engine.home.manifests.iterdir()))
+
+    await files.remove(host_of(ada), "boats/old")
+    await until(lambda: len(list(engine.swarms)) == 2)
+    await engine.source_watch.clean()
+    assert saved(engine) == (2, 2)
+
+    engine.home.manifest_file(seen.manifest_id).unlink()  # as an hour after a look into it
+    reused: list[int] = []
+    reuse = Staging.reuse
+    monkeypatch.setattr(Staging, "reuse", lambda self, _, *rest: reuse(self, reused.append, *rest))
+    await get(ben, "seen", tmp_path / "bens")
+    assert 0 < sum(reused) < MIB, "only what the cache has counts as read"
+    assert engine.home.manifest_file(seen.manifest_id).exists()
+    await peers.close(ben)  # a peer on demand ends before its first round
+    assert saved(await (await peers.open("ben")).start_engine()) == (1, 1)
+
+
+async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    data = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
+    entry, engine = await stat(ben), await ben.start_engine()
+    taken: list[int] = []
+    take = RateLimiter.take
+
+    def note(limiter: RateLimiter, size_bytes: int, now: float) -> float:
+        taken.append(size_bytes if limiter is engine.download_limiter else 0)
+        return take(limiter, size_bytes, now)
+
+    monkeypatch.setattr(RateLimiter, "take", note)
+    engine.download_limiter.set_rate(4e6, asyncio.get_running_loop().time())
+    assert await read(ben, entry, 0, MIB) == data[:MIB]
+    assert sum(taken) >= await settled(ben) >= MIB, "each byte has waited for the limit"
+
+    async def one_byte(_: int) -> int:
+        await asyncio.sleep(0.05)
+        return 1
+
+    monkeypatch.setattr(engine_of(ada).server.uploads, "wait_for_limit", one_byte)
+    reading = asyncio.create_task(read(ben, entry, 2 * MIB - 1))
+    await until(lambda: any(r.received_bytes for each in engine.drivers for r in each.scheduler.requests))
+    monkeypatch.setattr("peer.download.reading.ALONE_SECONDS", 0.0)
+    with pytest.raises(UnfinishedError) as raised:
+        await reading
+    assert raised.value.code == "no-peers"
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
+    peers: Peers, tmp_path: Path, has_key: bool
+) -> None:
+    ada, key = await peers.open("ada"), AccessKey("https://unused:1", "boats", new_secret(), new_secret())
+    await peers.trackers.access_key("boats", peers.owner, key.secret)
+    ben = await (peers.add(ANY_KEY, str(key)) if has_key else peers.open("ben"))
+    data = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
+    entry = await stat(ben)
+    assert await read(ben, entry) == data
+    async with aclosing(read_range(host_of(ben), entry, 0, len(data))) as blocks:
+        await anext(blocks)
+        await asyncio.to_thread(engine_of(ben).store.cache.flush)
+        assert cached_bytes(ben) == len(data)
+        path = "/v1/groups/boats/access-keys/ci" if has_key else "/v1/groups/boats/members/ben"
+        assert (await peers.trackers.call("DELETE", path, session=peers.owner)).status == 200
+        await until(lambda: not any(engine_of(ben).store.cache.folder.glob("*/*")))
+        with pytest.raises(DeniedError):
+            await anext(blocks)
+    with pytest.raises(DeniedError):
+        await read(ben, entry, 0, 1)
+
+
+async def test_a_liar_is_dropped_and_the_read_ends_with_the_reason(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await shared(ada, tmp_path / "hull.bin", os.urandom(MIB))
+    monkeypatch.setattr(
+        engine_of(ada).store, "read", lambda *_: []
+    )  # she sends buffers that she has not filled
+    reading = asyncio.create_task(read(ben, await stat(ben)))
+    await until(lambda: any(each.banned for each in engine_of(ben).swarms))
+    monkeypatch.setattr("peer.download.reading.ALONE_SECONDS", 0.0)
+    with pytest.raises(UnfinishedError, match="wrong pieces") as raised:
+        await reading
+    assert raised.value.code == "no-peers"
+
+
+async def test_a_read_overtakes_a_download_and_needs_nobody_for_what_is_here(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.storage.cache.DISK_SHARE_MAX", 0.0)  # as on a full disk
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    data = await shared(ada, tmp_path / "hull.bin", os.urandom(6 * MIB))
+    entry, engine = await stat(ben), engine_of(ben)
+    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "bens", down=150_000))
+    await until(lambda: any(each.received_bytes for each in engine.drivers))
+    assert await read(ben, entry) == data
+    assert engine.readings.received_bytes < len(data), "what the download had was not fetched again"
+    await ben.pause("boats", "hull.bin")
+    with pytest.raises(UnfinishedError):
+        await getting
+    await peers.close(ada)
+    await get(ben, "hull.bin", tmp_path / "bens")  # from the cache
+    assert (tmp_path / "bens/hull.bin").read_bytes() == data
+    await peers.close(ben)
+    await unreachable(peers.trackers)
+    ben = await peers.open("ben")
+    assert await read(ben, entry) == data

@@ -1,0 +1,302 @@
+"""An owner manages people, links, keys and computers by the page alone, and the page says what an act will end."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from cluster.api import types as t
+from cluster.api.computer import VARIABLE
+from cluster.api.tasks import cancel_and_wait
+from peer.session.local import LocalSession
+from peer.verbs import copies, groups
+from peer.verbs.host import Host
+from peer.verbs.perform import perform
+from testkit.browser import Browser, assert_accessible, take_picture
+from testkit.peers.sessions import Peers, host_of, share
+from testkit.people import Person
+from testkit.ports import free_base_port
+from testkit.trackers.in_memory import unreachable
+from testkit.waiting import until
+from trimaran.reports import Change
+
+
+async def do(session: LocalSession, verb: str, /, **arguments: Any) -> Any:
+    return await perform(host_of(session), verb, arguments, lambda *_: None)
+
+
+def button(within: Any, name: str) -> Any:
+    return within.get_by_role("button", name=name, exact=True)
+
+
+def section(page: Any, name: str) -> Any:
+    return page.get_by_role("region", name=name, exact=True)
+
+
+async def people_of(browser: Browser, address: str) -> Any:
+    page = await browser.open(address)
+    await page.get_by_role("link", name="People").click()
+    return page
+
+
+async def choose(page: Any, row: str, item: str) -> None:
+    await button(page, f"Actions for {row}").click()
+    await page.get_by_role("menuitem", name=item, exact=True).click()
+
+
+async def menu_of(page: Any, row: str) -> Any:
+    await button(page, f"Actions for {row}").click()
+    await page.get_by_role("menu").wait_for()
+    items = await page.get_by_role("menuitem").all_inner_texts()
+    await page.keyboard.press("Escape")
+    return items
+
+
+async def agree(page: Any, yes: str, *warnings: str) -> None:
+    dialog = page.get_by_role("dialog")
+    text = await dialog.inner_text()
+    assert [each for each in warnings if each not in text] == [], text
+    await button(dialog, yes).click()
+
+
+async def secret(page: Any, yes: str, label: str) -> Any:
+    await button(page, yes).click()
+    text = await page.get_by_label(label, exact=True).input_value()
+    await button(page, "Done").click()
+    return text
+
+
+async def invite(page: Any) -> Any:
+    await button(page, "Invite").click()
+    return await secret(page, "Make a link", "Link")
+
+
+@pytest.mark.slow
+async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> None:
+    people = ana, ben, server, laptop = [
+        Person(tmp_path / name) for name in ("ana", "ben", "server", "laptop")
+    ]
+    for name in ("route.gpx", "log.txt"):
+        (tmp_path / name).write_text(name)
+    try:
+        ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+        ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
+        page = await people_of(browser, ana.answer("open", "--print")["address"])
+        await page.get_by_text("crew cannot lose a computer: it needs two keepers").wait_for()
+
+        revoked = await invite(page)
+        await button(page, "Invite").click()
+        await page.get_by_text("1 link is open already").wait_for()
+        await assert_accessible(page)
+        await page.keyboard.press("Escape")
+        label = await section(page, "Invitation links").get_by_role("button").get_attribute("aria-label")
+        await choose(page, label.removeprefix("Actions for "), "Revoke")
+        await page.get_by_text("No link is open.").wait_for()  # so opening the dialog has made none
+        ben.refusal("join", revoked, "--name", "ben")
+        ben.answer("join", await invite(page), "--name", "ben")
+        await page.get_by_text("No link is open.").wait_for()
+        ben.answer("share", str(tmp_path / "log.txt"), "--group", "crew")
+
+        await button(page, "New key").click()
+        await page.get_by_label("Name", exact=True).fill("render farm")
+        await button(page, "Make the key").click()
+        await page.get_by_text("such as render-farm").wait_for()
+        await page.get_by_label("Name", exact=True).fill("servers")
+        server.variables["TRIMARAN_KEY"] = await secret(page, "Make the key", "Key")
+        server.answer("start")
+        keys_page = await people_of(browser, server.answer("open", "--print")["address"])
+        await keys_page.get_by_text("No computer keeps or follows this group.").wait_for()
+        assert await section(keys_page, "People").get_by_role("button").count() == 0
+        assert await keys_page.get_by_role("group", name="Safety").count() == 0
+        await keys_page.close()
+        await invite(page)
+        await section(page, "Invitation links").get_by_text("Member, by ana").wait_for()
+        await take_picture(page, "page-people")
+        await assert_accessible(page)
+        await choose(page, "key servers", "Revoke")
+        await agree(page, "Revoke")
+        await page.get_by_text("The key servers no longer works.").wait_for()
+        server.refusal("files", "crew")
+
+        await choose(page, "ben", "Remove from the group")
+        await agree(page, "Remove", "This ends 1 invitation link.", "has the last copy of log.txt in crew.")
+        await page.get_by_text("This has ended 1 invitation link.").wait_for()
+        ben.refusal("files", "crew")
+
+        await page.get_by_role("link", name="Settings").click()
+        await button(page, "Add a computer").click()
+        name = laptop.answer("join", await secret(page, "Make a link", "Link"))["computer"]
+        await page.reload()  # no event tells of it, and the next reading is some seconds away
+        await choose(page, name, "Remove")
+        await agree(page, "Remove", "locked out at once")
+        await page.get_by_text(f"The computer {name} is removed.").wait_for()
+        await assert_accessible(page)
+        laptop.refusal("group", "members", "crew")
+
+        await page.get_by_role("link", name="crew").click()
+        await page.get_by_role("link", name="People").click()
+        await choose(page, "ana", "Delete the group")
+        await page.get_by_label("Type crew to delete it").fill("crew")
+        await agree(page, "Delete the group")
+        await page.get_by_text("The group crew is deleted.").wait_for()
+        assert ana.answer("group", "list") == []
+    finally:
+        await asyncio.gather(*(asyncio.to_thread(each.run, "stop") for each in people))
+
+
+async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
+    peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def computer_of(user: str) -> Any:
+        monkeypatch.setenv(VARIABLE, user)
+        session = await peers.open(user)
+        await session.start_engine(resume=True)
+        return session
+
+    ana, ben = await computer_of("ana"), await computer_of("ben")
+    (home_folder / "disk").mkdir()
+    (tmp_path / "model").write_text("weights")
+    await share(ana, tmp_path / "model")
+    anas = await people_of(browser, await host_of(ana).open_page())
+    safety = anas.get_by_role("group", name="Safety")
+    await button(safety, "Keep on this computer").click()
+    await button(anas, "Choose…").click()
+    await button(anas, "disk").click()
+    await button(anas, "Keep in disk").click()
+    await button(anas, "Start keeping").click()
+    await safety.get_by_text("only ana/ana keeps it").wait_for()
+    assert (home_folder / "disk" / "boats-kept").is_dir()
+
+    bens = await people_of(browser, await host_of(ben).open_page())
+    await button(bens, "Invite").click()
+    await bens.get_by_text("Ask ana for one").wait_for()
+    await bens.keyboard.press("Escape")
+    assert await menu_of(bens, "ben") == ["Leave the group"]
+    assert await button(bens, "Actions for ana").count() + await section(bens, "Access keys").count() == 0
+    await button(section(bens, "Computers"), "Keep on this computer").click()
+    await bens.get_by_label("A new or empty folder").fill(str(tmp_path / "kept"))
+    await button(bens, "Start keeping").click()
+    await button(safety, "Accept ben/ben").wait_for()
+    await button(safety, "What to do").click()
+    await agree(anas, "Close", "An admin can accept ben/ben under People")
+    await button(safety, "Accept ben/ben").click()
+    await agree(anas, "Accept")
+
+    async def is_kept() -> bool:
+        return bool((await do(ana, "files.versions", shared="boats/model"))[0].copies.kept == 2)
+
+    await until(is_kept)
+
+    async def look_again(text: str) -> None:
+        await anas.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # spares the pause
+        await safety.get_by_text(text).wait_for()
+
+    async def one_computer(_host: Host, nodes: list[t.NodeView]) -> list[str]:
+        return ["nas" for _ in nodes]
+
+    await look_again("boats can lose any one computer.")
+    with monkeypatch.context() as patch:
+        patch.setattr(copies, "_computers_of", one_computer)
+        await look_again("run on one computer")
+
+    await anas.get_by_role("link", name="Files").click()
+    assert "Make a guest link" not in await menu_of(anas, "model")
+    await anas.get_by_role("link", name="People").click()
+    await button(anas, "Allow guest links").click()
+    await agree(anas, "Allow")
+    await bens.get_by_text("Members may give files to people outside the group").wait_for()
+    await do(ben, "client.follow", group="boats", to=str(tmp_path / "followed"))
+    await button(anas, "Let all members replace files").click()
+    await agree(anas, "Let them")
+    await bens.get_by_text("Every member may replace every file").wait_for()
+    await anas.get_by_role("link", name="Files").click()
+    await choose(anas, "model", "Remove from the group")
+    await agree(anas, "Cancel", "for 30 days")
+    await choose(anas, "model", "Make a guest link")
+    assert await secret(anas, "Make the link", "Link") == (await ana.guest_links())[0].url
+    await anas.get_by_role("link", name="People").click()
+    await choose(anas, "guest link to model", "End")
+    await anas.get_by_text("This computer has no such link.").wait_for()
+
+    await choose(anas, "ben", "Make reader")
+    await agree(anas, "Change the role", "This ends the keeper ben/ben.")
+    await safety.get_by_text("only ana/ana keeps it").wait_for()
+    await bens.get_by_role("group", name="Safety").wait_for(state="detached")
+    assert await button(bens, "Invite").count() + await section(bens, "Guest links").count() == 0
+    await bens.close()
+
+    list_members = groups.members
+
+    async def many(host: Host, group: str) -> t.GroupAnswer:
+        answer = await list_members(host, group)
+        if any(each.role == "reader" for each in answer.members):  # ben's row would be behind all others
+            return answer
+        more = [t.MemberView(user=f"u{n}", role="member", since=answer.members[0].since) for n in range(1000)]
+        return msgspec.structs.replace(answer, members=answer.members + more)
+
+    monkeypatch.setattr(groups, "members", many)
+    await choose(anas, "ben", "Make member")
+    await anas.get_by_text("952 more.").wait_for()
+    await anas.get_by_label("Filter Members").fill("u999")
+    assert await menu_of(anas, "u999") == [
+        "Make admin",
+        "Make reader",
+        "Hand over ownership",
+        "Remove from the group",
+    ]
+
+    await anas.get_by_label("Filter Members").fill("")
+    await section(anas, "Computers").get_by_text("Follower", exact=True).wait_for()
+    await choose(anas, "ben", "Make admin")
+    await choose(anas, "ben", "Make member")
+    await agree(anas, "Change the role")
+    await button(anas, "Stop keeping here").click()
+    await agree(anas, "Stop keeping")
+    await safety.get_by_text("and has none").wait_for()
+    await choose(anas, "ana", "Delete the group")
+    await anas.get_by_label("Type boats to delete it").fill("boat")
+    await agree(anas, "Delete the group")
+    await anas.get_by_text("Nothing was deleted.").wait_for()
+    await choose(anas, "ben", "Hand over ownership")
+    await agree(anas, "Hand over")
+    await anas.get_by_role("row", name="ben").get_by_text("Owner").wait_for()
+    assert await menu_of(anas, "ana") == ["Step down to member", "Leave the group"]
+
+    monkeypatch.setattr(copies, "RISK_SECONDS_MAX", 0.5)
+    await unreachable(peers.trackers)
+    await look_again("Nobody can tell now whether boats can lose a computer.")
+    await button(safety, "What to do").click()
+    await anas.get_by_role("dialog").get_by_role("alert").wait_for()
+
+
+async def test_a_rename_is_a_change_of_both_names(peers: Peers, tmp_path: Path) -> None:
+    ana = await peers.open("ana")
+    (tmp_path / "old").write_text("ahoy")
+    await share(ana, tmp_path / "old")
+    changes: list[Change] = []
+    watching = asyncio.create_task(groups.watch(host_of(ana), changes.append))
+    try:
+        await until(lambda: changes)
+        await do(ana, "files.rename", shared="boats/old", new_name="new")
+        await until(lambda: Change(group="boats", name="new") in changes)
+        assert Change(group="boats", name="old") in changes
+    finally:
+        await cancel_and_wait(watching)
+
+
+async def test_the_role_that_a_reader_has_already_ends_no_link(peers: Peers) -> None:
+    ana = await peers.open("ana")
+    await peers.account("ben")
+    make_reader = {"group": "boats", "user": "ben", "role": "reader"}
+    for digit, ended in (("1", 1), ("2", 0)):
+        body = t.GroupLinkBody(secret_hash=digit * 64)
+        async with host_of(ana).account() as account:
+            await account.trackers.create_link("boats", body)
+        foreseen = await do(ana, "groups.consequences", group="boats", act="reader", whom="ben")
+        await do(ana, "groups.set_role", **make_reader)
+        left = await do(ana, "group_links.list", group="boats")
+        assert (foreseen.links, len(left)) == (ended, 1 - ended)

@@ -1,0 +1,208 @@
+"""Looking into a version without downloading it: `files.stat` and `files.browse`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+import tracemalloc
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from peer.chunks import hash_of
+from peer.listing import Folder, Item, Listings, Order, Tree
+from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.page import browsing
+from peer.paths import with_folders
+from peer.sharing import fetcher
+from peer.verbs import browse, groups
+from peer.verbs.perform import perform
+from testkit.peers.manifests import write_content
+from testkit.peers.sessions import Peers, Session, host_of, share
+from testkit.trackers.in_memory import unreachable
+from testkit.waiting import until
+from trimaran.errors import TrimaranError
+from trimaran.values import exact_name, split_version
+
+
+def file(path: str, size_bytes: int = 1, mtime_ns: int = 0) -> FileEntry:
+    return FileEntry(path, size_bytes, hash_of(b"x" * size_bytes), False, mtime_ns)
+
+
+def paths(manifest: Manifest, order: Order, search: str = "") -> list[str]:
+    return list(map(Tree(manifest).path, Listings().find(manifest, order, search)))
+
+
+def item_at(manifest: Manifest, path: str) -> Item | None:
+    return None if (row := Tree(manifest).row_at(path)) < 0 else Tree(manifest).item(row)
+
+
+# "." and "0" are the neighbours of "/" in the order of a manifest.
+PATHS = st.lists(st.sampled_from(["a", "a.", "a0", "b"]), min_size=1, max_size=3).map("/".join)
+
+
+@given(st.dictionaries(PATHS, st.sampled_from(["link", "empty", 1, 2, (1 << 63) - 1]), max_size=12), PATHS)
+def test_bisection_finds_what_a_look_at_every_path_finds(drawn: dict[str, Any], other: str) -> None:
+    leaves = {
+        path: kind for path, kind in drawn.items() if not any(each.startswith(f"{path}/") for each in drawn)
+    }
+    files = [file(path, len(path), kind) for path, kind in leaves.items() if isinstance(kind, int)]
+    links = [LinkEntry(path, "x") for path, kind in leaves.items() if kind == "link"]
+    manifest = Manifest.of("folder", files, [path for path in leaves if leaves[path] == "empty"], links)
+    every = with_folders(leaves)
+    assert (item_at(manifest, other) is not None) == (other in every)
+    for leaf in (*files, *links):
+        assert item_at(manifest, leaf.path) == leaf
+    for folder in ("", *(path for path in every if leaves.get(path, "empty") == "empty")):
+        below = {path for path in every if not folder or path.startswith(f"{folder}/")}
+        its = [each for each in files if each.path in below]
+        newest_ns = max((each.mtime_ns for each in its), default=None)
+        assert item_at(manifest, folder) == Folder(folder, sum(each.size_bytes for each in its), newest_ns)
+        assert sorted(paths(manifest, Order(folder, True, "modified", True))) == sorted(below)
+        within = sorted(path for path in below if path.rpartition("/")[0] == folder)
+        assert sorted(paths(manifest, Order(folder, False, "size", False))) == within
+
+
+def test_names_are_sorted_and_found_as_people_read_them() -> None:
+    nfd = "Cafe\u0301"
+    manifest = Manifest.of("folder", [file("img_10", 2), file("IMG_2", 2), file("img_003"), file(f"z/{nfd}")])
+    assert paths(manifest, Order("", False, "name", False)) == ["z", "IMG_2", "img_003", "img_10"]
+    assert paths(manifest, Order("", False, "name", True)) == ["z", "img_10", "img_003", "IMG_2"]
+    assert paths(manifest, Order("", False, "size", True)) == ["z", "IMG_2", "img_10", "img_003"]
+    assert paths(manifest, Order("", True, "name", False), "F\u00c9") == [f"z/{nfd}"]
+    assert paths(manifest, Order("", True, "name", False), "z") == ["z"]
+
+
+def test_a_folder_is_sorted_once_for_all_its_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    listings, manifest = Listings(), Manifest.of("folder", [file("a"), file("b")])
+    order = Order("", False, "size", True)
+    rows = listings.find(manifest, order, "")
+    assert listings.find(manifest, order, "") is rows
+    monkeypatch.setattr("peer.listing.KEPT_BYTES_MAX", 0)
+    listings.find(manifest, order, "a")
+    assert listings.find(manifest, order, "") is not rows
+
+
+def test_long_paths_are_not_kept_for_each_folder_on_their_way() -> None:
+    top = "/".join(["\N{GRINNING FACE}" + "1a" * 110] * 4)
+    manifest = Manifest.of("folder", [file(f"{top}/{n}{'/1' * 58}/f") for n in range(10)])
+    tracemalloc.start()
+    try:
+        assert len(Listings().find(manifest, Order("", True, "modified", False), "f")) == 10
+        assert tracemalloc.get_traced_memory()[1] < 300_000  # the paths of the folders have 2 MB
+    finally:
+        tracemalloc.stop()
+
+
+@given(st.text("a@01", min_size=1, max_size=7), st.integers(0, 11))
+def test_an_exact_name_has_one_meaning(name: str, version: int) -> None:
+    assert split_version(exact_name(name, version)) == (name, version or None)
+
+
+async def call(session: Session, verb: str, shared: str, **more: Any) -> Any:
+    return await perform(host_of(session), f"files.{verb}", {"shared": shared, **more}, print)
+
+
+async def refusal(session: Session, verb: str, shared: str, **more: Any) -> str:
+    with pytest.raises(TrimaranError) as raised:
+        await call(session, verb, shared, **more)
+    return raised.value.code
+
+
+async def test_a_member_looks_into_a_version_and_needs_its_sharer_only_once(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    photos = write_content(tmp_path / "photos", {"day/a": b"12", "day/b": b"3", "hollow": None, "to": "day"})
+    os.utime(photos / "day/b", (4e9, 4e9))
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    await share(ada, photos)
+    await share(ada, photos / "day/a", "unseen")
+    day = await call(ben, "stat", "boats/photos/day/")
+    assert (day.shared, day.size_bytes, day.modified_at[:4]) == ("boats/photos@@1/day", 3, "2096")
+    await peers.close(ada)
+
+    found = await call(ben, "browse", "boats/photos@1", offset=1, limit=5)
+    assert [(each.path, each.kind, each.target) for each in found.entries] == [
+        ("hollow", "folder", ""),
+        ("to", "link", "day"),
+    ]
+    assert found.total == 3
+    assert await refusal(ben, "stat", "boats/photos/day/a/b") == "no-such-path"
+    assert await refusal(ben, "browse", "boats/photos/day/a") == "not-a-folder"
+    assert await refusal(ben, "browse", "boats/photos", offset=-1) == "usage"
+    monkeypatch.setattr(browse, "ENTRIES_MAX", 2)
+    assert await refusal(ben, "browse", "boats/photos") == "too-many-entries"
+    monkeypatch.setattr(browse, "ALONE_SECONDS", 0)
+    assert await refusal(ben, "stat", "boats/unseen") == "no-peers"
+
+    await until(lambda: ben.engine.agent.cache.file("boats", "photos") is not None)
+    await unreachable(peers.trackers)
+    await until(lambda: ben.engine.agent.trackers_unreachable)
+    assert (await call(ben, "browse", day.shared)).total == 2
+    read = groups.read
+    monkeypatch.setattr(groups, "read", lambda host, ask: read(host, lambda at: ask(at.within(0.1))))
+    with pytest.raises(TrimaranError) as raised:
+        await call(ben, "stat", "boats/photos@1/day")
+    assert "boats/photos@@1/day" in raised.value.hint
+
+
+async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada, ben = await peers.open("ada"), await peers.open("ben")
+    for name in ("slow", "other", "unseen"):
+        await share(ada, write_content(tmp_path / name, {name: b"1"}))
+    client, is_sent, asked = (await ben.start_engine()).peer_client, asyncio.Event(), []
+    request = client.request
+
+    async def trickle(*arguments: Any) -> Any:
+        asked.append(arguments)
+        await is_sent.wait()
+        return await request(*arguments)
+
+    async def on_page(name: str) -> str:
+        try:
+            await browsing.list_shared(host_of(ben), browsing.BrowseArguments(f"boats/{name}"))
+        except TrimaranError as error:
+            return error.code
+        return "listed"
+
+    async def in_the_end(name: str) -> str:
+        while (answer := await on_page(name)) == "still-fetching":
+            pass
+        return answer
+
+    monkeypatch.setattr(client, "request", trickle)
+    monkeypatch.setattr(browsing, "WAIT_SECONDS_MAX", 0.01)
+    monkeypatch.setattr("peer.download.glances.PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(fetcher, "TURN_SECONDS", 0.02)
+    while len(asked) < 2:  # the first round was too short
+        assert await on_page("slow") == "still-fetching"
+    with pytest.raises(TrimaranError, match="has not arrived yet"):
+        await browsing.diff(host_of(ben), browsing.DiffArguments("boats/slow@@1"))
+    is_sent.set()
+    assert await in_the_end("slow") == "listed"
+
+    find, has_begun, may_end = Listings.find, threading.Event(), threading.Event()
+
+    def find_slowly(self: Listings, manifest: Manifest, *more: Any) -> Any:
+        if manifest.find("slow"):
+            has_begun.set()
+            may_end.wait()
+        return find(self, manifest, *more)
+
+    monkeypatch.setattr(Listings, "find", find_slowly)
+    held = asyncio.gather(*(call(ben, "browse", "boats/slow") for _ in range(6)))
+    try:
+        await until(has_begun.is_set)
+        assert (await call(ben, "browse", "boats/other")).total == 1
+    finally:
+        may_end.set()
+        await held
+    monkeypatch.setattr(fetcher, "TURN_SECONDS", 3.0)
+    await peers.close(ada)
+    assert await in_the_end("unseen") == "no-peers"

@@ -1,0 +1,376 @@
+"""`trimaran://` through fsspec. Ana shares, and this process reads through the peer of Ben."""
+
+from __future__ import annotations
+
+import errno
+import functools
+import glob
+import io
+import os
+import pickle
+import random
+import re
+import shutil
+import subprocess
+import sys
+import zipfile
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import fsspec
+import pytest
+from fsspec.implementations.local import LocalFileSystem
+from fsspec.tests import abstract
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import trimaran
+from testkit.peers.manifests import read_content, write_content
+from testkit.people import ROOT, Person
+from testkit.ports import free_base_port
+
+pytestmark = pytest.mark.slow
+LARGE = random.Random(1).randbytes(1_500_000)
+ODD = ["a #1?x=%20.txt", "b[1].txt", "b1.txt", "c::d", "e@2", "é *"]
+TREE = {
+    "large": LARGE,
+    "empty": b"",
+    "hollow": None,
+    "sub/deep/x": b"x",
+    "sub/y": b"yy",
+    **{f"odd/{name}": name.encode() for name in ODD},
+    "links/to-file": "../sub/y",
+    "links/to-folder": "../sub",
+}
+SCENARIOS = (
+    "bulk_operations_scenario_0",
+    "glob_edge_cases_files",
+    "dir_and_file_with_same_name_prefix",
+    "10_files_with_hashed_names",
+)
+
+
+@pytest.fixture(scope="module")
+def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+    ana = Person(tmp_path_factory.mktemp("ana") / "home")
+    try:
+        ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
+        tree = write_content(ana.home.with_name("tree"), TREE)
+        os.utime(tree / "sub/y", (1e9, 1e9))
+        local = LocalFileSystem(auto_mkdir=True)
+        for name in SCENARIOS:
+            getattr(abstract.AbstractFixtures(), f"_{name}")(local, os.path.join, str(tree / "cases" / name))
+        write_content(tree / "cases", {"src/file": b""})
+        share(ana, tree)
+        yield ana
+    finally:
+        ana.run("stop")
+
+
+@pytest.fixture(scope="module")
+def ben(ana: Person, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+    ben = Person(tmp_path_factory.mktemp("ben") / "home")
+    try:
+        ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("TRIMARAN_HOME", str(ben.home))
+            yield ben
+    finally:
+        ben.run("stop")
+
+
+@pytest.fixture(scope="module")
+def fs(ben: Person) -> Any:
+    return fsspec.filesystem("trimaran")
+
+
+@pytest.fixture(scope="module")
+def table(ana: Person, ben: Person) -> Path:
+    """The local folder of `crew/data@3`."""
+    pandas = pytest.importorskip("pandas")
+    pytest.importorskip("pyarrow")
+    folder = ana.home.with_name("data")
+    for notes in (b"1", b"2"):
+        share(ana, write_content(folder, {"_notes": notes}))
+    for part in range(3):
+        numbers = range(part * 20_000, (part + 1) * 20_000)
+        frame = pandas.DataFrame({"n": numbers, "price": [n / 7 for n in numbers]})
+        frame.to_parquet(folder / f"part-{part}.parquet", row_group_size=5000)
+    share(ana, folder)
+    return folder
+
+
+def share(person: Person, path: Path, name: str | None = None) -> None:
+    trimaran.connect(person.home).share(path, "crew", name=name, force=True)
+
+
+def scenario(name: str) -> Any:
+    return pytest.fixture(lambda self: f"crew/tree/cases/{name}/source", name=f"fs_{name}")
+
+
+class TestGet(abstract.AbstractGetTests, abstract.AbstractFixtures):
+    """All cases of `get`, on files that Ana has shared. The cases of copy, put, pipe, mv and open test writing."""
+
+    fs_bulk_operations_scenario_0 = scenario(SCENARIOS[0])
+    fs_glob_edge_cases_files = scenario(SCENARIOS[1])
+    fs_dir_and_file_with_same_name_prefix = scenario(SCENARIOS[2])
+    fs_10_files_with_hashed_names = scenario(SCENARIOS[3])
+
+    @pytest.fixture
+    def fs(self, ben: Person, request: pytest.FixtureRequest) -> Any:
+        fs = fsspec.filesystem("trimaran")
+        if request.node.name == "test_get_directory_recursive":
+            fs.mkdir = fs.touch = fs.info  # it makes its own source, which is there already
+        return fs
+
+    @pytest.fixture
+    def fs_path(self) -> str:
+        return "crew/tree/cases"
+
+
+def test_groups_shares_and_paths_are_listed(fs: Any, ana: Person) -> None:
+    share(ana, ana.home.with_name("tree") / "sub/y", "tree@1")
+    assert fs.ls("/", detail=False) == ["crew"]
+    assert {"crew/tree", "crew/tree@1@"} <= set(fs.ls("trimaran://crew", detail=False))
+    assert fs.cat("crew/tree@1@") == b"yy"
+    sub = "crew/tree@@1/sub"
+    assert fs.ls(sub, detail=False) == [f"{sub}/deep", f"{sub}/y"]
+    assert fs.ls(f"{sub}/y") == [fs.info(f"{sub}/y")]
+    assert fs.find(sub) == [f"{sub}/deep/x", f"{sub}/y"]
+    assert list(fs.walk(sub)) == [(sub, ["deep"], ["y"]), (f"{sub}/deep", [], ["x"])]
+    assert fs.glob("*/tr?e/s*/y") == ["crew/tree/sub/y"]
+    assert (fs.du(sub), fs.ls("crew/tree/hollow")) == (3, [])
+    assert fs.modified(f"{sub}/y") == datetime.fromtimestamp(1e9, UTC)
+    assert fs.checksum(f"{sub}/y") == fs.checksum("crew/tree@1@") != fs.checksum(sub)
+    ranges = fs.cat_ranges(["crew/tree/large"] * 4, [5, -3, 9, 0], [8, None, 2, -1_499_999])
+    assert ranges == [LARGE[5:8], LARGE[-3:], b"", LARGE[:1]]
+
+
+def test_links_are_followed_and_a_walk_is_whole_or_fails(
+    fs: Any, ana: Person, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    links, folder = "crew/tree/links", "crew/tree/links/to-folder"
+    assert [(each["type"], each["size"]) for each in fs.ls(links)] == [("file", 2), ("directory", 0)]
+    assert fs.info(folder) == fs.ls(links)[1]
+    assert fs.glob(f"{folder}/*") == fs.glob(f"{links}/*/*") == [f"{folder}/deep", f"{folder}/y"]
+    assert fs.cat(fs.find(links)) == {
+        f"{links}/to-file": b"yy",
+        f"{folder}/deep/x": b"x",
+        f"{folder}/y": b"yy",
+    }
+    assert [top for top, _, _ in fs.walk(links)] == [links, folder, f"{folder}/deep"]
+
+    doubling = {f"twice/{n}/{name}": f"../{n + 1}" for n in range(30) for name in "ab"}
+    odd = {"ring/in/up": "..", "ring/f": b"f", "bad/gone": "nothing", "bad/self": "self", "twice/30/f": b"f"}
+    share(ana, write_content(ana.home.with_name("knots"), doubling | odd))
+    assert [each["type"] for each in fs.ls("crew/knots/bad")] == ["other", "other"]
+    assert not fs.exists("crew/knots/bad/gone")
+    assert fs.glob("crew/knots/ring/*/*/f") == ["crew/knots/ring/in/up/f"]
+    monkeypatch.setattr("trimaran.filesystem.LINKED_BYTES_MAX", 1 << 20)
+    for path in ("ring", "bad/self", "twice/0"):
+        for look in (fs.find, lambda path: list(fs.walk(path))):
+            with pytest.raises(OSError) as raised:
+                look(f"crew/knots/{path}")
+            assert raised.value.errno == errno.ELOOP
+
+
+def test_the_command_lists_the_files_of_a_folder(ben: Person) -> None:
+    x, y = {"path": "sub/deep/x", "size_bytes": 1}, {"path": "sub/y", "size_bytes": 2}
+    assert (ben.answer("files", "crew/tree/sub"), ben.answer("files", "crew/tree/sub/y")) == ([x, y], [y])
+
+
+def test_a_long_listing_is_whole_or_fails(fs: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.filesystem.ENTRIES_MAX", 4)
+    assert fs.find("crew/tree/odd") == [f"crew/tree/odd/{name}" for name in sorted(ODD)]
+
+    reach = trimaran.verbs.files.Files._reach
+
+    def removed(self: Any, shared: str, depth: int | None, offset: int, limit: int) -> Any:
+        if not offset:
+            return reach(self, shared, depth, offset, limit)
+        raise trimaran.errors.NotFoundError("It was removed meanwhile.", code="not-found")
+
+    monkeypatch.setattr("trimaran.verbs.files.Files._reach", removed)
+    with pytest.raises(OSError, match="meanwhile"):
+        fs.find("crew/tree/odd")
+
+
+def test_names_are_taken_as_they_are(fs: Any, tmp_path: Path) -> None:
+    for name in ODD:
+        assert fs.cat_file(f"crew/tree/odd/{name}") == name.encode()
+        if "::" not in name:  # fsspec chains file systems with it
+            with fsspec.open(f"trimaran://crew/tree/odd/{name}", "rt") as file:
+                assert file.read() == name
+    assert fs.cat(glob.escape("crew/tree/odd/b[1].txt")) == {"crew/tree/odd/b[1].txt": b"b[1].txt"}
+    fs.get("crew/tree/odd", str(tmp_path / "odd"), recursive=True)
+    assert read_content(tmp_path / "odd") == {name: name.encode() for name in ODD}
+
+
+def test_errors_are_those_of_files(fs: Any) -> None:
+    for path in ("nobody", "nobody/x"):
+        with pytest.raises(PermissionError):
+            fs.exists(path)
+    for path in ("crew/nothing", "crew/tree@9", "crew/tree/no", "crew/tree/large/x"):
+        assert (fs.exists(path), fs.find(path), list(fs.walk(path))) == (False, [], [])
+        with pytest.raises(FileNotFoundError):
+            fs.open(path)
+    for path in ("", "crew", "crew/tree", "crew/tree/sub"):
+        with pytest.raises(IsADirectoryError):
+            fs.open(path)
+    writes = [fs.mkdir, fs.makedirs, fs.rm, fs.rmdir, fs.touch, lambda path: fs.pipe(path, b"")]
+    writes += [functools.partial(fs.open, mode=mode) for mode in ("w", "ab", "xb", "r+b")]
+    writes += [functools.partial(each, "crew/tree/large") for each in (fs.mv, fs.cp, fs.put)]
+    for write in writes:
+        with pytest.raises(OSError, match=r"read-only.*trimaran share") as raised:
+            write("crew/tree/empty")
+        assert raised.value.errno == errno.EROFS
+
+
+@pytest.mark.parametrize("code", ["no-peers", "unavailable", "denied"])
+def test_what_cannot_be_reached_never_looks_missing(
+    fs: Any, monkeypatch: pytest.MonkeyPatch, code: str
+) -> None:
+    errors = trimaran.errors
+    kind = {"no-peers": errors.UnfinishedError, "unavailable": errors.UnavailableError}.get(code)
+
+    def fail(*_: object) -> None:
+        raise (kind or errors.DeniedError)("It fails.", code=code)
+
+    file = fs.open("crew/tree/large")
+    monkeypatch.setattr("trimaran.connection.Connection.call", fail)
+    looks = [fs.exists, fs.lexists, fs.isdir, fs.isfile, fs.find, fs.du, fs.ls, fs.glob, fs.cat]
+    looks += [lambda path: list(fs.walk(path)), lambda path: fs.glob(f"{path}/*")]
+    for read in (file.read1, lambda: zipfile.is_zipfile(file)):
+        with pytest.raises(errors.TrimaranError, match="It fails"):
+            read()
+    if find_spec("pyarrow"):
+        with pytest.raises(errors.TrimaranError, match="It fails"):
+            pytest.importorskip("pyarrow.parquet").read_table(file)
+    for look in looks:
+        for path in ("crew", "crew/tree/sub"):
+            with pytest.raises(OSError, match="It fails") as raised:
+                look(path)
+            assert type(raised.value) is (OSError if kind else PermissionError)
+
+
+def test_an_open_file_and_a_url_stay_at_their_version(
+    fs: Any, ana: Person, ben: Person, tmp_path: Path
+) -> None:
+    share(ana, write_content(tmp_path / "1", {"a": b"old a", "b": b"old b"}), "parts")
+    of_url, folder = fsspec.url_to_fs("trimaran://crew/parts")
+    assert of_url.ls(folder, detail=False) == fs.ls(folder, detail=False)
+    file = fs.open("crew/parts/a")
+    file.seek(1)
+    pickled = pickle.dumps((file, of_url))
+    unused = pickle.dumps(fsspec.open_files(["trimaran://crew/tree/empty", "trimaran://crew/parts/a"])[1])
+    assert str(ben.home).encode() not in pickled
+    assert str(ben.home).encode() in pickle.dumps(fsspec.filesystem("trimaran", home=str(ben.home)))
+
+    share(ana, write_content(tmp_path / "2", {"a": b"new a", "c": b"new c"}), "parts")
+    assert fs.cat("crew/parts/*") == {"crew/parts/a": b"new a", "crew/parts/c": b"new c"}
+    assert fsspec.url_to_fs("trimaran://crew/parts")[0].exists("crew/parts/c")
+    its_copy, of_url = pickle.loads(pickled)
+    assert (file.read(), its_copy.read(), of_url.cat("crew/parts/b")) == (b"ld a", b"ld a", b"old b")
+    with pickle.loads(unused) as on_worker:
+        assert on_worker.read() == b"old a"
+
+    trimaran.connect(ana.home).files.remove("crew/parts@1")
+    with pytest.raises(OSError, match="was removed or renamed while it was read"):
+        of_url.exists("crew/parts/b")
+    of_url.invalidate_cache()
+    assert of_url.cat("crew/parts/a") == b"new a"
+
+
+@settings(max_examples=25)
+@given(
+    st.lists(
+        st.tuples(st.integers(0, 1_600_000), st.sampled_from([0, 1, 2]), st.integers(-1, 300_000)), max_size=6
+    )
+)
+def test_seeks_and_reads_agree_with_a_local_file(fs: Any, steps: list[tuple[int, int, int]]) -> None:
+    with fs.open("crew/tree/large") as file, io.BytesIO(LARGE) as local:
+        for offset, whence, size in steps:
+            offset = -min(offset, len(LARGE)) if whence == os.SEEK_END else offset >> 4 * whence
+            assert file.seek(offset, whence) == local.seek(offset, whence)
+            assert (file.read(size), file.tell()) == (local.read(size), local.tell())
+
+
+def test_zipfile_reads_an_archive(fs: Any, ana: Person, tmp_path: Path) -> None:
+    share(ana, Path(shutil.make_archive(str(tmp_path / "code"), "zip", ROOT / "docs/concepts")))
+    with zipfile.ZipFile(fs.open("crew/code.zip")) as theirs, zipfile.ZipFile(tmp_path / "code.zip") as ours:
+        assert [theirs.read(name) for name in theirs.namelist()] == list(map(ours.read, ours.namelist()))
+        with fsspec.open("zip://raft.md::trimaran://crew/code.zip") as file:
+            assert file.read() == ours.read("raft.md")
+    cache = {"cache_storage": str(tmp_path / "cache")}
+    for _ in range(2):
+        with fsspec.open("blockcache::trimaran://crew/code.zip", blockcache=cache) as file:
+            assert file.read() == (tmp_path / "code.zip").read_bytes()
+
+
+def test_pandas_and_pyarrow_read_what_they_read_locally(fs: Any, table: Path) -> None:
+    import pandas
+    from pyarrow import dataset, parquet
+
+    assert parquet.read_table("fsspec+trimaran://crew/data") == parquet.read_table(table)
+    for path in ("/part-0.parquet", ""):
+        assert pandas.read_parquet(f"trimaran://crew/data@3{path}").equals(
+            pandas.read_parquet(f"{table}{path}")
+        )
+    some = {"columns": ["price"], "filter": dataset.field("n") > 45_000}
+    assert dataset.dataset("crew/data", filesystem=fs).to_table(**some) == dataset.dataset(table).to_table(
+        **some
+    )
+
+
+WITH_WORKERS = """
+import os, sys
+import dask.dataframe, distributed, fsspec
+
+table, home_of_workers, scratch = sys.argv[1:]
+frame = dask.dataframe.read_parquet("trimaran://crew/data")
+local = dask.dataframe.read_parquet(table).compute(scheduler="sync")
+file = fsspec.filesystem("trimaran").open("crew/tree/sub/y")
+os.environ["TRIMARAN_HOME"] = home_of_workers
+with distributed.Client(
+    n_workers=2, threads_per_worker=1, dashboard_address=None, local_directory=scratch, memory_limit=0
+) as client:
+    seen = client.run(lambda file: (str(file.fs._client.home), file.read()), file)
+    assert list(seen.values()) == [(home_of_workers, b"yy")] * 2, seen
+    assert frame.compute().equals(local)
+"""
+
+
+def test_the_examples_run_and_dask_workers_read_through_a_home_of_their_own(
+    ana: Person, ben: Person, table: Path, tmp_path: Path
+) -> None:
+    """In a process of its own, because Dask changes the logging and the environment of the one that starts it."""
+    if not find_spec("distributed"):
+        pytest.skip("Dask is not installed")
+    page = (ROOT / "docs/reference/fsspec.md").read_text(encoding="utf-8")
+    program = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)) + WITH_WORKERS
+    command = [sys.executable, "-c", program, table, ben.home, tmp_path]
+    subprocess.run(command, env=ana.environment, check=True, timeout=240)
+
+
+@pytest.mark.long
+def test_nothing_looks_missing_while_the_only_other_computer_is_off(
+    fs: Any, ana: Person, tmp_path: Path
+) -> None:
+    share(ana, write_content(tmp_path / "unseen", {"a": b"unseen"}))
+    ana.answer("stop")
+    try:
+        for look, path in ((fs.exists, "crew/unseen/a"), (fs.find, "crew/unseen"), (fs.glob, "crew/*")):
+            with pytest.raises(OSError) as raised:
+                look(path)
+            assert raised.value.errno == errno.EIO
+    finally:
+        ana.answer("start")
+
+
+def test_only_the_file_system_needs_fsspec() -> None:
+    program = "import sys; sys.modules['fsspec'] = None; import trimaran.client, trimaran.filesystem"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.stderr.endswith("trimaran:// needs the package fsspec. Install it: pip install fsspec\n")

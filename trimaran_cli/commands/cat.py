@@ -1,0 +1,147 @@
+"""The command `cat`, which `get -o -` uses too."""
+
+from __future__ import annotations
+
+import codecs
+import errno
+import fcntl
+import os
+import select
+import stat
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.formatting import format_size
+from trimaran.hints import command_line
+from trimaran.reports import Entry, Meeting, Progress, State
+from trimaran.values import Source, source_of
+from trimaran_cli.client import CommandClient
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+from trimaran_cli.progress import ProgressDisplay
+
+from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
+
+PIPE_BYTES = 1 << 20  # with the usual 64 KiB, the two programs wait for each other 16 times as often
+# With these, a member's file could give orders to a terminal, such as to fill the clipboard.
+_ESCAPED = {
+    code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n\r"
+}
+STDOUT = Path("/dev/stdout")  # `cli/arguments.py` puts it in the place of `-`
+
+
+def cat(
+    *shared: Annotated[
+        str,
+        Parameter(
+            name="GROUP/NAME",
+            required=True,
+            help="One or more shared files. GROUP/NAME@3 is a version, and GROUP/FOLDER/PATH a file in a folder. Or a link "
+            "that `trimaran send` made.",
+        ),
+    ],
+    meeting: MeetingOptions = NO_MEETING_OPTIONS,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Write shared files to stdout, without downloading them first. Every byte is verified.
+
+    Only what the next program reads is fetched, and a little more. If that program ends early, as `head` does, so does
+    this command, with the exit code 0. If it fails in the middle, it says that the output is incomplete.
+
+    Stdout gets nothing but the files, also with `--json`, which only changes how errors are printed.
+    """
+    with CommandClient(common) as client:
+        # Behind a pipe, `less` or `head` may write to the terminal, and a bar would disturb that.
+        is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
+        write_to_stdout(client, shared, meeting.places, has_bar=is_to_file and not common.quiet)
+
+
+def write_to_stdout(client: CommandClient, shared: Sequence[str], meeting: Meeting, *, has_bar: bool) -> None:
+    sources = [source_of(each) for each in shared]
+    if Source.TORRENT in sources:
+        raise usage_error("A torrent cannot go to stdout.", f"Download it: {command_line('get', 'TORRENT')}")
+    # All are looked up first, so that a mistyped name writes nothing.
+    entries = [
+        each if source is Source.FILE_LINK else client.files.find_file(each)
+        for each, source in zip(shared, sources, strict=True)
+    ]
+    with ProgressDisplay(Output(quiet=not has_bar or sys.stdout.isatty())) as display:
+        output = _Stdout(display)
+        try:
+            for entry in entries:
+                if isinstance(entry, Entry):
+                    output.begin(entry)
+                    client.files.read(entry, on_data=output.write)
+                else:
+                    client.read_link(entry, meeting=meeting, on_ready=output.begin, on_data=output.write)
+        except BrokenPipeError:
+            pass  # the reader has all that it wants
+        except OSError as error:
+            raise TrimaranError(
+                f"The output is incomplete: it could not be written ({error.strerror}).",
+                code="not-written",
+                exit_code=Exit.NO_SPACE if error.errno in (errno.ENOSPC, errno.EDQUOT) else Exit.UNEXPECTED,
+                hint="Discard it, and write it to another place.",
+            ) from error
+        except KeyboardInterrupt:
+            raise TrimaranError(
+                "Interrupted; the output is incomplete.", exit_code=Exit.INTERRUPTED, code="interrupted"
+            ) from None
+        except TrimaranError as error:
+            error.outcome = "definite"
+            if output.written_bytes:
+                error.message += (
+                    f" The output is incomplete: it ends after {format_size(output.written_bytes)}."
+                )
+            raise
+
+
+class _Stdout:
+    def __init__(self, display: ProgressDisplay) -> None:
+        self._display = display
+        self._is_terminal = sys.stdout.isatty()
+        self._entry: Entry | None = None
+        self._done_bytes = 0  # of this entry
+        self.written_bytes = 0
+        self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
+        if sys.platform == "linux":
+            with suppress(OSError):  # it is no pipe
+                fcntl.fcntl(sys.stdout, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+
+    def begin(self, entry: Entry) -> None:
+        self._entry, self._done_bytes = entry, 0
+
+    def write(self, data: bytes) -> None:
+        assert self._entry is not None
+        name = self._entry.path or self._entry.name
+        if self._is_terminal and not self._done_bytes and b"\0" in data[:8192]:
+            raise usage_error(
+                f"{name} is no text, and would garble the terminal.", "Add: > FILE", code="binary-output"
+            )
+        rest = memoryview(data)
+        if self._is_terminal:
+            text = self._decoder.decode(data, final=self._done_bytes + len(data) >= self._entry.size_bytes)
+            rest = memoryview(text.translate(_ESCAPED).encode())
+        while rest:
+            try:
+                rest = rest[os.write(sys.stdout.fileno(), rest) :]
+            except BlockingIOError:  # the reader has set its pipe so
+                select.select([], [sys.stdout], [])
+        self._done_bytes += len(data)
+        self.written_bytes += len(data)
+        self._display.update(
+            Progress(
+                group=self._entry.group,
+                name=name,
+                state=State.DOWNLOADING,
+                done_bytes=self._done_bytes,
+                size_bytes=self._entry.size_bytes,
+                message="to stdout",
+            )
+        )
