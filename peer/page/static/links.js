@@ -29,7 +29,7 @@ export function MakeSecret({ title, yes, make, shown, onClose, children }) {
 }
 
 export function Invite({ group, onClose }) {
-  const title = `Invite somebody to ${group.name}`;
+  const title = `Invite people to ${group.name}`;
   const open = useAnswer(isAdmin(group) && "group_links.list", { group: group.name }, group.changes).answer?.length;
   if (!isAdmin(group)) {
     const admins = group.members.filter(isAdmin).map((member) => member.user);
@@ -72,7 +72,7 @@ function NewKey({ group, onClose }) {
     act("keys.create", { group, name: name.trim(), write: may === "write", valid_seconds: Number(seconds) || null })
       .catch(hinting({ conflict: "Choose another name, or revoke that key first." }));
   const shown = (made) => html`<p>This key is shown only now.
-      Whoever has it can read${made.write && " and change"} the files of ${group}.</p>
+      Each person who has it can read${made.write && " and change"} the files of ${group}.</p>
     <${Copy} text=${made.key} label="Key"/>
     <p>Put it into the variable <code>TRIMARAN_KEY</code> on any computer, and type there:${" "}
       <code>trimaran files ${quoted(group)}</code></p>

@@ -122,7 +122,7 @@ function Editors({ group: { name: group, role, editors }, run }) {
   const change = async () => (isOpen || await ask({ title: "Let all members replace files?", yes: "Let them", text }))
     && act("groups.set_editors", { group, editors: isOpen ? "sharers" : "all" });
   return html`<div class="row"><p class="grow quiet">${isOpen ? "Every member may replace every file with a new version."
-      : "Only admins, and whoever shared a file first, may replace it with a new version."}</p>
+      : "Only admins, and the member who shared a file first, may replace it with a new version."}</p>
     ${role === "owner" && html`<button onClick=${() => run(change)}>
       ${isOpen ? "Let members replace only their own" : "Let all members replace files"}</button>`}</div>`;
 }

@@ -22,7 +22,7 @@ function clashes({ files }, names) {
 function notYours({ group, files }, name) {
   const { owner } = files.find((file) => file.name === name.normalize());
   return new PeerError({
-    message: `${name} is in the group already, and only ${owner || "whoever shared it first"} or an admin may replace it.`,
+    message: `${name} is in the group already, and only ${owner || "the member who shared it first"} or an admin may replace it.`,
     hint: `Ask ${group.owner} to let all members replace files, under People. Or share yours under another name.`,
   });
 }
