@@ -23,6 +23,8 @@ MARK: Final = (
 )
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
+# HFS+ ignores these characters in a name (Apple Technical Note TN1150).
+_HFS_IGNORED: Final = re.compile("[\u200c-\u200f\u202a-\u202e\u206a-\u206f\ufeff]")
 _OWN: Final = re.compile(r"\.trimaran(-[0-9a-f]{16}-[0-9a-f]{8}\.(part|replaced))?")
 
 
@@ -59,7 +61,7 @@ def _check_part(path: str, part: str) -> None:
         raise PathError(path, f"{part!r} as a name")
     if len(part) * 4 > PART_BYTES_MAX and len(part.encode()) > PART_BYTES_MAX:
         raise PathError(path, f"a name longer than {PART_BYTES_MAX} bytes")
-    if part[0] == "." and is_own_name(fold(part)):
+    if is_reserved_name(part):
         raise PathError(path, "a name that Trimaran uses itself")
 
 
@@ -92,6 +94,13 @@ def staging_name(digits: str) -> str:
 def is_own_name(name: str) -> bool:
     """Whether a folder has a trash or an unfinished download in it. Those may belong to any group."""
     return _OWN.fullmatch(name) is not None
+
+
+def is_reserved_name(name: str) -> bool:
+    """Whether any common file system would take a name for one that Trimaran uses itself."""
+    # The first test spares most names of a large manifest the cost of Unicode normalization.
+    may_be_hidden = name[0] == "." or _HFS_IGNORED.match(name) is not None
+    return may_be_hidden and is_own_name(canonical_name(name))
 
 
 def check_paths(files: Iterable[str], empty_folders: Iterable[str]) -> None:
@@ -148,3 +157,13 @@ def fold(name: str) -> str:
     if name.isascii():
         return name.lower()
     return unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).casefold())
+
+
+def canonical_name(name: str) -> str:
+    """Return a form of a name that is equal for all spellings that a common file system takes for the same file.
+
+    Besides case and normalization, HFS+ ignores some invisible characters, NTFS reads `NAME:STREAM` as a stream of `NAME`,
+    and FAT, NTFS and SMB drop trailing dots and spaces. Compare Git's `core.protectHFS` and `core.protectNTFS`.
+    """
+    visible = name if name.isascii() else _HFS_IGNORED.sub("", name)
+    return fold(visible.partition(":")[0].rstrip(". ") or visible)

@@ -16,13 +16,16 @@ from typing import Final
 
 from platformdirs import user_data_path
 
-from peer.paths import fold, with_folders
+from peer.paths import canonical_name, with_folders
 from trimaran.errors import DeniedError, TrimaranError
 
 _OBEYED: Final = re.compile(
     r"""
-    # Version control. On Windows disks, "git~1" is another name of ".git".
-      \.(git|gitconfig|hg|svn|bzr|jj|sl) | git~\d | _darcs
+    # On FAT, NTFS and SMB, a short name such as "git~1" or "vscode~1" can stand for any name that begins with a dot, and
+    # a name of only dots and spaces can stand for the parent folder.
+      [^.]{1,6}~\d{1,6} | \.[. ]*
+    # Version control.
+    | \.(git|gitconfig|hg|svn|bzr|jj|sl) | _darcs
     # Editors, and the tools that they start.
     | \.(vscode|idea|vs|zed|helix|devcontainer(\.json)?|cursor|claude|mcp\.json|cargo|venv|npmrc|yarnrc(\.yml)?)
     | \.(exrc|[nl]?vimrc|nvim\.lua|dir-locals(-2)?\.el|gdbinit|lldbinit|rprofile|renviron|pdbrc)
@@ -37,8 +40,6 @@ _OBEYED: Final = re.compile(
     re.VERBOSE,
 )
 _HARMLESS: Final = frozenset({".gitignore", ".gitattributes", ".gitkeep", ".editorconfig"})
-# What file systems leave out of a name: invisible characters (HFS+), and the name of a stream (NTFS).
-_IGNORED: Final = re.compile("[\u200c-\u200f\u206a-\u206f\ufeff]|:.*")
 _FOLDERS_OF_A_HOME: Final = frozenset({"manifests", "maps", "links", "clusters", "tracker", "guest-torrents"})
 
 
@@ -52,24 +53,25 @@ def each_obeyed(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
     The share's own name is judged more strictly: the folder around it may be the user's own, and further shares
     beside "HEAD" would make that folder a Git repository.
     """
-    plain = _plain(name)
-    if _OBEYED.fullmatch(plain) or plain == "head" or (plain.startswith(".") and plain not in _HARMLESS):
+    plain = canonical_name(name)
+    if _is_obeyed(name) or plain == "head" or (plain.startswith(".") and plain not in _HARMLESS):
         yield name
-    seen: dict[tuple[str, str], str] = {}  # paths, by their folder and plain name
+    seen: dict[tuple[Path, str], str] = {}  # paths, by their folder and plain name
     for path in sorted(with_folders(paths)):
         folder, _, last = path.rpartition("/")
-        if _OBEYED.fullmatch(plain := _plain(last)):
+        if _is_obeyed(last):
             yield path
-        if plain in ("head", "refs", "commondir"):
-            seen[fold(folder), plain] = path
+        if (plain := canonical_name(last)) in ("head", "refs", "commondir"):
+            seen[_folded(Path(folder)), plain] = path
     # Git knows a bare repository by these names (gitrepository-layout(5)).
-    for (folder, last), path in seen.items():
-        if last == "head" and ((folder, "refs") in seen or (folder, "commondir") in seen):
+    for (parent, last), path in seen.items():
+        if last == "head" and ((parent, "refs") in seen or (parent, "commondir") in seen):
             yield path
 
 
-def _plain(name: str) -> str:
-    return name.lower() if name.isascii() and ":" not in name else fold(_IGNORED.sub("", name))
+def _is_obeyed(name: str) -> bool:
+    # An SMB server may read a backslash as a path separator.
+    return any(_OBEYED.fullmatch(canonical_name(part)) for part in name.split("\\"))
 
 
 def refuse_group_folder(group: str, folder: Path) -> None:
@@ -102,7 +104,7 @@ def refuse_homes(home: Path, target: Path, folders: Iterable[str] = ()) -> None:
             raise _in_home(target)
         for inner, folder in zip((place, *place.parents), place.parents, strict=False):
             is_home = _folded(folder) in homes or _is_home(folder)
-            is_reserved = inner == place or _plain(inner.name) in _FOLDERS_OF_A_HOME
+            is_reserved = inner == place or canonical_name(inner.name) in _FOLDERS_OF_A_HOME
             if (is_home and is_reserved) or _is_tracker(folder):
                 raise _in_home(target)
     if os.path.isdir(target):  # noqa: PTH112 - raises no PermissionError
@@ -118,7 +120,7 @@ def _forms(path: Path) -> set[Path]:
 
 
 def _folded(path: Path) -> Path:
-    return Path(*map(_plain, path.parts))
+    return Path(*map(canonical_name, path.parts))
 
 
 def _is_home(folder: Path) -> bool:

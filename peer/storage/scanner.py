@@ -17,7 +17,7 @@ from typing import Final
 from msgspec import Struct
 
 from peer.manifest import Kind
-from peer.paths import PathError, check_link, fold, is_own_name, path_errors
+from peer.paths import PathError, check_link, is_reserved_name, path_errors
 from peer.patterns import LEFT_BEHIND, Patterns
 from peer.storage.index import Signature
 from peer.storage.secret_files import is_private, looks_secret, secret_file, secret_folder
@@ -120,7 +120,7 @@ class _Walk:
         for name in sorted(listed):
             entry, relative = listed[name], prefix + name
             is_new = self._top + relative not in self._options.known
-            if is_new and name[0] == "." and is_own_name(fold(name)):
+            if is_new and is_reserved_name(name):
                 continue
             if is_new and self._excluded.match(relative, is_folder=entry.is_dir(follow_symlinks=False)):
                 self.scan.left_out += 1
