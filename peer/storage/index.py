@@ -108,7 +108,7 @@ class Reason(StrEnum):
 
 
 class TrashRow(Struct, frozen=True, kw_only=True):
-    """`folder` is that of the copy. `path`, where it was, is relative to that. `stored` is its name in the trash there."""
+    """`folder` is that of the copy. `path`, where it was, is relative to that. `stored` is its path in the trash there."""
 
     stored: str
     group_key: str

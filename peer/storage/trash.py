@@ -4,6 +4,9 @@ It stays for 30 days, by this machine's clock and by the trackers'. When room ru
 exist go early, after they were hashed. Dropped files and local changes never do. The index has a row for each thing.
 
 A keeper has its history here, too. Only the keeper deletes that (`keep/archive.py`).
+
+A relative symbolic link stays inside its share only at its original depth. So a link, or a folder that may contain links,
+is stored under its whole path inside a folder of its own (`stored_path`).
 """
 
 from __future__ import annotations
@@ -50,8 +53,24 @@ def stored_name(path: str, unique: str = "") -> str:
     return f"{unique}-{name}"
 
 
+def stored_path(path: str, *, keeps_depth: bool) -> str:
+    """Return a new location for `path`, relative to the trash. With `keeps_depth`, it ends with the whole of `path`."""
+    name = stored_name(path)
+    return f"{name}/{path}" if keeps_depth else name
+
+
+def may_hold_links(path: Path) -> bool:
+    """Whether a path is a symbolic link or a folder, and so must keep its depth when it moves."""
+    return os.path.islink(path) or os.path.isdir(path)  # noqa: PTH112, PTH114 - raise no PermissionError
+
+
 def location(row: TrashRow) -> Path:
     return Path(row.folder, TRASH, row.stored)
+
+
+def _remove_stored(row: TrashRow) -> None:
+    """Delete an entry from the disk, with the folders that `stored_path` put around it. A missing entry is no error."""
+    remove_tree(Path(row.folder, TRASH, row.stored.partition("/")[0]))
 
 
 def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
@@ -121,7 +140,7 @@ class Trash:
         make_trash(copy.folder)
         at = tree.at(path)
         row = TrashRow(
-            stored=stored_name(path),
+            stored=stored_path(path, keeps_depth=may_hold_links(copy.folder / path)),
             group_key=str(copy.group),
             name=copy.name,
             folder=str(copy.folder),
@@ -138,7 +157,7 @@ class Trash:
             row = replace(row, reason=reason, content=known.content, listing=known.listing)
         self._index.put_trash([row])  # first, so that a kill leaves nothing in the trash that is not listed
         with Tree(tree.root) as other:
-            target = other.at(f"{TRASH}/{row.stored}")
+            target = other.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
             rename_new(at, target)
             sync_open_folder(target.folder)
         return row
@@ -146,7 +165,7 @@ class Trash:
     def delete(self, rows: Iterable[TrashRow]) -> None:
         rows = [row for row in rows if not self.busy[row.folder] or os.path.lexists(location(row))]
         for row in rows:
-            remove_tree(location(row))
+            _remove_stored(row)
         deleted = [row for row in rows if not os.path.lexists(location(row))]
         self._index.delete_trash(deleted)
         self._on_deleted(deleted)
@@ -166,7 +185,7 @@ class Trash:
         with Tree(location(row).parent) as trash, Tree(folder) as tree:
             try:
                 target = tree.at(path, folder_mode=0o777 & ~PROCESS_UMASK)
-                rename_new(At(trash.root, row.stored), target)
+                rename_new(At(trash.root, location(row).name), target)
             except OSError as error:
                 if error.errno in (errno.ENOTDIR, errno.ELOOP):
                     raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path) from error
@@ -174,7 +193,7 @@ class Trash:
                     raise
                 _copy_to_other_disk(location(row), folder / path, target)
             sync_open_folder(target.folder)
-        remove_tree(location(row))
+        _remove_stored(row)
         self._index.delete_trash([row])
         self._on_deleted([row])
 

@@ -39,7 +39,15 @@ from peer.storage.index import (
 from peer.storage.plan import OTHER, Found, Plan, Step, Wanted
 from peer.storage.staging import SYNC_EACH_MAX, Staging
 from peer.storage.store import NEW_TREE, Store, opened
-from peer.storage.trash import TRASH, as_local_change, location, make_trash, stored_name
+from peer.storage.trash import (
+    TRASH,
+    as_local_change,
+    location,
+    make_trash,
+    may_hold_links,
+    remove_stored,
+    stored_path,
+)
 
 _ABSENT: Final = (
     errno.ENOENT,
@@ -183,6 +191,8 @@ class Updater:
         with ExitStack() as stack:
             tree = stack.enter_context(Tree(self._copy.folder))
             trash = stack.enter_context(Tree(tree.root)).at(f"{TRASH}/.").folder if self._trashed else -1
+            for row in self._trashed.values():
+                tree.at(f"{TRASH}/{row.stored}", folder_mode=0o700)  # This creates the folders around it.
             for step in plan.keeps:
                 self._try(step, self._keep, tree, held)
             for step in drops:
@@ -198,8 +208,7 @@ class Updater:
             self._sync(tree)
             if self._trashed:
                 sync_open_folder(trash)
-        if unused := [row for row in self._trashed.values() if not os.path.lexists(location(row))]:
-            self._store.index.delete_trash(unused)
+        _forget_unused(self._trashed.values(), self._store)
         return outcome
 
     def _try(self, step: Step, act: Callable[..., None], *arguments: object) -> None:
@@ -229,8 +238,13 @@ class Updater:
         assert staging is not None
         name = f"put-{len(self._staged)}"
         if (target := link_target(new.content)) is not None:
+            name = (
+                f"links/{step.path}"  # At any smaller depth, the link could lead out of the staging folder.
+            )
             try:
-                os.symlink(target, name, dir_fd=staging.folder)
+                with Tree(staging.folder) as tree:
+                    at = tree.at(name, folder_mode=0o700)
+                    os.symlink(target, at.name, dir_fd=at.folder)
             except OSError as error:
                 if error.errno not in _OF_ONE_PATH:
                     raise
@@ -276,8 +290,12 @@ class Updater:
         reason = Reason.SHARED if row and row.ctime_ns and not is_change else step.reason
         if self._mode is Mode.KEEP and not is_change and is_file(old.content) and old.signature.size_bytes:
             reason = Reason.KEPT
+        # The successor of a file passes through the same place in the trash (`_swap`).
+        becomes_link = step.new is not None and link_target(step.new.content) is not None
         return TrashRow(
-            stored=stored_name(step.path),
+            stored=stored_path(
+                step.path, keeps_depth=becomes_link or may_hold_links(copy.folder / step.path)
+            ),
             group_key=str(copy.group),
             name=copy.history_name if reason is Reason.KEPT else copy.name,
             folder=str(copy.folder),
@@ -458,8 +476,17 @@ def recover(copy: Copy, store: Store) -> None:
                 _take_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)
         for old in trashed:  # just before the exchange, the new file is in the trash
             _take_back(tree, f"{TRASH}/{old.stored}", pending[old.path], staging)
-    store.index.delete_trash(old for old in trashed if not os.path.lexists(location(old)))
+    _forget_unused(trashed, store)
     store.index.change(copy, arrived)
+
+
+def _forget_unused(rows: Iterable[TrashRow], store: Store) -> None:
+    """Remove the places in the trash that an update prepared but did not fill."""
+    unused = [row for row in rows if not os.path.lexists(location(row))]
+    for row in unused:
+        remove_stored(row)
+    if unused:
+        store.index.delete_trash(unused)
 
 
 def _take_back(tree: Tree, path: str, new: Row, staging: str) -> None:

@@ -19,9 +19,9 @@ from peer.manifest import Manifest
 from peer.paths import PathError, check_name
 from peer.session.engine import Engine
 from peer.sharing.publisher import other_version
-from peer.storage.index import TrashRow, is_file, link_target
+from peer.storage.index import TrashRow, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
-from peer.storage.trash import ID_CHARS, Trash, location
+from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from peer.verbs import groups
 from peer.verbs.files import announce_all_versions, check_message, resolve
 from peer.verbs.host import Host, performs
@@ -244,7 +244,9 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
         )
     newest = {Path(row.folder, row.path): row for row in rows}
     # A link must stay as deep in its share as it was, or it could lead out.
-    parents = (Path(row.folder) if link_target(row.content) else path.parent for path, row in newest.items())
+    parents = (
+        Path(row.folder) if may_hold_links(location(row)) else path.parent for path, row in newest.items()
+    )
     above = Path(os.path.commonpath(list(parents)))
     restored, taken = [], []
     for path, row in reversed(newest.items()):  # where two cannot both exist, the newer one wins
