@@ -45,7 +45,6 @@ from peer.storage.trash import (
     location,
     make_trash,
     may_hold_links,
-    remove_stored,
     stored_path,
 )
 
@@ -484,7 +483,9 @@ def _forget_unused(rows: Iterable[TrashRow], store: Store) -> None:
     """Remove the places in the trash that an update prepared but did not fill."""
     unused = [row for row in rows if not os.path.lexists(location(row))]
     for row in unused:
-        remove_stored(row)
+        for folder in location(row).parents[: row.stored.count("/")]:
+            with suppress(OSError):  # Only empty folders go, so a failed `lexists` cannot lose anything.
+                folder.rmdir()
     if unused:
         store.index.delete_trash(unused)
 
