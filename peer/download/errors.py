@@ -13,7 +13,6 @@ from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.errors import is_disk_full
 from peer.home.records import Copy, Update
-from peer.manifest import FORMAT
 from peer.paths import PathError
 from trimaran.errors import (
     ConflictError,
@@ -65,29 +64,6 @@ def obeyed(copy: Copy, shared_by: str, path: str) -> TrimaranError:
     return DeniedError(
         f"{OBEYED} {path!r}. If you trust {shared_by} with this computer: {getting}",
         code="obeyed-name",
-    )
-
-
-def other_format(file: t.FileView) -> TrimaranError:
-    if file.format > FORMAT:
-        message, hint = "a newer", "Install the newest version of Trimaran."
-    else:
-        message, hint = (
-            "an earlier",
-            f"It is converted when {file.shared_by}, or an admin who has it, runs this version.",
-        )
-    return ConflictError(
-        f"{name_of(file)} was shared by {message} version of Trimaran, in another format. Nothing was written.",
-        code="other-format",
-        hint=hint,
-    )
-
-
-def being_converted(copy: Copy) -> TrimaranError:
-    return UnfinishedError(
-        f"{copy.path} is of an earlier version of Trimaran, and is not converted yet. Nothing was written.",
-        code="converting",
-        hint=f"Try again when its row no longer says so: {command_line('ps')}",
     )
 
 

@@ -28,7 +28,7 @@ from peer.download.runner import DownloadRunner
 from peer.download.status import get_report, is_in_ps, row_of_copy, row_of_download, state_when_stopped
 from peer.errors import in_quarantine, is_unanswered, path_as_utf8, translate_tracker_error
 from peer.home.records import Copy, GroupKey, Mode, Selection, ShareKey, Update
-from peer.manifest import FORMAT, Manifest, ManifestError
+from peer.manifest import Manifest, ManifestError
 from peer.paths import PathError, check_name
 from peer.sharing.catalog import EARLIER_GROUP, is_same_path, version_of
 from peer.sharing.fetcher import Answered, Asked, Fetcher, quick_client, share_again
@@ -205,13 +205,6 @@ class DownloadManager:
                 await download.cancel()  # what it has is of a removed file
                 return None
             if download is None or not _is_in_the_way(download, update):
-                if (
-                    copy.is_format_1
-                    and not copy.is_removed
-                    and await asyncio.to_thread(os.path.lexists, target)
-                ):
-                    raise errors.being_converted(copy)
-                copy.is_format_1 = False
                 await catalog.take_over(copy, file.file_id)
                 download = download or self._add(copy, update)
                 download.down_bytes_per_second, download.answered = wish.down_bytes_per_second, answered
@@ -318,8 +311,6 @@ class DownloadManager:
                     return None
                 raise errors.file_unknown() from error
             file = cached
-        if file.format != FORMAT:
-            raise errors.other_format(file)
         return file
 
     async def fetch_manifest(

@@ -27,7 +27,6 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.download.activity import STALLED_SECONDS, Activity
 from peer.download.download import Download, DownloadContext
-from peer.download.errors import other_format
 from peer.download.manager import DownloadManager, Wish
 from peer.download.status import conflicts_of
 from peer.errors import path_as_utf8, translated_errors
@@ -42,7 +41,6 @@ from peer.follow.standings import Standings, standing_of
 from peer.home.records import Copy, GroupKey, Mode, Selection
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
-from peer.manifest import FORMAT
 from peer.paths import MARK
 from peer.settings import FollowOptions
 from peer.sharing.fetcher import NOBODY_RUNS
@@ -738,11 +736,6 @@ class GroupFollower:
             again = command_line("get", f"{file.group}/{file.name}", output=copy.folder, replace=True)
             why = f"you asked for version {pinned} here; to follow it again: {again}"
             return HoldReason(Kind.FAILED, why)
-        if file.format != FORMAT:
-            error = other_format(file)
-            return HoldReason(
-                Kind.FAILED, f"{error.message.removesuffix(' Nothing was written.')} {error.hint}"
-            )
         obstacle = group.line.obstacle(file)
         if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
             return obstacle.held

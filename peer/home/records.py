@@ -61,7 +61,6 @@ class Version(Struct, frozen=True, kw_only=True):
     kind: Literal["file", "folder"]
     size_bytes: int
     shared_by: str
-    is_format_1: bool = False
 
 
 class Selection(Struct, frozen=True):
@@ -147,7 +146,6 @@ class Copy(Struct, kw_only=True, eq=False):
     is_watched: bool = False
     kept: Kept | None = None  # only the keeper changes such a copy
     is_removed: bool = False  # from its group
-    is_format_1: bool = False  # of an earlier build, and its files are not in the index yet
     command_mark: str = ""  # for what the command of `follow --exec` succeeded last; see `follow/commands.py`
     conflicts: dict[
         str, str

@@ -27,7 +27,7 @@ from trimaran.errors import TrimaranError, UsageError
 from trimaran.reports import Limits
 
 _SCHEMA_VERSION = 2
-# `storage/index.py` owns the tables from `files` on. Homes of format 1 have two more (`sharing/format_1.py`).
+# `storage/index.py` owns the tables from `files` on.
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS pending (
     intent TEXT PRIMARY KEY, request_id TEXT NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;

@@ -33,7 +33,6 @@ from peer.home.records import Copy, GroupKey, Mode
 from peer.keep import archive
 from peer.keep.holder import Holder, Identity, forgotten_versions, identity, kept_of
 from peer.keep.rules import Held, Leave, Take, decide, lacking, may_interrupt
-from peer.manifest import FORMAT
 from peer.storage.index import disk_bytes
 from state_machine import limits
 from trimaran.errors import TrimaranError
@@ -502,7 +501,7 @@ class Keeper:
         update, obstacle = copy and copy.update, self._obstacles.get(_key(file))
         if obstacle is not None and obstacle.is_room:
             self._unfit[duty.name] = NO_ROOM
-        if obstacle is not None or file.format != FORMAT or (update and update.state is State.PAUSED):
+        if obstacle is not None or (update and update.state is State.PAUSED):
             return False
         is_current = file is duty.versions[-1]
         if is_current and _key(file) in self._unplaceable and self._is_kept(file):

@@ -48,7 +48,6 @@ from peer.router.port_mapping import PortMapping
 from peer.settings import PeerSettings
 from peer.sharing.catalog import Catalog
 from peer.sharing.folder_watch import FolderWatch
-from peer.sharing.format_1 import Conversion, take_over_records
 from peer.sharing.group_changes import GroupChanges
 from peer.sharing.publisher import Publisher
 from peer.sharing.server import PieceServer
@@ -183,12 +182,10 @@ class Engine:
         host, port = await self._listen()
         await self._find_addresses(host, port)
         await self.connections.start()
-        await asyncio.to_thread(take_over_records, self.home, self.database)
         await asyncio.to_thread(self.store.cache.delete_folder)
         await self.catalog.restore()
         await self.source_watch.look()
         await self.keepers.restore()
-        self.run_in_background(Conversion(self, self.publisher).run())
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
         self.run_in_background(self.readings.keep_tidying())

@@ -30,7 +30,6 @@ from peer.keep.keepers import saved_keep_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
-from peer.sharing.format_1 import take_over_records
 from peer.sharing.listener import DESCRIPTORS
 from peer.sharing.waiting_shares import waiting_rows
 from peer.tracker.saved_rights import forget_saved_rights
@@ -187,7 +186,6 @@ class LocalSession(AccountSession):
         waiting = await asyncio.to_thread(waiting_rows, self.database)
         if self.engine is not None:
             return self.engine.downloads.rows() + waiting
-        await asyncio.to_thread(take_over_records, self._home, self.database)
         return await asyncio.to_thread(saved_rows, self.database) + waiting
 
     async def status(self) -> PeerStatus:

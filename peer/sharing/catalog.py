@@ -300,7 +300,7 @@ class Catalog:
                 raise _StoppedError
 
         async with self.lock(copy.id):
-            if copy.id not in self.copies or copy.is_format_1:
+            if copy.id not in self.copies:
                 return
             different = self._different.pop(copy.id, {})
             try:

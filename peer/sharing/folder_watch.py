@@ -258,7 +258,7 @@ class FolderWatch:
 
 
 def _is_looked_at(copy: Copy) -> bool:
-    if not copy.is_source or copy.is_removed or copy.is_format_1 or copy.version is None:
+    if not copy.is_source or copy.is_removed or copy.version is None:
         return False
     return copy.is_watched or (copy.version.kind == "folder" and copy.state is State.COMPLETE)
 

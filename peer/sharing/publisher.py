@@ -289,7 +289,7 @@ class Publisher:
             await catalog.take_over(copy, file.file_id)
             copy.version, copy.selection, copy.conflicts = version_of(file), Selection(), {}
             copy.is_pinned, copy.is_mixed = False, False
-            copy.is_source, copy.is_format_1, copy.state, copy.reason = True, False, State.COMPLETE, ""
+            copy.is_source, copy.state, copy.reason = True, State.COMPLETE, ""
             await asyncio.to_thread(save)
         catalog.notes.pop(copy.id, None)
         await catalog.offer(copy.group, copy.name, manifest)
@@ -347,10 +347,7 @@ class Publisher:
 
         Many disks cannot store the executable bit. Unless the user replaces the file, it makes no other single file.
         """
-        if current.manifest_id == manifest.id or (current.format, current.size_bytes) != (
-            FORMAT,
-            manifest.size_bytes,
-        ):
+        if current.manifest_id == manifest.id or current.size_bytes != manifest.size_bytes:
             return None
         asked = Asked(group, current.name, current.manifest_id, patience_seconds=0)
         try:

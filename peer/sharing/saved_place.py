@@ -113,7 +113,7 @@ async def _move(context: SharingContext, new: Copy, target: Copy) -> None:
         await context.catalog.take_over(target, new.file_id or 0)
         target.version, target.publishing = new.version, new.publishing
         target.selection, target.conflicts, target.lost_bytes = Selection(), {}, 0
-        target.is_pinned, target.is_mixed, target.is_format_1 = False, False, False
+        target.is_pinned, target.is_mixed = False, False
         target.is_source, target.state, target.reason = True, State.COMPLETE, ""
         await asyncio.to_thread(move, old)
     context.catalog.notes.pop(target.id, None)

@@ -42,7 +42,7 @@ class SourceWatch:
     async def look(self) -> None:
         """Inspect the copies that look different. Files that must be read for that are read in the background."""
         context = self._context
-        copies = [copy for copy in context.catalog.copies.values() if copy.version and not copy.is_format_1]
+        copies = [copy for copy in context.catalog.copies.values() if copy.version]
         for start in range(0, len(copies), COPIES_PER_JOB):
             for copy in await asyncio.get_running_loop().run_in_executor(
                 context.file_threads, self._different, copies[start : start + COPIES_PER_JOB]
