@@ -32,7 +32,6 @@ from trimaran.protocol import (
     Result,
     build,
     encode_message,
-    other_version,
     peer_stopped,
     short_path,
 )
@@ -153,8 +152,7 @@ def _exchange(
     if not isinstance(accepted, Accepted):
         if answer is None:
             raise _not_accepted()
-        is_of_earlier_build = answer.exit_code is Exit.USAGE  # its hint does not work
-        raise other_version(build(), None) if is_of_earlier_build else answer.to_error(answer.exit_code)
+        raise answer.to_error(answer.exit_code)
     error = _peer_ended() if answer is None else answer.to_error(answer.exit_code)
     # A user who stops a background peer also wants to stop the calls that wait for it.
     if error.code in ("peer-ended", "peer-stopped") and accepted.lifetime is Lifetime.COMMAND:
@@ -193,11 +191,8 @@ def peer_lifetime(home: Path) -> Lifetime | None:
             opened.recv(1, socket.MSG_PEEK)
         except TimeoutError:
             return Lifetime.LASTING  # it is frozen, and `stop` must kill it
-        match _receive(opened):
-            case Result(bool(is_lasting)):
-                return Lifetime.LASTING if is_lasting else Lifetime.COMMAND
-            case Result(lifetime):
-                return Lifetime(lifetime)
+        if isinstance(answer := _receive(opened), Result):
+            return Lifetime(answer.result)
     return None
 
 

@@ -29,9 +29,7 @@ import trimaran
 from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, UnfinishedError
 from trimaran.hints import command_line
 
-HELLO: Final = (
-    "hello"  # its result is the `Lifetime`; between earlier builds, False for a command and else True
-)
+HELLO: Final = "hello"  # Its result is the `Lifetime`.
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
 _PATH_BYTES_MAX: Final = 100  # for the path of a socket, Linux allows 107 bytes, and macOS 103
@@ -48,7 +46,7 @@ class Lifetime(StrEnum):
 class Call(Struct, frozen=True):
     verb: str
     arguments: dict[str, Any]
-    build: str | None = None  # earlier builds send none
+    build: str
 
 
 class Accepted(Struct, frozen=True, tag="accepted"):
@@ -89,10 +87,9 @@ def build() -> str:
     return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
 
 
-def other_version(client: str | None, peer: str | None) -> TrimaranError:
+def other_version(client: str, peer: str) -> TrimaranError:
     return ConflictError(
-        f"The running peer has the version {peer or 'of an earlier Trimaran'}, and its client has the version "
-        f"{client or 'of an earlier Trimaran'}. Nothing was done.",
+        f"The running peer has the version {peer}, and its client has the version {client}. Nothing was done.",
         code="other-version",
         hint=f"Install the same version for both, and restart the peer with it: {command_line('start')}",
     )

@@ -48,7 +48,7 @@ class ShareReport(Struct, frozen=True, kw_only=True):
     kept: tuple[str, ...] = ()  # choices that were taken from the earlier version, as options of `share`
     warnings: tuple[str, ...] = ()  # sentences for people
     is_group_new: bool = False  # the group did not exist, and was created
-    version: int = 0  # its number; 0 while the trackers keep no history
+    version: int = 0  # its number, from 1
     keepers: int | None = None  # that hold it; only after a wait
     is_waiting: bool = False  # for a tracker; the peer shares it then. It has no manifest and no pieces yet
     saved_at: str = ""  # the path of the file that was made of a stream
@@ -623,7 +623,7 @@ class SharedFile(Struct, frozen=True, kw_only=True):
     shared_by: str
     shared_at: str
     file_id: int  # the same in all versions
-    version: int = 0  # its number; 0 while the trackers keep no history
+    version: int = 0  # its number, from 1
     as_of: str | None = None  # only while no tracker answers: when this peer last heard of the group
     format: int = 1  # of the manifest
     message: str = ""
@@ -675,7 +675,7 @@ class OwnPeer(Struct, frozen=True, kw_only=True):
     running: bool
     current: bool  # it is the peer of this home
     addresses: list[str]
-    name: str | None = None  # of its computer; None if it has not run since the trackers were upgraded
+    name: str | None = None  # of its computer; None if it signed in without one
     copy_of: str | None = None  # the id of the peer from whose home this one's was copied
     added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
     added_through: str | None = None  # the name of a removed computer from which it came

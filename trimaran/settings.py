@@ -51,8 +51,6 @@ COMMAND_LINE_ONLY = frozenset(
         "yes",
     }
 )
-# Options of earlier builds. A file that has them still loads.
-_FORMER_KEYS = frozenset({"algorithm", "without_trackers"})
 # Paths of keys, certificates and further settings. A relative one begins at the settings file, not at the current folder.
 PATH_KEYS = frozenset({"ca", "ca_key", "data_dir", "guest_cert", "guest_key", "home", "operator"})
 KEY_VARIABLES = ("TRIMARAN_KEY", "TRIMARAN_KEY_FILE")
@@ -197,7 +195,7 @@ def read_file(config: str, home: str) -> dict[str, Any]:
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise usage_error(f"The settings file {path} is not valid TOML: {error}.") from error
     settings = {key.replace("-", "_"): value for key, value in table.items()}
-    unknown = sorted(settings.keys() - FILE_KEYS - COMMAND_LINE_ONLY - _FORMER_KEYS)
+    unknown = sorted(settings.keys() - FILE_KEYS - COMMAND_LINE_ONLY)
     if unknown:
         raise usage_error(
             f"The settings file {path} has an unknown setting “{unknown[0]}”.",

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from cluster.api.tasks import cancel_and_wait
-from peer.background.at_login import mend_login_files
 from peer.page.welcome import welcome as welcome
 from peer.process.control_server import ControlServer
 from peer.process.serving import RETRY_SECONDS, ServingHost
@@ -27,7 +26,6 @@ class HostThread:
     """Performs the calls of a command on an event loop of its own, so that the command can block. For any thread."""
 
     def __init__(self, options: HomeOptions, peer_options: PeerOptions) -> None:
-        mend_login_files()
         log_to_home(options.home_folder)
         self._host = ServingHost(options, peer_options)
         self._server = ControlServer(self._host)

@@ -69,7 +69,7 @@ class VerifyingKey(Struct, frozen=True):
 
 class Claims(Struct, frozen=True, kw_only=True):
     """The content of a token. `epoch` is the revision at which the user became a member. `group_id` distinguishes groups
-    that had the same name; 0 in tokens of earlier builds."""
+    that had the same name; 0 in file links."""
 
     user: str
     peer_id: str
@@ -100,7 +100,7 @@ class _TokenPayload(Struct, frozen=True):
     epoch: int
     iat: int
     exp: int
-    gid: int = 0
+    gid: int
 
 
 class _SessionPayload(Struct, frozen=True):
@@ -159,11 +159,6 @@ def verify_token(
         key_id=key_id,
         group_id=payload.gid,
     )
-
-
-def epoch_of_own_token(token: str) -> int:
-    """Return the epoch of a token that this peer got from a tracker. Its signature and times are not checked."""
-    return int(jwt.decode(token, options={"verify_signature": False})["epoch"])
 
 
 def verify_session(

@@ -10,10 +10,7 @@ import hashlib
 import os
 import plistlib
 import sys
-from contextlib import suppress
 from pathlib import Path
-
-from cluster.api.durable_files import write_durably
 
 # A service starts in the user's folder, where downloads may be. With -E and -P, Python imports only what is installed.
 _ARGUMENTS = ("-E", "-P", "-m", "trimaran", "peer", "run")
@@ -62,24 +59,6 @@ def do_not_start_at_login(home: Path) -> None:
     file = _file(home)
     _wanted(file).unlink(missing_ok=True)
     file.unlink(missing_ok=True)
-
-
-def mend_login_files() -> None:
-    """Add -E and -P to the service files that earlier versions wrote, for all homes. The rest of each file stays."""
-    try:
-        files = list(_folder().glob(f"trimaran-????????{_suffix()}"))
-    except (OSError, RuntimeError):  # the user has no folder
-        return
-    for file in files:
-        with suppress(OSError):
-            content = file.read_bytes()
-            if b"<string>-P</string>" in content:
-                continue
-            mended = content.replace(b'" -m trimaran ', b'" -E -P -m trimaran ').replace(
-                b"<string>-m</string>", b"<string>-E</string><string>-P</string><string>-m</string>"
-            )
-            if mended != content:
-                write_durably(file.resolve(), mended)
 
 
 def _file(home: Path) -> Path:

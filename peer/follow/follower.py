@@ -68,11 +68,11 @@ class Followed(Struct, kw_only=True):
     """A followed group. Saved in the home: fields keep their names, and new ones need a default."""
 
     group: str
+    group_id: int
     folder: str
     options: FollowOptions
     arrived: set[str] = set()  # names of files; if one is not in the folder any more, the user has deleted it
     skipped: dict[str, str] = {}  # with `from_now`: names and manifest ids that the group had before
-    group_id: int | None = None  # earlier builds saved none
 
 
 class _Group:
@@ -97,7 +97,7 @@ class _Group:
 
     @property
     def key(self) -> GroupKey:
-        return GroupKey(self.followed.group, self.followed.group_id or 0)
+        return GroupKey(self.followed.group, self.followed.group_id)
 
     def report(self, why_unlisted: str, trash: Sequence[TrashRow] = ()) -> FollowReport:
         files = self.files.by_name
@@ -221,11 +221,6 @@ class GroupFollower:
             each.group: _Group(context, each, self._commands(each.group, each.options.command))
             for each in saved
         }
-        for name, group in self._groups.items():
-            if group.followed.group_id is None:
-                # By the token that the earlier build saved. Without one it is 0, which no group has.
-                group.followed.group_id = context.agent.credentials.group_id(name) or 0
-                self._setting.mark_changed()
         self._swarms_changed = asyncio.Event()
         self._with_news: set[str] = set()  # groups in which any file that waits may have a peer now
         self._tasks: list[asyncio.Task[None]] = []
@@ -306,8 +301,10 @@ class GroupFollower:
             await asyncio.to_thread(mirror.release_folder, folder, name)
         folder.mkdir(parents=True, exist_ok=True)
         make_own_folder(folder / MARK)
-        followed = Followed(group=name, folder=path_as_utf8(folder.resolve()), options=options)
-        followed.group_id = context.agent.credentials.require_group_id(name)
+        group_id = context.agent.credentials.require_group_id(name)
+        followed = Followed(
+            group=name, group_id=group_id, folder=path_as_utf8(folder.resolve()), options=options
+        )
         if options.from_now:
             followed.skipped = {file.name: file.manifest_id for file in files}
         before = self._groups.get(name)
@@ -345,7 +342,7 @@ class GroupFollower:
             self.reporter.note(name, None)
             await self.reporter.flush(name)
 
-    async def forget(self, name: str, is_lost: Callable[[int | None], bool]) -> bool:
+    async def forget(self, name: str, is_lost: Callable[[int], bool]) -> bool:
         """Stop following a group if its id `is_lost`. Return whether it was followed."""
         if name not in self._groups or not is_lost(self._groups[name].followed.group_id):
             return False
@@ -432,12 +429,6 @@ class GroupFollower:
         if group in self._groups:
             self._with_news.add(group)
             self._swarms_changed.set()
-
-    def group_identified(self, group: str, group_id: int) -> None:
-        """See `TrackerEvents.group_identified`."""
-        if group in self._groups and self._groups[group].followed.group_id == 0:
-            self._groups[group].followed.group_id = group_id
-            self._setting.mark_changed()
 
     def file_removed(self, group: str, name: str) -> None:
         followed = self._groups.get(group)

@@ -35,7 +35,7 @@ log = logging.getLogger("trimaran.peer.follow")
 
 PAUSE_SECONDS: Final = 0.1  # after a report, and as much again for each file that is still to be fetched
 PAUSE_SECONDS_MAX: Final = 10.0
-REPEAT_SECONDS: Final = 600.0  # because the trackers may have lost the report, or were upgraded
+REPEAT_SECONDS: Final = 600.0  # because the trackers may have lost the report
 RETRY_SECONDS: Final = 0.5
 FLUSH_SECONDS_MAX: Final = 5.0
 _SETTING: Final = "reported/"  # then the user's name
@@ -118,10 +118,7 @@ def _spans(files: list[FileStanding]) -> tuple[list[t.FollowerSpan], t.STANDING]
     Any number of files that were shared in a row are one span. If the spans are too many, each member's newest files get
     theirs first. So a member can crowd out only their own.
     """
-    by_id: dict[int, t.STANDING] = {}
-    for file in files:  # files from before level 3 of the log all have the id 0
-        if by_id.setdefault(file.file_id, file.standing) != file.standing:
-            by_id[file.file_id] = "fetching"
+    by_id: dict[int, t.STANDING] = {file.file_id: file.standing for file in files}
     spans: list[t.FollowerSpan] = []
     for standing, row in groupby(sorted(by_id), key=by_id.__getitem__):
         ids = list(row)
@@ -233,8 +230,7 @@ class Reporter:
                     row.not_before = time.monotonic() + pause_seconds
                     return
                 log.info("the trackers do not list this follower of %s: %s", group, error.message)
-                is_unknown = error.code in ("not-found", "unsupported")
-                row.refusal = "the trackers must be upgraded" if is_unknown else error.message
+                row.refusal = error.message
                 row.not_before = time.monotonic() + backoff_seconds(
                     row.failures, 1.0, REPEAT_SECONDS, _random
                 )

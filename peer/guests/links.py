@@ -59,7 +59,7 @@ class GuestLink(Struct, kw_only=True):
     metalink: str | None = None
     info_hash: str = ""  # of its torrent, in hex
     is_seeded: bool = False  # by BitTorrent's own protocol
-    grant: str | None = None  # None with trackers or homes of earlier builds
+    grant: str  # see `FileAnswer.guest_grant`
 
     @property
     def link_id(self) -> str:
@@ -179,7 +179,6 @@ class GuestLinks:
         if not allowed:
             # Only the grant ends a link, because this news may be older than the link.
             self._unconfirmed.update(link.secret for link in links)
-            self._forget([link for link in links if link.grant is None])
 
     def _confirm_soon(self, links: list[GuestLink]) -> None:
         self._to_confirm.update(link.secret for link in links)
@@ -219,8 +218,7 @@ class GuestLinks:
         with translated_errors():
             await context.agent.ensure_token(group)
             answer = await context.client.show_file(group, name)
-            is_allowed = (await context.client.list_revocations(group)).guest_links
-        if not is_allowed:
+        if answer.guest_grant is None:
             raise DeniedError(
                 f"The owner of {group} has not allowed guest links.",
                 code="guest-links-off",

@@ -16,7 +16,7 @@ from trimaran.reports import State
 
 
 class GroupKey(NamedTuple):
-    """A group. Its id tells it from others that had its name; it is 0 in file links and with trackers of earlier builds."""
+    """A group. Its id tells it from others that had its name; it is 0 in file links."""
 
     name: str
     id: int
@@ -130,7 +130,7 @@ class Copy(Struct, kw_only=True, eq=False):
     group: GroupKey
     name: str
     path: str
-    file_id: int | None = None  # see `FileView`; earlier builds saved none
+    file_id: int | None = None  # see `FileView`; None until the copy is published or its download begins
     version: Version | None = None  # that it had last; None until its first download ends
     selection: Selection = Selection()  # the part of that version
     is_mixed: bool = False  # it also has files of another version

@@ -32,7 +32,6 @@ from state_machine.limits import REMOVED_KEPT_MS
 from trimaran.reports import State
 
 T = TypeVar("T")
-Identity = tuple[int, str]
 
 READ_AGAIN_SECONDS: Final = 30 * 86_400.0
 READ_PAUSE_FACTOR: Final = 4  # the monthly reading pauses for so many times as long as it has read
@@ -41,11 +40,6 @@ READ_SAVED_SECONDS: Final = 60.0  # between notes of how far it has come
 
 class _StoppedError(Exception):
     """The reading was cancelled."""
-
-
-def identity(file_id: int | None, name: str) -> Identity:
-    """Files from before level 3 of the log have no id, and are known by their name."""
-    return (file_id, "") if file_id else (0, name)
 
 
 def kept_of(copy: Copy) -> Kept:
@@ -75,7 +69,7 @@ class Holder:
         self._downloads = downloads
         self.group = group
         self.folder = folder
-        self.copies: dict[Identity, Copy] = {}
+        self.copies: dict[int | None, Copy] = {}  # by file id
         self.surplus_since: dict[int, float] = {}  # by the id of a released copy; see `leave`
         self.published_again: set[int] = set()  # ids of copies; see `leave_published_again`
         self._tops: dict[str, Copy] = {}  # all copies in the folder, by their folded names there
@@ -88,7 +82,7 @@ class Holder:
         )  # a share inside a kept copy does not take its name
         self._tops = {fold(each.path.removeprefix(prefix).partition("/")[0]): each for each in inside}
         kept = (each for each in inside if each.kept is not None and each.group == self.group)
-        self.copies = {identity(each.file_id, each.name): each for each in kept}
+        self.copies = {each.file_id: each for each in kept}
 
     async def _on_disk(self, copy: Copy, work: Callable[..., T], *arguments: object) -> T:
         async with self._catalog.lock(copy.id):
@@ -109,7 +103,7 @@ class Holder:
         )
         copy.path = str(self.folder / self._top_for(copy))
         self._catalog.add(copy)
-        self.copies[identity(file.file_id, file.name)] = self._tops[fold(copy.top)] = copy
+        self.copies[file.file_id] = self._tops[fold(copy.top)] = copy
         await self._catalog.save(copy)
         return copy
 
@@ -258,13 +252,13 @@ class Holder:
 
     async def set_aside(self, copies: list[Copy], removed: t.RemovedAnswer) -> None:
         """Deal with the copies of files that the group does not list."""
-        records = {identity(each.file_id, each.name): each for each in removed.files}
+        records: dict[int | None, t.RemovedView] = {file.file_id: file for file in removed.files}
         clocks = (
             time.time(),
             self._context.agent.clock.trackers_seconds() or time.time(),
         )  # either may be wrong
         for copy in copies:
-            kept, record = kept_of(copy), records.get(identity(copy.file_id, copy.name))
+            kept, record = kept_of(copy), records.get(copy.file_id)
             before = _summary(kept)
             if record is not None:
                 kept.removed_at, kept.removed_era = kept.removed_at or max(clocks), removed.era
@@ -290,7 +284,7 @@ class Holder:
 
     async def held(self, removed: t.RemovedAnswer) -> set[int]:
         """Return the removals of whose files something is here."""
-        copies = {each.removal: self.copies.get(identity(each.file_id, each.name)) for each in removed.files}
+        copies = {each.removal: self.copies.get(each.file_id) for each in removed.files}
         return await asyncio.to_thread(
             lambda: {
                 key for key, copy in copies.items() if copy and archive.has_any_file(self._context, copy)
@@ -314,8 +308,8 @@ class Holder:
 
     async def note_forgotten(self, listed: t.FilesAnswer, removed: t.RemovedAnswer) -> None:
         """Note what restored trackers have forgotten, while this is no keeper to them. It changes no file."""
-        files = {identity(each.file_id, each.name): each for each in listed.files}
-        records = {identity(each.file_id, each.name): each for each in removed.files}
+        files = {each.file_id: each for each in listed.files}
+        records = {file.file_id: file for file in removed.files}
         for key, copy in list(self.copies.items()):
             kept = kept_of(copy)
             before = _summary(kept)
@@ -344,7 +338,7 @@ class Holder:
         await self._cancel(copy)
         await self._on_disk(copy, archive.delete)
         await self._catalog.delete(copy)
-        self.copies.pop(identity(copy.file_id, copy.name), None)
+        self.copies.pop(copy.file_id, None)
         self._tops.pop(fold(copy.top), None)
         self.surplus_since.pop(copy.id, None)
 

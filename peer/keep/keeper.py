@@ -31,7 +31,7 @@ from peer.download.download import DownloadContext
 from peer.download.manager import DownloadManager
 from peer.home.records import Copy, GroupKey, Mode
 from peer.keep import archive
-from peer.keep.holder import Holder, Identity, forgotten_versions, identity, kept_of
+from peer.keep.holder import Holder, forgotten_versions, kept_of
 from peer.keep.rules import Held, Leave, Take, decide, lacking, may_interrupt
 from peer.storage.index import disk_bytes
 from state_machine import limits
@@ -82,13 +82,13 @@ class _Attempt(Struct):
     holds_back: str = ""  # for the report, if that is the current version
 
 
-_Key = tuple[Identity, str]  # a file and a manifest id. Any member can list a manifest id under another file
+_Key = tuple[int, str]  # a file id and a manifest id. Any member can list a manifest id under another file
 # Who shared the version that gives way, who shared the next one, and whether that one is current.
 _Change = tuple[str, str, bool]
 
 
 def _key(file: t.FileView) -> _Key:
-    return identity(file.file_id, file.name), file.manifest_id
+    return file.file_id, file.manifest_id
 
 
 def _change(attempt: _Attempt, file: t.FileView, duty: t.Duty) -> _Change:
@@ -292,7 +292,7 @@ class Keeper:
         await self._context.changes.settled()
         await asyncio.to_thread(self._context.trash.rows, self.holder.folder)  # finds what was deleted there
         self.holder.refresh()
-        present = {identity(each.file_id, each.name) for each in listed.files}
+        present = {each.file_id for each in listed.files}
         if gone := [copy for key, copy in self.holder.copies.items() if key not in present]:
             await self.holder.set_aside(gone, removed)
         await self._tell_removed(removed)
@@ -495,7 +495,7 @@ class Keeper:
         return ""
 
     def _copy_of(self, file: t.FileView) -> Copy | None:
-        return self.holder.copies.get(identity(file.file_id, file.name))
+        return self.holder.copies.get(file.file_id)
 
     def _may_fetch(self, copy: Copy | None, duty: t.Duty, file: t.FileView) -> bool:
         update, obstacle = copy and copy.update, self._obstacles.get(_key(file))

@@ -182,7 +182,7 @@ class GroupDocuments:
     async def _read_file(self, shared: str) -> None:
         try:
             file = await files.show_file(self._host, shared)
-            with suppress(TrimaranError):  # trackers of earlier builds know no copies
+            with suppress(TrimaranError):  # The file is shown even if its replicas cannot be counted.
                 counted = await groups.read(self._host, lambda at: at.list_copies(file.group, file.name))
                 file = msgspec.structs.replace(file, copies=counted.copies)
             self._board.put(f"file/{shared}", self._describers[file.group](file))

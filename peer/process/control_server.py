@@ -28,7 +28,6 @@ from trimaran.protocol import (
     Data,
     Event,
     Failure,
-    Lifetime,
     Result,
     build,
     encode_message,
@@ -133,7 +132,7 @@ class ControlServer:
                     raise interrupted() from None
 
         if call.verb == HELLO:
-            send(Result(self._host.lifetime if call.build else self._host.lifetime is not Lifetime.COMMAND))
+            send(Result(self._host.lifetime))
         elif call.build != self._build:
             send(_failure(other_version(call.build, self._build)))
         else:

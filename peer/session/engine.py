@@ -365,10 +365,6 @@ class Engine:
     def guest_links_allowed(self, group: str, allowed: bool) -> None:
         self.guest_links.set_allowed(group, allowed)
 
-    def group_identified(self, group: str, group_id: int) -> None:
-        self.changes.group_identified(group, group_id)
-        self.follower.group_identified(group, group_id)
-
     def token_renewed(self, group: str) -> None:
         self.readings.rights_changed()
         self.catalog.show_group(group)

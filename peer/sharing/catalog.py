@@ -259,28 +259,26 @@ class Catalog:
         copy.name, copy.is_removed = name, False
         self.add(copy)
 
-    def move(
-        self, group: GroupKey, name: str, new_group: GroupKey, new_name: str
-    ) -> Coroutine[Any, Any, None]:
-        """File the copies and offers of a name under another name, or group id. The result saves that."""
+    def move(self, group: GroupKey, name: str, new_name: str) -> Coroutine[Any, Any, None]:
+        """Rename the copies and offers of a file in memory. Await the result to save the change."""
         context, copies, offers = self._context, self._in_group(group, name), self.offers(group, name)
         for copy in copies:
             self._forget(copy)
-            copy.group, copy.name = new_group, new_name
+            copy.name = new_name
             self.add(copy)
-        moved = [replace(offer, group=new_group, name=new_name) for offer in offers]
+        moved = [replace(offer, name=new_name) for offer in offers]
         for offer in moved:
             self._add_offer(offer)
         for offer in offers:
-            if group == new_group:  # first, so that the swarm and its downloads stay
-                self._show(self._offers[new_group, new_name][offer.manifest_id])
+            # Show the new offer first, so that the swarm and its downloads stay.
+            self._show(self._offers[group, new_name][offer.manifest_id])
             self._remove_offer(offer)
         for offer in moved:
             self._show(offer)
 
         def save() -> None:
             with context.database.transaction():
-                context.store.index.move_trash(group, name, new_group, new_name)
+                context.store.index.move_trash(group, name, new_name)
                 for copy in copies:
                     context.database.put_copy(copy)
                 for offer, new in zip(offers, moved, strict=True):

@@ -65,5 +65,5 @@ class FileRights(Struct, frozen=True):
 
 
 def _owner(file: t.FileView | SharedFile) -> str:
-    """Trackers of earlier builds name none. But the author of a first version is its owner."""
+    """Return the file's owner, or "" if it is unknown. Events omit the owner, who is the author of the first version."""
     return file.owner or (file.shared_by if file.version <= 1 else "")

@@ -14,7 +14,7 @@ from typing import Any
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.home.records import Copy, GroupKey, ShareKey
+from peer.home.records import Copy, ShareKey
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import SavedChoices
 from peer.storage.index import Listing
@@ -72,25 +72,14 @@ class GroupChanges:
         self._catalog.lost_groups.pop(group, None)
         self._catalog.show_group(group, tries_again=True)
 
-    def group_identified(self, group: str, group_id: int) -> None:
-        """See `TrackerEvents.group_identified`."""
-        before, now = GroupKey(group, 0), GroupKey(group, group_id)
-        for name in {copy.name for copy in self._catalog.copies.values() if copy.group == before}:
-            self._later(self._catalog.move(before, name, now, name))
-        self._later(asyncio.to_thread(self._context.store.index.move_lists, before, now))
-
     # --- files ----------------------------------------------------------------------------------
 
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
         by_name = {file.name: file for file in listed.files}
-        by_id = {file.file_id: file for file in listed.files if file.file_id}
+        by_id = {file.file_id: file for file in listed.files if file.file_id}  # File links have no ids.
         copies = self._copies(group)
         for copy in copies:
-            if copy.file_id is None:
-                copy.file_id = by_name[copy.name].file_id if copy.name in by_name else 0
-                self._later(self._catalog.save(copy))
-            is_listed = copy.file_id in by_id if copy.file_id else copy.name in by_name
-            if not is_listed and copy.is_before(listed.revision):
+            if copy.file_id not in by_id and copy.is_before(listed.revision):
                 self._remove(copy)
         renamed = [copy for copy in copies if copy.file_id in by_id and by_id[copy.file_id].name != copy.name]
         for copy in copies:
@@ -101,9 +90,9 @@ class GroupChanges:
             (copy.group, copy.name, by_id[copy.file_id or 0].name) for copy in renamed if not copy.is_removed
         }
         for key, name, _ in moves:
-            self._later(self._catalog.move(key, name, key, f"/{name}"))
+            self._later(self._catalog.move(key, name, f"/{name}"))
         for key, name, new_name in moves:
-            self._later(self._catalog.move(key, f"/{name}", key, new_name))
+            self._later(self._catalog.move(key, f"/{name}", new_name))
             self._renamed(group, name, new_name)
 
     def file_published(self, file: t.FileView) -> None:
@@ -152,10 +141,8 @@ class GroupChanges:
 
     def file_renamed(self, file: t.FileView, old_name: str) -> None:
         copies = self._catalog.find(file.group, old_name)
-        for group in {
-            copy.group for copy in copies if copy.file_id in (0, file.file_id) and not copy.is_removed
-        }:
-            self._later(self._catalog.move(group, old_name, group, file.name))
+        for group in {copy.group for copy in copies if copy.file_id == file.file_id and not copy.is_removed}:
+            self._later(self._catalog.move(group, old_name, file.name))
         self._renamed(file.group, old_name, file.name)
 
     def _renamed(self, group: str, name: str, new_name: str) -> None:

@@ -184,7 +184,7 @@ class WaitingShares:
         try:
             with translated_errors():
                 token = await context.client.issue_token(group, context.peer_id)
-            if token.group_id not in (0, request.group_id):
+            if token.group_id != request.group_id:
                 raise ConflictError(f"{group} was deleted, and another group has its name.", code="conflict")
             current = await self._publisher.file_in_group(group, request.name or "")
             own = [copy.publishing for copy in context.catalog.find(group, request.name or "")]

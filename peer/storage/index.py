@@ -336,14 +336,9 @@ class Index:
     def unlist_trash(self, group: GroupKey, name: str) -> None:
         self._database.write("UPDATE trash SET listing=0 WHERE group_key=? AND name=?", (str(group), name))
 
-    def move_trash(self, group: GroupKey, name: str, new_group: GroupKey, new_name: str) -> None:
-        sql = "UPDATE trash SET group_key=?, name=? WHERE group_key=? AND name=?"
-        self._database.write(sql, (str(new_group), new_name, str(group), name))
-
-    def move_lists(self, group: GroupKey, new_group: GroupKey) -> None:
-        self._database.write(
-            "UPDATE OR IGNORE lists SET group_key=? WHERE group_key=?", (str(new_group), str(group))
-        )
+    def move_trash(self, group: GroupKey, name: str, new_name: str) -> None:
+        sql = "UPDATE trash SET name=? WHERE group_key=? AND name=?"
+        self._database.write(sql, (new_name, str(group), name))
 
     # --- chunk lists ----------------------------------------------------------------------------
 

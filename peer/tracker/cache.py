@@ -30,13 +30,13 @@ _SETTING: Final = "known"
 
 
 class _Content(Struct):
-    """The setting's content. Homes of earlier builds have these field names."""
+    """The setting's content."""
 
     user: str
     files: list[t.FileView]
     peers: dict[str, list[t.SwarmPeer]]  # by manifest id
-    groups: list[t.GroupView] = []
-    group_peers: dict[str, dict[str, t.SwarmPeer]] = {}
+    groups: list[t.GroupView]
+    group_peers: dict[str, dict[str, t.SwarmPeer]]
 
 
 class TrackerCache:

@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from cluster.api.certificates import CertificateError
 from cluster.api.computer import computer_name
-from cluster.api.tokens import epoch_of_own_token
 from cluster.client.errors import TrackerError
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.identity import Identity
@@ -124,7 +123,7 @@ class Credentials:
             )
         return group_id
 
-    def is_earlier_group(self, group: str, group_id: int | None) -> bool:
+    def is_earlier_group(self, group: str, group_id: int) -> bool:
         """Whether the name is known to belong to a group with another id now."""
         return self.group_id(group) not in (None, group_id)
 
@@ -161,16 +160,10 @@ class Credentials:
         # Measured by this peer's clock, so that a tracker's clock that is ahead does not prolong the token.
         life_ms = answer.expires_at_ms - answer.issued_at_ms
         now_ms = self._clock.now_ms()
-        before = self._rights.tokens.get(group)
-        # During an upgrade, some trackers name no id yet.
-        group_id = answer.group_id or (before.group_id if before is not None else 0)
         self._rights.put_token(
             group,
-            SavedToken(answer.token, now_ms, min(answer.expires_at_ms, now_ms + life_ms), group_id),
+            SavedToken(answer.token, now_ms, min(answer.expires_at_ms, now_ms + life_ms), answer.group_id),
         )
-        # Ids and epochs are revisions. A group that is older than the earlier membership is still the same group.
-        if before is not None and before.group_id == 0 < group_id <= epoch_of_own_token(before.token):
-            self._events.group_identified(group, group_id)
         self._issued.add(group)
         self._expired.discard(group)
         self._events.token_renewed(group)
@@ -210,7 +203,7 @@ class Credentials:
         await self._identity.set_certificate(answer.certificate_pem)
         self._is_session_due = False
         if not answer.session:
-            return  # trackers of earlier versions return no session
+            return  # File links have no sessions.
         if await asyncio.to_thread(
             self._identity.renew_session, sign_in, answer.session, answer.session_expires_at
         ):

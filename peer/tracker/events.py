@@ -28,9 +28,6 @@ class TrackerEvents(Protocol):
     def token_renewed(self, group: str) -> None:
         """This peer has a new token for the group."""
 
-    def group_identified(self, group: str, group_id: int) -> None:
-        """What an earlier build saved for this name without an id belongs to the group with this id."""
-
     def group_deleted(self, group: str, group_id: int) -> None:
         """Follows `group_lost` if the group is gone for ever."""
 

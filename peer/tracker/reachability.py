@@ -96,7 +96,7 @@ class Reachability:
             answer = await self._client.check_peer(self._peer_id, addresses)
         except TrackerError as error:
             log.info("no tracker has checked whether this peer can be reached: %s", error.message)
-            if error.code != "no-such-route":  # trackers of earlier versions cannot check it
+            if error.code != "no-such-route":  # File links have no tracker that could check it.
                 self._error = error.message
             return False
         self._clock.compare(answer.now_ms)

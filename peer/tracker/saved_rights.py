@@ -30,11 +30,11 @@ class SavedToken(Struct, frozen=True):
     token: str
     issued_at_ms: int
     expires_at_ms: int
-    group_id: int = 0  # distinguishes groups that had the same name; 0 in homes of earlier builds
+    group_id: int  # distinguishes groups that had the same name
 
 
 class _Content(Struct):
-    """The setting's content. Homes of earlier builds have these field names."""
+    """The setting's content."""
 
     user: str = ""
     tokens: dict[str, SavedToken] = {}  # by group

@@ -82,11 +82,9 @@ def parse_file_link(text: str) -> FileLink:
     if checksum != _checksum(name, body):
         raise LinkError("A part of that link is missing or was changed.", _COPY_AGAIN)
     if body[0] != _VERSION:
-        who, age = (
-            ("Install", "a newer") if body[0] > _VERSION else ("Ask the sender to install", "an earlier")
-        )
         raise LinkError(
-            f"That link was made by {age} version of Trimaran.", f"{who} the newest version, then try again."
+            "That link was made by another version of Trimaran.",
+            "Install the same version as the sender, then try again.",
         )
     try:
         content = msgspec.msgpack.decode(body[1:], type=_Content)

@@ -5,8 +5,7 @@ They mirror the rules in `state_machine/rules/groups/members.py`, and change not
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -44,9 +43,7 @@ async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequence
     )
     if act == "demote":
         return _report(links=own_links, keys=keys)
-    keepers = []
-    with _if_known():
-        keepers = [each for each in (await copies.keepers(host, group)).keepers if each.user == user]
+    keepers = [each for each in (await copies.keepers(host, group)).keepers if each.user == user]
     if act == "leave":
         return _report(own_links, keys, keepers, await _last_copies(host, group, "all"))
     ended = sum(act == "kick" or not each.read_only for each in links)
@@ -65,27 +62,15 @@ async def of_removal(host: Host, peer_id: str) -> r.Consequences:
     return _report(links, keys, last=list(dict.fromkeys(last)))
 
 
-@contextmanager
-def _if_known() -> Iterator[None]:
-    """Trackers of earlier builds know no keys, keepers or copies. Then there are none to end."""
-    try:
-        yield
-    except TrimaranError as error:
-        if not isinstance(error, NotFoundError) and error.code != "unsupported":
-            raise
-
-
 async def _keys(host: Host, group: str) -> list[t.AccessKeyView]:
-    with _if_known():
-        return [key for key in await access_keys.list_keys(host, group) if not key.is_expired]
-    return []
+    return [key for key in await access_keys.list_keys(host, group) if not key.is_expired]
 
 
 async def _last_copies(host: Host, group: str, computer: str, subject: str = "") -> list[str]:
-    found = r.LastCopies(group=group, files=0, names=[], earlier_versions=0, removed_files=0)
     try:
-        with _if_known():
-            found = await copies.last_copies(host, group, computer)
+        found = await copies.last_copies(host, group, computer)
+    except NotFoundError:
+        return []  # The group has no such device or replica.
     except TrimaranError:
         return [NOT_COUNTED]
     subject = subject or {"this": "This computer has", "all": "Your computers have"}.get(

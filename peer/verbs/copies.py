@@ -242,7 +242,7 @@ async def safety(host: Host, group: str) -> r.Safety:
 async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.Safety]:
     """Say whether each of these groups can lose a computer. `of_trackers` is what `trackers_fault` says."""
     found = []
-    with suppress(TrimaranError):  # trackers of earlier builds know no copies
+    with suppress(TrimaranError):  # The rest of the status is useful without this report.
         async with host.account() as account:
             for group in names[:GROUPS_JUDGED_MAX]:
                 risk = await account.trackers.within(RISK_SECONDS_MAX).show_risk(group)

@@ -210,10 +210,8 @@ async def info(host: Host, shared: str) -> r.FileInfo:
     peers = (
         await groups.read(host, lambda at: at.show_swarm(file.group, file.name, format=file.format))
     ).peers
-    found = msgspec.to_builtins(file) | {"peers": peers}
-    with suppress(TrimaranError):  # trackers of earlier builds know no copies
-        counted = await groups.read(host, lambda at: at.list_copies(file.group, file.name))
-        found |= {"copies": counted.copies, "holders": counted.holders}
+    counted = await groups.read(host, lambda at: at.list_copies(file.group, file.name))
+    found = msgspec.to_builtins(file) | {"peers": peers, "copies": counted.copies, "holders": counted.holders}
     return msgspec.convert(found, r.FileInfo, from_attributes=True)
 
 

@@ -64,17 +64,7 @@ async def rollout(
 
 async def _ask(host: Host, group: str, name: str, version: int | None, key: str) -> r.Rollout:
     """Raises TrimaranError."""
-    try:
-        answer = await groups.read(
-            host, lambda at: at.show_rollout(group, name, version=version, key_name=key)
-        )
-    except NotFoundError:
-        await groups.read(host, lambda at: at.show_file(group, name, version=version))
-        raise ConflictError(
-            "The trackers run a version of Trimaran that does not know rollouts.",
-            code="unsupported",
-            hint="Upgrade the trackers.",
-        ) from None
+    answer = await groups.read(host, lambda at: at.show_rollout(group, name, version=version, key_name=key))
     return msgspec.structs.replace(msgspec.convert(answer, r.Rollout, from_attributes=True), key=key)
 
 

@@ -7,12 +7,10 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
 
-from peer.background.at_login import mend_login_files
 from trimaran_cli.log import log_to_home
 
 
 def run_async(command: Coroutine[Any, Any, object], home: Path) -> object:
     """Run a command until it ends. Ctrl-C cancels it, so that it can clean up."""
-    mend_login_files()
     log_to_home(home)
     return asyncio.run(command)

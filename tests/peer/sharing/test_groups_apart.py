@@ -9,23 +9,18 @@ import asyncio
 import io
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from cluster.client.client import TrackerClient
 from peer.chunks import ChunkList, cut, hash_of
-from peer.home.records import GroupKey
-from peer.home.state_db import StateDatabase
 from peer.manifest import FileEntry, Manifest
-from peer.swarm.authorization import Authorizer
 from peer.swarm.messages import ListsBody
-from peer.tracker.saved_rights import SavedRights
 from testkit.peers import bait
 from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
 from testkit.peers.sessions import Peers, Session, get, ignore, share
@@ -91,19 +86,6 @@ async def is_sent(ana: Session, mal: Session, manifest_id: str, what: str = "pie
         return any(msgspec.msgpack.decode(sent)) if what == "lists" else bool(chunks_in(sent))
 
 
-async def close_without_group_ids(peers: Peers, ana: Session) -> None:
-    """Leave ana's home as trackers that named no ids would have."""
-    engine, without_id = await ana.start_engine(), GroupKey("boats", 0)
-    (copy,) = engine.catalog.copies.values()
-    engine.store.index.move_lists(copy.group, without_id)
-    await engine.catalog.move(copy.group, copy.name, without_id, copy.name)
-    await peers.close(ana)
-    with closing(StateDatabase(peers.folder / "ana/state.db")) as database:
-        rights = SavedRights(database, "ana", Authorizer())
-        rights.put_token("boats", replace(rights.tokens["boats"], group_id=0))
-        await rights.setting.save()
-
-
 async def test_a_saved_manifest_stays_in_its_group(peers: Peers, tmp_path: Path) -> None:
     ana, mal = await peers.open("ana"), await peers.open("mal")
     secret = await share_in_board(peers, ana, folder_of_two_pieces(tmp_path / "own/pay"))
@@ -150,15 +132,12 @@ async def test_what_the_user_wrote_into_an_earlier_version_is_not_offered(
         assert not await is_sent(ana, mal, secret.id)
 
 
-@pytest.mark.parametrize("has_id", [True, False])
-async def test_a_new_group_of_the_same_name_gets_nothing_by_a_download(
-    peers: Peers, tmp_path: Path, has_id: bool
-) -> None:
+async def test_a_new_group_of_the_same_name_gets_nothing_by_a_download(peers: Peers, tmp_path: Path) -> None:
     ana = await peers.open("ana")
     report = await share(ana, folder_of_two_pieces(tmp_path / "own/pay"))
     secret = (await ana.start_engine()).home.load_manifest(report.manifest_id)
     assert secret is not None
-    await (peers.close(ana) if has_id else close_without_group_ids(peers, ana))
+    await peers.close(ana)
     await peers.trackers.call("DELETE", "/v1/groups/boats", session=peers.owner)
     await peers.trackers.group("boats", await peers.trackers.user("mal"), {"ana": peers.owner})
     ana, mal = await peers.add("ana"), await peers.add("mal")
@@ -191,17 +170,6 @@ async def test_a_running_selection_is_not_offered_to_a_new_group_of_the_same_nam
         await until(lambda: is_sent(ana, mal, other.manifest_id))  # ana serves the new group
         assert not await is_sent(ana, mal, report.manifest_id, piece)
         assert not await is_sent(ana, mal, report.manifest_id, "manifest")
-
-
-async def test_a_share_without_a_group_id_is_offered_if_the_group_is_still_the_same(
-    peers: Peers, tmp_path: Path
-) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    report = await share(ana, folder_of_two_pieces(tmp_path / "own/pay"))
-    await close_without_group_ids(peers, ana)
-    ana = await peers.add("ana")
-    await ana.start_engine()
-    await until(lambda: is_sent(ana, ben, report.manifest_id))
 
 
 @pytest.mark.parametrize("is_running", [True, False])
@@ -250,20 +218,13 @@ async def remove(peers: Peers, name: str) -> None:
     assert reply.status == 200
 
 
-@pytest.mark.parametrize("state", ["running", "off", "off since an earlier build"])
+@pytest.mark.parametrize("state", ["running", "off"])
 async def test_a_hash_does_not_bring_a_removed_file_back(peers: Peers, tmp_path: Path, state: str) -> None:
     ana, mal = await peers.open("ana"), await peers.open("mal")
     folder = folder_of_two_pieces(tmp_path / "own/pay")
     report = await share(ana, folder)
     manifest = (await ana.start_engine()).home.load_manifest(report.manifest_id)
     assert manifest is not None
-    if state == "off since an earlier build":
-        await peers.close(ana)
-        with closing(StateDatabase(tmp_path / "ana/state.db")) as database:
-            database.put_copy(replace(database.copies()[0], file_id=None))
-        ana = await peers.add("ana")
-        await ana.start_engine()
-        assert await is_sent(ana, mal, manifest.id)
     if state != "running":
         await peers.close(ana)
     await remove(peers, "pay")

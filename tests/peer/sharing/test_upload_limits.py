@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
 import pytest
 from one_seeder import PIECE, Line, Seeder
 
@@ -49,12 +48,6 @@ async def test_two_changes_at_once_do_not_undo_each_other(peers: Peers, running:
         ada.limits(down_bytes_per_second=5 << 20),
     )
     assert await ada.limits() == Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
-
-
-async def test_limits_of_an_earlier_version_are_read(peers: Peers) -> None:
-    ada = await peers.open("ada")
-    ada.database.put_setting("limits", msgspec.msgpack.encode({"up_bytes_per_second": 5000, "up_slots": 3}))
-    assert await ada.limits() == Limits(up_bytes_per_second=5000)
 
 
 @pytest.mark.parametrize("bad", [{"up_bytes_per_second": -1}, {"down_bytes_per_second": RATE_MAX + 1}])

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.background.at_login import do_not_start_at_login, mend_login_files, start_at_login
+from peer.background.at_login import do_not_start_at_login, start_at_login
 
 
 @pytest.fixture(autouse=True)
@@ -40,8 +40,3 @@ def test_launchd_gets_a_plist(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     agent = plistlib.loads(start_at_login(tmp_path / "home").read_bytes())
     assert agent["EnvironmentVariables"] == {"TRIMARAN_HOME": str(tmp_path / "home")}
     assert agent["RunAtLoad"]
-    earlier = agent | {"ProgramArguments": [sys.executable, "-m", "trimaran", "peer", "run"]}
-    (file := start_at_login(tmp_path / "home")).write_bytes(plistlib.dumps(earlier))
-    for _ in range(2):
-        mend_login_files()
-        assert plistlib.loads(file.read_bytes()) == agent

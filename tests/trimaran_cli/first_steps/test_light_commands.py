@@ -7,11 +7,7 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
-from testkit.earlier_build import MISSING, unpack
 from testkit.people import Person
-from testkit.ports import free_base_port
 
 
 def test_several_paths_go_to_the_only_group(
@@ -47,22 +43,6 @@ def test_several_paths_go_to_the_only_group(
 
     ana.answer("group", "create", "choir")
     assert ana.refusal("share", str(a)) == (2, "You are in several groups: choir, crew.")
-
-
-@pytest.mark.slow
-def test_after_an_upgrade_start_replaces_the_peer(person: Callable[[str], Person], tmp_path: Path) -> None:
-    if unpack(tmp_path / "earlier", level=2) is None:
-        pytest.skip(MISSING)
-    now = person("old")
-    earlier = Person(now.home, python_path=str(tmp_path / "earlier"))
-    before = earlier.answer(
-        "start", "--name", "old", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
-    )
-    error = json.loads(now.run("ps", "--json").stderr)["error"]
-    assert (error["code"], error["hint"].endswith("trimaran start")) == ("other-version", True)
-    assert now.answer("start")["pid"] != before["pid"]
-    assert now.answer("ps") == []
-    assert "version" in earlier.refusal("ps")[1]
 
 
 def test_a_port_in_use_is_not_kept_for_the_tracker(person: Callable[[str], Person]) -> None:

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from peer.background.at_login import start_at_login
 from peer.trackerless.file_link_homes import home_for_sending
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
@@ -63,17 +62,6 @@ def test_nor_do_local_trackers(tmp_path: Path) -> None:
         trackers.terminate()
     assert not ran.exists(), ran.read_text()
     assert b'"nodes"' in ready
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="a unit of systemd")
-def test_any_command_mends_the_login_file_of_an_earlier_version(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    unit = start_at_login(tmp_path / "another home")
-    unit.write_text('[Service]\nExecStart="/opt/python" -m trimaran peer run\nNice=5\n')
-    Person(tmp_path / "home").run("status")
-    assert unit.read_text() == '[Service]\nExecStart="/opt/python" -E -P -m trimaran peer run\nNice=5\n'
 
 
 def test_a_path_in_the_settings_file_begins_at_that_file(tmp_path: Path) -> None:
