@@ -109,13 +109,11 @@ def check(source: Path, copy: Path) -> None:
 
 
 @contextmanager
-def started(
-    folder: Path, variables: Mapping[str, str] | None = None, upload_bytes_per_second: int = 0
-) -> Iterator[Pair]:
-    """Three trackers and two peers with TLS. `variables` are settings, or those that choose an earlier build."""
+def started(folder: Path, variables: Mapping[str, str] | None = None) -> Iterator[Pair]:
+    """Three trackers and two peers with TLS. `variables` are settings."""
     variables = dict(variables or {})
     with ExitStack() as stack:
-        hosts, bridge = stack.enter_context(network_namespaces.limited([upload_bytes_per_second, 0]))
+        hosts, bridge = stack.enter_context(network_namespaces.limited([0, 0]))
         trackers = Trackers(folder / "trackers", host=bridge.address, prefix=bridge.prefix)
         stack.callback(trackers.kill)
         nodes = trackers.nodes.values()
@@ -127,9 +125,8 @@ def started(
         variables["TRIMARAN_TRACKERS"] = ",".join(trackers.urls)
         variables["TRIMARAN_CA"] = str(trackers.ca)
         variables["TRIMARAN_PASSWORD"] = PASSWORD
-        build = variables.get("PYTHONPATH", str(ROOT))
-        sharer = Person(folder / "sharer", build, hosts[0], variables)
-        receiver = Person(folder / "receiver", build, hosts[1], variables)
+        sharer = Person(folder / "sharer", str(ROOT), hosts[0], variables)
+        receiver = Person(folder / "receiver", str(ROOT), hosts[1], variables)
         run(sharer, "register", "bench")
         run(sharer, "group", "create", GROUP)
         run(receiver, "login", "bench")

@@ -10,14 +10,11 @@ as when wrong bytes arrived. A goal that is missed is only printed.
 from __future__ import annotations
 
 import argparse
-import compileall
 import os
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
-import time
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator
@@ -31,14 +28,12 @@ from benchmarks import results
 from benchmarks.contenders.contender import Work
 from benchmarks.contenders.ssh import Rsync
 from benchmarks.pair import WAIT_SECONDS_MAX, Counters, check, started
-from testkit import earlier_build
 from testkit.network_namespaces import Unavailable
 from testkit.processes import ROOT, wait_until
 
 MB, MIB = 1_000_000, 1 << 20
 QUIET_SECONDS = 10.0  # of a watch, before it shares a change
 WHEELS = ROOT / ".benchmarks" / "wheels"
-EARLIER_LEVEL = 2  # its last build is the last one that took a share for one run of bytes
 
 
 @dataclass(frozen=True)
@@ -210,38 +205,12 @@ def large_file(trial: Trial) -> Iterator[Figure]:
         yield Figure("MB on the wire, another share name", sent_mb("second"), 2)
 
 
-def first_copy(trial: Trial) -> Iterator[Figure]:
-    earlier = earlier_build.unpack(trial.folder / "earlier", EARLIER_LEVEL)
-    if earlier is None:
-        raise Unavailable(earlier_build.MISSING)
-    compileall.compile_dir(earlier["PYTHONPATH"], quiet=1)  # or its first commands would start more slowly
-    unpack(trial, "scipy==1.14.0")
-
-    def seconds(build: dict[str, str]) -> float:
-        with (
-            tempfile.TemporaryDirectory(dir=trial.folder) as folder,
-            started(Path(folder), build, upload_bytes_per_second=100_000_000 // 8) as pair,
-        ):
-            pair.share(trial.source)
-            os.sync()  # what the run before left is not this one's work
-            begun = time.monotonic()
-            pair.get(trial.source.name)
-            taken = time.monotonic() - begun
-            check(trial.source, pair.arrivals / trial.source.name)
-            return taken
-
-    turns = [(seconds({}), seconds(earlier)) for _ in range(trial.rounds)]
-    ours, theirs = map(statistics.median, zip(*turns, strict=True))
-    yield Figure("seconds", ours, theirs / 2, f"{earlier_build.LAST_OF_LEVEL[EARLIER_LEVEL]}: {theirs:.2f}")
-
-
 SCENARIOS: Scenarios = {
     "django": partial(next_release, "django==5.1.3", "django==5.1.4"),
     "scipy": partial(next_release, "scipy==1.14.0", "scipy==1.14.1"),
     "one-byte": one_byte,
     "large-file": large_file,
     "many-files": many_files,
-    "first-copy": first_copy,
 }
 
 

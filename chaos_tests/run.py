@@ -37,7 +37,6 @@ from chaos_tests.trackers.api_client import Api
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from chaos_tests.workload import users
 from chaos_tests.workload.users import Workload
-from testkit import earlier_build
 from testkit.peers.processes import PASSWORD
 
 MODELS: dict[str, tuple[linearizability.State, linearizability.Step]] = {
@@ -71,8 +70,6 @@ async def run(
         raft_settings=profile.raft_settings,
         requests_kept=REQUESTS_KEPT if profile.raft_settings else 0,
     )
-    if tracker_faults.UPGRADE in profile.kinds:
-        cluster.earlier_build = earlier_build.unpack(cluster.folder / "earlier")
     swarm: Swarm | None = None
     workload: Workload | None = None
     tasks: list[asyncio.Task[object]] = []
@@ -211,11 +208,9 @@ async def _under_faults(
         rounds_until = until if profile.raft_settings else 0
         downloads.append(asyncio.create_task(swarm.rounds(profile.file_bytes, rounds_until)))
     usable = [name for name in profile.kinds if tracker_faults.KINDS[name].needs(cluster) is None]
-    if tracker_faults.UPGRADE in usable:
-        usable.remove(tracker_faults.UPGRADE)
-        await _inject(cluster, tracker_faults.UPGRADE, chance)
-    schedule = Schedule(usable, seed, profile.fault_pause_seconds)
-    while recorder.now_ns() <= until:
+    repeatable = [name for name in usable if name != tracker_faults.UPGRADE]
+    schedule = Schedule(repeatable, seed, profile.fault_pause_seconds)
+    while repeatable and recorder.now_ns() <= until:
         pause, name = schedule.next()
         await asyncio.sleep(pause)
         if hurting and hurting.done():
@@ -223,6 +218,8 @@ async def _under_faults(
         for ended in await cluster.restart_ended():
             print(f"{recorder.now_ns() / 1e9:7.1f} s  {ended.wrong}", flush=True)
         schedule.done(name, await _inject(cluster, name, chance))
+    if tracker_faults.UPGRADE in usable:
+        await _inject(cluster, tracker_faults.UPGRADE, chance)
     if hurting:
         await asyncio.wait_for(hurting, 600)  # the last one ends as it must
     return downloads

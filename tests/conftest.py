@@ -47,7 +47,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _fail_if_skipped(report: pytest.TestReport | pytest.CollectReport, config: pytest.Config) -> None:
-    """A missing browser, client or earlier build must not let CI pass without their tests."""
+    """A missing browser or client must not let CI pass without their tests."""
     if config.getoption("--no-skips") and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if not reason.startswith("optional:"):

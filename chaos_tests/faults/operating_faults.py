@@ -17,8 +17,8 @@ from cluster.client.errors import TrackerError
 from cluster.node.config import load_config, render
 from cluster.node.recovery.new_cluster import recover, restore
 from cluster.node.recovery.saved_snapshots import save_snapshot
-from state_machine.levels import FIRST_LEVEL, LEVEL
 from testkit.ports import free_ports
+from testkit.trackers.next_version import NEXT_LEVEL, as_next_version
 from testkit.waiting import until
 
 SECONDS_MAX = 60.0
@@ -28,9 +28,9 @@ PASSPHRASE = "of the chaos run"
 
 
 async def upgrade(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Restart one tracker after the other with this build. It counts as a fault if they ran the last release."""
+    """Restart one tracker at a time as the synthetic next release, and wait until the cluster version rises."""
     before = await _until_status(cluster, lambda status: status.quorum)
-    cluster.earlier_build = None
+    cluster.program = as_next_version(cluster.program)
     for node_id in chance.sample(cluster.node_ids, len(cluster.node_ids)):
         process = cluster.nodes[node_id].process
         assert process is not None
@@ -38,9 +38,9 @@ async def upgrade(cluster: TrackerCluster, chance: random.Random, running: Runni
         await cluster.start(node_id)
         await cluster.until_all_vote()
         await asyncio.sleep(MIXED_SECONDS)
-    await _until_status(cluster, lambda status: status.log_level == LEVEL)
-    running.target, running.detail = "all", f"from level {before.log_level} of the log to {LEVEL}"
-    running.bit = before.log_level == FIRST_LEVEL
+    await _until_status(cluster, lambda status: status.log_level == NEXT_LEVEL)
+    running.target, running.detail = "all", f"from cluster version {before.log_level} to {NEXT_LEVEL}"
+    running.bit = before.log_level < NEXT_LEVEL
 
 
 async def new_addresses(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:

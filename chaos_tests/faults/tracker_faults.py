@@ -45,15 +45,12 @@ from chaos_tests.faults.process_faults import (
 from chaos_tests.faults.stranger_faults import strangers
 from chaos_tests.trackers import disk_damage
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
-from testkit import earlier_build
 
 MINORITY_GONE = "kill a minority"  # `checkers.availability` checks what must hold during these two
 MAJORITY_GONE = "a majority gone"
-UPGRADE = "upgrade"  # a run with it begins with the last release, and has this fault first
-
-
-def _needs_earlier_build(cluster: TrackerCluster) -> str | None:
-    return None if cluster.began_with_earlier_build else earlier_build.MISSING
+# The upgrade is the last fault of a run, because recovery and restore run in this process, which cannot read the data
+# of the next release.
+UPGRADE = "upgrade"
 
 
 def _needs_clock(cluster: TrackerCluster) -> str | None:
@@ -123,7 +120,7 @@ KINDS: dict[str, Kind] = {
         Kind("kill the leader in a membership change", leader_dies_in_change),
         Kind("replace a node", node_replaced),
         Kind("move the leadership", leadership_moved),
-        Kind(UPGRADE, upgrade, _needs_earlier_build),
+        Kind(UPGRADE, upgrade),
         Kind("new addresses", new_addresses, _needs_proxies),
         Kind("recover from one disk", recovered),
         Kind("restore a snapshot", restored),

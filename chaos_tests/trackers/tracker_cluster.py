@@ -12,7 +12,7 @@ import contextlib
 import os
 import shutil
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from chaos_tests import shutdown
@@ -26,7 +26,6 @@ from testkit.trackers.processes import Tracker, create_trackers
 from testkit.waiting import until
 
 PROGRAM = ("-m", "chaos_tests.trackers.node_entry", "--data-dir")
-EARLIER_PROGRAM = ("-m", "trimaran", "tracker", "run", "--data-dir")
 START_SECONDS = 60.0
 SMALL_DISK_BYTES = 96 << 20
 REFUSED_SECONDS_MAX = 15.0
@@ -56,9 +55,7 @@ class TrackerCluster:
         self.makes_snapshots = "log_bytes_before_snapshot" in (raft_settings or {})
         self.peers_rest = asyncio.Lock()  # held during a fault of a peer, and while there may be none
         self.downloads_go_on: Callable[[], bool] = lambda: True  # set by the run when there are peers
-        # The variables with which trackers run the last release; None when they run this build.
-        self.earlier_build: dict[str, str] | None = None
-        self.began_with_earlier_build = False
+        self.program: Sequence[str] = PROGRAM  # The upgrade fault replaces it.
         self._missing: list[str] = []
         self._variables = {
             # Cheap password hashes leave the processor to what is tested.
@@ -95,7 +92,6 @@ class TrackerCluster:
     async def set_up(self) -> None:
         """Create the cluster, start all trackers, and wait until all of them vote."""
         self._prepare_clocks()
-        self.began_with_earlier_build = self.earlier_build is not None
         ports = iter(free_ports(2 * len(self.node_ids)))
         http = {node_id: (self.host(node_id), next(ports)) for node_id in self.node_ids}
         raft = {node_id: (self.host(node_id), next(ports)) for node_id in self.node_ids}
@@ -170,10 +166,7 @@ class TrackerCluster:
             **(self.clocks[node_id].environment if node_id in self.clocks else {}),
             **(environment or {}),
         }
-        if self.earlier_build is not None:
-            del variables["TRIMARAN_SERVICE_USER_CHANGES_PER_SECOND"]  # that build has no such limit
-            variables |= self.earlier_build
-        node.program = PROGRAM if self.earlier_build is None else EARLIER_PROGRAM
+        node.program = self.program
         node.start(variables)
 
         async def accepts_or_ended() -> bool:

@@ -7,7 +7,11 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from testkit.people import Person
+from testkit.ports import free_base_port
+from testkit.processes import ROOT
 
 
 def test_several_paths_go_to_the_only_group(
@@ -43,6 +47,19 @@ def test_several_paths_go_to_the_only_group(
 
     ana.answer("group", "create", "choir")
     assert ana.refusal("share", str(a)) == (2, "You are in several groups: choir, crew.")
+
+
+@pytest.mark.slow
+def test_start_replaces_a_daemon_of_another_version(person: Callable[[str], Person], tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text('import trimaran\ntrimaran.__version__ = "9.0.0"\n')
+    current = person("dan")
+    other = Person(current.home, python_path=f"{tmp_path}:{ROOT}")
+    before = other.answer(
+        "start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
+    )
+    assert json.loads(current.run("ps", "--json").stderr)["error"]["code"] == "other-version"
+    assert current.answer("start")["pid"] != before["pid"]
+    assert current.answer("ps") == []
 
 
 def test_a_port_in_use_is_not_kept_for_the_tracker(person: Callable[[str], Person]) -> None:

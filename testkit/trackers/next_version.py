@@ -1,0 +1,56 @@
+"""Run a tracker as a synthetic next release, for tests of rolling upgrades.
+
+    python -m testkit.trackers.next_version MODULE [ARGUMENT...]
+
+This works like `python -m MODULE`, but the tracker supports one more cluster version, which adds one command. The
+tracker proposes that command to create a group whose name starts with `NEW_COMMAND_PREFIX`.
+"""
+
+from __future__ import annotations
+
+import runpy
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Final
+
+from state_machine import commands, levels
+
+NEXT_LEVEL: Final = levels.LEVEL + 1
+NEW_COMMAND_PREFIX: Final = "next-"
+
+
+def as_next_version(program: Sequence[str]) -> tuple[str, ...]:
+    """Return interpreter arguments that run `program`, which is `("-m", MODULE, ...)`, as the next release."""
+    return ("-m", "testkit.trackers.next_version", *program[1:])
+
+
+def _install() -> None:
+    """Make the changes that a release with a new command would make in the source code."""
+    # The codec and the rules copy these values when they are imported, so they must be changed first.
+    assert "state_machine.codec" not in sys.modules
+    create_group = commands.CreateGroup
+
+    class CreateGroupNext(commands.CreateGroup, frozen=True, tag="group.create.next"):
+        """Has the effect of `CreateGroup`, but the current release cannot decode it."""
+
+    vars(commands)["AnyCommand"] |= CreateGroupNext
+    vars(levels)["LEVEL"] = NEXT_LEVEL
+    vars(levels)["_LEVEL_OF"][CreateGroupNext] = NEXT_LEVEL
+
+    rules = import_module("state_machine.machine").RULES
+    rules[CreateGroupNext] = rules[create_group]
+
+    def choose_command(name: str, *arguments: object) -> commands.Command:
+        command_type: type = CreateGroupNext if name.startswith(NEW_COMMAND_PREFIX) else create_group
+        command: commands.Command = command_type(name, *arguments)
+        return command
+
+    # The HTTP handler looks up this name for each request.
+    vars(commands)["CreateGroup"] = choose_command
+
+
+if __name__ == "__main__":
+    _install()
+    del sys.argv[0]
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
