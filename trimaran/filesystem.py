@@ -3,8 +3,9 @@
 fsspec finds this module by an entry point, and nothing else imports it. It keeps no listings and reads nothing ahead:
 the peer does both.
 
-fsspec takes any `OSError` for "not there" in `exists`, `isdir`, `isfile` and `walk`. A data set would then lose files
-whenever a computer is off. So here only `FileNotFoundError` means that.
+fsspec and its users take any `OSError` for "not there": `walk` skips the folder, and zarr fills the chunk with zeros. So
+only a path that is known not to exist raises `FileNotFoundError`. Every failure to read raises `TrimaranError`, which is no
+`OSError`.
 """
 
 from __future__ import annotations
@@ -15,16 +16,17 @@ import hashlib
 import os
 import sys
 import unicodedata
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from glob import has_magic
 from pathlib import Path
 from typing import Any, Final, NoReturn, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from trimaran.client import Client, connect
-from trimaran.errors import DeniedError, NotFoundError, TrimaranError, UnavailableError
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.open_file import FETCH_BYTES_MIN, OpenFile
 from trimaran.reports import Entry, Reach, Step
@@ -42,7 +44,10 @@ Info = dict[str, Any]
 # Links to folders can multiply a listing without end. This is about 200,000 entries behind them, in one share.
 LINKED_BYTES_MAX: Final = 128 << 20
 _INFO_BYTES: Final = 500
-_ERRNOS: Final = {"is-folder": errno.EISDIR, "link-loop": errno.ELOOP}
+
+# These two are by URL. See `_generation_of`.
+_generations: Final[Counter[str]] = Counter()
+_live_file_systems: Final[WeakValueDictionary[tuple[str, int], TrimaranFileSystem]] = WeakValueDictionary()
 
 
 class TrimaranFileSystem(AbstractFileSystem):
@@ -70,6 +75,8 @@ class TrimaranFileSystem(AbstractFileSystem):
         self._pins: dict[str, str] | None = {} if one_version else None  # GROUP/NAME@@N by GROUP/NAME
         self._url = url
         self._is_ready_for_workers = False
+        if url and one_version:
+            _live_file_systems[url, id(self)] = self
 
     def __reduce__(self) -> tuple[Any, ...]:
         if not self._is_ready_for_workers:
@@ -87,7 +94,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         group, _, rest = self._url.partition("/")
         name = unicodedata.normalize("NFC", rest.partition("/")[0])
         if self._pins is not None and group and not has_magic(group) and split_version(name)[1] is None:
-            with _os_errors(self._url):
+            with _translated_errors(self._url):
                 files = self._client.files.list(group)
             for file in files:
                 if file.kind == "folder" or file.name == name:
@@ -97,7 +104,20 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     @classmethod
     def _get_kwargs_from_urls(cls, path: str) -> dict[str, Any]:
-        return {"one_version": True, "url": cls._strip_protocol(path)}  # a chain asks twice, and compares
+        url = cls._strip_protocol(path)
+        # A chain asks twice and fails if a value differs, so the generation is in the name of an unused option.
+        return {"one_version": True, "url": url, f"generation_{_generation_of(url)}": True}
+
+    def _is_outdated(self) -> bool:
+        """Whether a share that this file system has pinned has another current version now, or may have."""
+        pins = {pin for share, pin in (self._pins or {}).copy().items() if split_version(share)[1] is None}
+        try:
+            for group in {pin.partition("/")[0] for pin in pins}:
+                files = self._client.files.list(group)
+                pins -= {f"{group}/{exact_name(file.name, file.version)}" for file in files}
+        except TrimaranError:
+            return True
+        return bool(pins)
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -132,13 +152,15 @@ class TrimaranFileSystem(AbstractFileSystem):
         except NotFoundError as error:
             if error.code == "no-such-path":
                 raise
-            raise OSError(errno.ESTALE, f"{pin} was removed or renamed while it was read.", path) from error
+            raise ConflictError(
+                f"{pin} was removed or renamed while it was read.", code="withdrawn"
+            ) from error
 
     # --- listing --------------------------------------------------------------------------------
 
     def info(self, path: str, **_: Any) -> Info:
         path = self._strip_protocol(path)
-        with _os_errors(path):
+        with _translated_errors(path, may_name_a_share=True):
             if "/" in path:
                 return _describe(path, self._reach(path, 0).top)
             if path:
@@ -150,7 +172,7 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
         path = self._strip_protocol(path)
-        with _os_errors(path):
+        with _translated_errors(path, may_name_a_share=True):
             found = self._list(path, 1)[1] if "/" in path else self._list_top(path)
         found.sort(key=lambda info: info["name"])
         return found if detail else [info["name"] for info in found]
@@ -183,9 +205,8 @@ class TrimaranFileSystem(AbstractFileSystem):
         info, top, steps = _describe(path, first.top), _end_of(first.top), first.steps
         if top.kind != "folder":
             return info, [info]
-        with _os_errors(path, not_found=errno.ESTALE):  # it was there, so it must not look empty
-            for offset in range(ENTRIES_MAX, first.total, ENTRIES_MAX):
-                steps += self._client.files._reach(top.shared, depth, offset, ENTRIES_MAX).steps
+        for offset in range(ENTRIES_MAX, first.total, ENTRIES_MAX):
+            steps += self._client.files._reach(top.shared, depth, offset, ENTRIES_MAX).steps
         return info, list(_unfold(path, top.path, steps, depth))
 
     def find(
@@ -201,7 +222,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         return dict(sorted(found.items())) if detail else sorted(found)
 
     def _find(self, path: str, depth: int | None) -> list[Info]:
-        with suppress(FileNotFoundError), _os_errors(path):
+        with suppress(FileNotFoundError), _translated_errors(path):
             if "/" in path:
                 top, below = self._list(path, depth)
                 return [top, *below]
@@ -220,11 +241,6 @@ class TrimaranFileSystem(AbstractFileSystem):
         on_error: Any = "omit",
         **more: Any,
     ) -> Any:
-        def omit_if_missing(error: OSError) -> None:
-            if not isinstance(error, FileNotFoundError):
-                raise error
-
-        on_error = omit_if_missing if on_error == "omit" else on_error
         fs = _Walk(self, maxdepth) if "/" in self._strip_protocol(path) else self._at_one_version()
         return AbstractFileSystem.walk(fs, self._strip_protocol(path), maxdepth, topdown, on_error, **more)
 
@@ -267,7 +283,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         if "/" not in (path := self._strip_protocol(path)):
             self.info(path)
             raise IsADirectoryError(errno.EISDIR, "Name a file: trimaran://GROUP/NAME.", path)
-        with _os_errors(path):
+        with _translated_errors(path, may_name_a_share=True):
             return find(path)
 
     def _file(self, path: str) -> Entry:
@@ -281,11 +297,22 @@ class TrimaranFileSystem(AbstractFileSystem):
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
         entry = self._file(path)
         start, end, _step = slice(start, end).indices(entry.size_bytes)
-        with _os_errors(entry.shared, not_found=errno.ESTALE):  # it was there, so it must not look missing
+        with _translated_errors(entry.shared):
             return self._client.files.read_bytes(entry, start, end)
 
-    def cat(self, *arguments: Any, **options: Any) -> Any:
-        return AbstractFileSystem.cat(self._at_one_version(), *arguments, **options)
+    def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
+        """`on_error` applies only to missing files and folders, because a mapper omits each error that it gets back."""
+        mode = "raise" if on_error == "raise" else "return"
+        found = AbstractFileSystem.cat(self._at_one_version(), path, recursive, mode, **options)
+        if not isinstance(found, dict):
+            return found
+        for name, result in list(found.items()):
+            if isinstance(result, FileNotFoundError | IsADirectoryError):
+                if on_error == "omit":
+                    del found[name]
+            elif isinstance(result, Exception):
+                raise result
+        return found
 
     def cat_ranges(self, *arguments: Any, **options: Any) -> Any:
         return AbstractFileSystem.cat_ranges(self._at_one_version(), *arguments, **options)
@@ -317,7 +344,7 @@ class _Walk(AbstractFileSystem):
 
     def ls(self, path: str, **_: Any) -> list[Info]:
         if self._folders is None:
-            with _os_errors(path):
+            with _translated_errors(path):
                 top, below = self._fs._list(path, self._depth)
             if top["type"] != "directory":
                 return below
@@ -381,7 +408,7 @@ def _describe(name: str, step: Step) -> Info:
 
 
 def _unfold(top_name: str, top_path: str, steps: list[Step], depth: int | None) -> Iterator[Info]:
-    """Describe the entries below a folder under each name that leads to them. Raises OSError rather than leave any out."""
+    """Describe the entries below a folder under each name that leads to them. Raises rather than leave any out."""
     children = defaultdict(list)
     for step in steps:
         folder, _, name = step.entry.path.rpartition("/")
@@ -396,8 +423,11 @@ def _unfold(top_name: str, top_path: str, steps: list[Step], depth: int | None) 
             is_circle = depth is None and step.entry.path in links
             if is_circle or len(links) > LINKS_MAX or linked_bytes > LINKED_BYTES_MAX:
                 why = "in a circle" if is_circle else "to too many entries"
-                message = f"Symbolic links such as {links[-1]} lead {why}. Name a smaller folder, or give a maxdepth."
-                raise OSError(errno.ELOOP, message, top_name)
+                raise ConflictError(
+                    f"In {top_name}, symbolic links such as {links[-1]} lead {why}.",
+                    code="link-loop",
+                    hint="Name a smaller folder, or give a maxdepth.",
+                )
             yield _describe(name, step)
             if level != depth and (end := _end_of(step)).kind == "folder":
                 waiting.append(
@@ -411,11 +441,38 @@ def _connect(home: Path | None, key: str | None, _variables: object) -> Client:
     return connect(home, key=key)
 
 
+def _generation_of(url: str) -> int:
+    """Return a number that rises when a file system that was made for this URL has become outdated.
+
+    fsspec reuses a wrapper such as `filecache::` for equal options, and with it the file system inside, which stays at its
+    versions. With this number in the options, a new version leads to a new wrapper, and earlier uses keep theirs.
+    """
+    keys = [key for key in _live_file_systems.copy() if key[0] == url]
+    file_systems = filter(None, map(_live_file_systems.get, keys))
+    # Many file systems have the same pins, so the peer is asked only once for each set of them.
+    distinct = {(fs._home, fs._key, str(fs._pins)): fs for fs in file_systems}
+    if any(fs._is_outdated() for fs in distinct.values()):
+        _generations[url] += 1
+        for key in keys:
+            _live_file_systems.pop(key, None)
+    return _generations[url]
+
+
 @contextmanager
-def _os_errors(path: str, not_found: int = errno.ENOENT) -> Iterator[None]:
-    """`OSError` chooses its subclass by the number. The cause is the `TrimaranError`."""
+def _translated_errors(path: str, *, may_name_a_share: bool = False) -> Iterator[None]:
+    """Raise `FileNotFoundError` or `IsADirectoryError` where that is certain, and `TrimaranError` for all other failures.
+
+    A share that the group does not have counts as missing only with `may_name_a_share`, and only if `path` is the share
+    itself. It may have been renamed, so nothing is known of the paths inside it.
+    """
     try:
         yield
     except TrimaranError as error:
-        by_class = {NotFoundError: not_found, DeniedError: errno.EACCES}.get(type(error), errno.EIO)
-        raise OSError(_ERRNOS.get(error.code, by_class), f"{error} {error.hint}".strip(), path) from error
+        is_missing_share = may_name_a_share and error.code == "not-found" and path.count("/") == 1
+        if is_missing_share or error.code == "no-such-path":
+            raise FileNotFoundError(errno.ENOENT, f"{error} {error.hint}".strip(), path) from error
+        if error.code == "is-folder":
+            raise IsADirectoryError(errno.EISDIR, f"{error} {error.hint}".strip(), path) from error
+        raise
+    except OSError as error:  # This concerns the home or the peer's socket, and not the path.
+        raise TrimaranError(f"{path} cannot be read: {error}", code="unreadable") from error

@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import sys
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from importlib.util import find_spec
 from pathlib import Path
@@ -31,6 +31,7 @@ import trimaran
 from testkit.peers.manifests import read_content, write_content
 from testkit.people import ROOT, Person
 from testkit.ports import free_base_port
+from trimaran.errors import DeniedError, TrimaranError
 
 pytestmark = pytest.mark.slow
 LARGE = random.Random(1).randbytes(1_500_000)
@@ -107,6 +108,41 @@ def share(person: Person, path: Path, name: str | None = None) -> None:
     trimaran.connect(person.home).share(path, "crew", name=name, force=True)
 
 
+def assert_every_access_fails(fs: Any, folder: str, name: str) -> None:
+    """zarr takes any `OSError` or `KeyError` for a missing chunk, and a `TrimaranError` is neither."""
+    path, mapper = f"{folder}/{name}", fs.get_mapper(folder)
+    methods = (
+        fs.exists,
+        fs.lexists,
+        fs.isdir,
+        fs.isfile,
+        fs.info,
+        fs.size,
+        fs.ls,
+        fs.open,
+        fs.cat,
+        fs.du,
+        fs.glob,
+    )
+    accesses: list[Callable[[], object]] = [functools.partial(method, path) for method in methods]
+    accesses += [
+        lambda: fs.find(folder),
+        lambda: list(fs.walk(folder)),
+        lambda: fs.glob(f"{folder}/*"),
+        lambda: fs.cat([path], on_error="omit"),
+        lambda: mapper[name],
+        lambda: mapper.get(name),
+        lambda: name in mapper,
+        lambda: list(mapper),
+        lambda: mapper.getitems([name], on_error="omit"),
+        lambda: mapper.getitems([name], on_error="return"),
+    ]
+    for access in accesses:
+        with pytest.raises(TrimaranError) as raised:
+            access()
+        assert not isinstance(raised.value, OSError | KeyError)
+
+
 def scenario(name: str) -> Any:
     return pytest.fixture(lambda self: f"crew/tree/cases/{name}/source", name=f"fs_{name}")
 
@@ -172,9 +208,9 @@ def test_links_are_followed_and_a_walk_is_whole_or_fails(
     monkeypatch.setattr("trimaran.filesystem.LINKED_BYTES_MAX", 1 << 20)
     for path in ("ring", "bad/self", "twice/0"):
         for look in (fs.find, lambda path: list(fs.walk(path))):
-            with pytest.raises(OSError) as raised:
+            with pytest.raises(TrimaranError) as raised:
                 look(f"crew/knots/{path}")
-            assert raised.value.errno == errno.ELOOP
+            assert raised.value.code == "link-loop"
 
 
 def test_the_command_lists_the_files_of_a_folder(ben: Person) -> None:
@@ -194,7 +230,7 @@ def test_a_long_listing_is_whole_or_fails(fs: Any, monkeypatch: pytest.MonkeyPat
         raise trimaran.errors.NotFoundError("It was removed meanwhile.", code="not-found")
 
     monkeypatch.setattr("trimaran.verbs.files.Files._reach", removed)
-    with pytest.raises(OSError, match="meanwhile"):
+    with pytest.raises(TrimaranError, match="meanwhile"):
         fs.find("crew/tree/odd")
 
 
@@ -211,10 +247,12 @@ def test_names_are_taken_as_they_are(fs: Any, tmp_path: Path) -> None:
 
 def test_errors_are_those_of_files(fs: Any) -> None:
     for path in ("nobody", "nobody/x"):
-        with pytest.raises(PermissionError):
+        with pytest.raises(DeniedError):
             fs.exists(path)
+    for path in ("crew/tree/no", "crew/tree/large/x"):
+        assert (fs.find(path), list(fs.walk(path))) == ([], [])
     for path in ("crew/nothing", "crew/tree@9", "crew/tree/no", "crew/tree/large/x"):
-        assert (fs.exists(path), fs.find(path), list(fs.walk(path))) == (False, [], [])
+        assert not fs.exists(path)
         with pytest.raises(FileNotFoundError):
             fs.open(path)
     for path in ("", "crew", "crew/tree", "crew/tree/sub"):
@@ -241,19 +279,55 @@ def test_what_cannot_be_reached_never_looks_missing(
 
     file = fs.open("crew/tree/large")
     monkeypatch.setattr("trimaran.connection.Connection.call", fail)
-    looks = [fs.exists, fs.lexists, fs.isdir, fs.isfile, fs.find, fs.du, fs.ls, fs.glob, fs.cat]
-    looks += [lambda path: list(fs.walk(path)), lambda path: fs.glob(f"{path}/*")]
     for read in (file.read1, lambda: zipfile.is_zipfile(file)):
         with pytest.raises(errors.TrimaranError, match="It fails"):
             read()
     if find_spec("pyarrow"):
         with pytest.raises(errors.TrimaranError, match="It fails"):
             pytest.importorskip("pyarrow.parquet").read_table(file)
-    for look in looks:
-        for path in ("crew", "crew/tree/sub"):
-            with pytest.raises(OSError, match="It fails") as raised:
-                look(path)
-            assert type(raised.value) is (OSError if kind else PermissionError)
+    for folder, name in (("crew", "tree"), ("crew/tree/sub", "y")):
+        assert_every_access_fails(fs, folder, name)
+
+
+@pytest.mark.parametrize("change", ["rename", "remove", "withdraw"])
+def test_the_files_of_a_share_that_is_gone_never_look_missing(
+    fs: Any, ana: Person, tmp_path: Path, change: str
+) -> None:
+    name, files = f"array-to-{change}", trimaran.connect(ana.home).files
+    share(ana, write_content(tmp_path / "1", {"0.0": b"chunk"}), name)
+    pinned, folder = fsspec.url_to_fs(f"trimaran://crew/{name}")
+    assert pinned.cat_file(f"{folder}/0.0") == b"chunk"
+    assert pinned.get_mapper(folder).getitems(["0.0", "0.1"], on_error="omit") == {"0.0": b"chunk"}
+    if change == "withdraw":
+        share(ana, write_content(tmp_path / "2", {"0.0": b"other"}), name)
+        files.remove(f"{folder}@1")
+    else:
+        files.rename(folder, "renamed-array") if change == "rename" else files.remove(folder)
+        assert_every_access_fails(fs, folder, "0.0")
+    assert_every_access_fails(fs, f"{folder}@1", "0.0")
+    assert_every_access_fails(fsspec.url_to_fs(f"trimaran://{folder}@1")[0], f"{folder}@1", "0.0")
+    assert_every_access_fails(pinned, folder, "0.0")
+    with pytest.raises(TrimaranError):
+        pinned.exists(folder)
+
+
+@pytest.mark.parametrize("cache", ["filecache", "blockcache"])
+def test_a_chained_cache_sees_new_versions(ben: Person, ana: Person, tmp_path: Path, cache: str) -> None:
+    url, options = f"{cache}::trimaran://crew/{cache}", {cache: {"check_files": True}}
+
+    def read(name: str) -> bytes:
+        with fsspec.open(f"{url}/{name}", **options) as file:
+            return bytes(file.read())
+
+    share(ana, write_content(tmp_path / "1", {"a": b"old a", "b": b"old b"}), cache)
+    earlier_use, folder = fsspec.url_to_fs(url, **options)
+    assert (read("a"), len(earlier_use.ls(folder))) == (b"old a", 2)
+    assert fsspec.url_to_fs(url, **options)[0] is earlier_use  # The cache is reused while it is current.
+
+    share(ana, write_content(tmp_path / "2", {"a": b"new a", "c": b"new c"}), cache)
+    assert read("a") == b"new a"
+    assert fsspec.url_to_fs(url, **options)[0].ls(folder, detail=False) == [f"{folder}/a", f"{folder}/c"]
+    assert earlier_use.cat_file(f"{folder}/b") == b"old b"
 
 
 def test_an_open_file_and_a_url_stay_at_their_version(
@@ -278,7 +352,7 @@ def test_an_open_file_and_a_url_stay_at_their_version(
         assert on_worker.read() == b"old a"
 
     trimaran.connect(ana.home).files.remove("crew/parts@1")
-    with pytest.raises(OSError, match="was removed or renamed while it was read"):
+    with pytest.raises(TrimaranError):
         of_url.exists("crew/parts/b")
     of_url.invalidate_cache()
     assert of_url.cat("crew/parts/a") == b"new a"
@@ -363,9 +437,8 @@ def test_nothing_looks_missing_while_the_only_other_computer_is_off(
     ana.answer("stop")
     try:
         for look, path in ((fs.exists, "crew/unseen/a"), (fs.find, "crew/unseen"), (fs.glob, "crew/*")):
-            with pytest.raises(OSError) as raised:
+            with pytest.raises(TrimaranError):
                 look(path)
-            assert raised.value.errno == errno.EIO
     finally:
         ana.answer("start")
 
