@@ -9,6 +9,7 @@ rest of the peer (`TrackerEvents`). `_HANDLERS`, at the end of this module, has 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import random
 import time
@@ -23,7 +24,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
-from cluster.client.errors import HistoryGone, TrackerError
+from cluster.client.errors import ApiProblem, HistoryGone, TrackerError
 from cluster.client.watch_stream import Heartbeat
 from peer.errors import is_unanswered
 from peer.swarm.authorization import Authorizer
@@ -31,6 +32,7 @@ from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
 from peer.tracker.credentials import NOT_A_MEMBER, Credentials
 from peer.tracker.events import TrackerEvents
+from peer.tracker.file_listing import FileListing
 from peer.tracker.saved_rights import SavedRights
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
@@ -47,6 +49,7 @@ CONFIRM_SECONDS_MIN: Final = 0.25
 # Each confirmation is a write by every peer. Of a member who signs out more often, the rest are confirmed together.
 CONFIRMED_PER_USER_MAX: Final = 8
 CONFIRMED_SECONDS: Final = 60.0
+FILE_LISTINGS_MAX: Final = 4  # groups whose files are listed at the same time
 SWARMS_LISTED_MAX: Final = 8  # swarms of each group whose peers are listed for the cache
 SWARM_LISTED_SECONDS: Final = 0.05  # between these requests
 
@@ -109,6 +112,8 @@ class GroupWatch:
         self._lost_groups: set[str] = set()  # also watched, because this user may become a member again
         self._groups_changed = asyncio.Event()
         self._files_listed_at: dict[str, int] = {}  # by group: the list's revision, from which events go on
+        self._listings: dict[str, FileListing] = {}  # by group, until its files are listed
+        self._listing_slots = asyncio.Semaphore(FILE_LISTINGS_MAX)
         self._followed_revision: int | None = None  # up to which the events were handled
         self._peers_listed_at: dict[str, float] = {}  # by group: when, for the cache
         self._keys_wanted = asyncio.Event()
@@ -128,7 +133,7 @@ class GroupWatch:
         self.groups.discard(group)
         self._authorizer.release(group)
         self._lost_groups.add(group)
-        self._files_listed_at.pop(group, None)
+        self._forget_files([group])
         self._peers_listed_at.pop(group, None)
         self._swarm_listeners.outdate(group)
         self._groups_changed.set()
@@ -136,79 +141,150 @@ class GroupWatch:
     # --- listing and following ------------------------------------------------------------------
 
     async def keep_watching(self) -> None:
-        """Watch the groups until the session ends."""
+        """Watch the groups until the session ends. No other error ends the watch."""
         failures = 0
-        while True:
-            groups = sorted(self.groups | self._lost_groups)
-            self._groups_changed.clear()
-            try:
-                continued = frozenset(self._files_listed_at)
-                revision = await self._list_rights(groups)
-                failures = 0
-                self._events.join_requests_changed()  # the stream will not repeat earlier ones
-                await self._follow_until_groups_change(groups, revision, continued)
-            except HistoryGone:
-                self._credentials.renew_all_tokens()
-                self._files_listed_at.clear()  # events were missed, so the files are listed again
-                self._followed_revision = None
-            except TrackerError as error:
-                has_ended = self._credentials.ended_session(error)
-                if has_ended or is_unanswered(error):  # a tracker that is only busy will tell the rights soon
-                    self._authorizer.release_all()
-                if has_ended:
-                    return
+        try:
+            while True:
+                groups = sorted(self.groups | self._lost_groups)
+                self._groups_changed.clear()
+                try:
+                    continued = frozenset({*self._files_listed_at, *self._listings})
+                    revision = await self._list_rights(groups)
+                    failures = 0
+                    self._events.join_requests_changed()  # the stream will not repeat earlier ones
+                    await self._follow_until_groups_change(groups, revision, continued)
+                    continue
+                except HistoryGone:
+                    self._start_over()
+                    continue
+                except TrackerError as error:
+                    has_ended = self._credentials.ended_session(error)
+                    # A tracker that is only busy will list the rights soon.
+                    if has_ended or is_unanswered(error):
+                        self._authorizer.release_all()
+                    if has_ended:
+                        return
+                except Exception:
+                    log.exception("the group watch failed unexpectedly, and starts over")
+                    self._start_over()  # resuming the stream would deliver the same event again
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
+        finally:
+            await cancel_and_wait(*(listing.task for listing in self._listings.values()))
 
-    async def _list_rights(self, groups: Iterable[str]) -> int:
-        """List keys, revocations, quarantines, and files that may have changed unseen.
+    def _start_over(self) -> None:
+        """Give up the position in the event stream. Everything that the missed events changed is listed again."""
+        self._credentials.renew_all_tokens()
+        self._forget_files([*self._files_listed_at, *self._listings])
+        self._followed_revision = None
+
+    async def _list_rights(self, groups: list[str]) -> int:
+        """List revocations, signing keys and quarantines, and start listing the files that may have changed unseen.
 
         Return the revision from which on events are needed.
         """
+        seen_revision = max([self._followed_revision or 0, *self._files_listed_at.values()])
+        groups, revisions = await self._list_revocations(groups)
         keys = await self._client.list_signing_keys()
         self._on_answer()
         self._rights.set_keys(keys.keys)
-        revision, epochs = keys.revision, []
-        if self._followed_revision is None:
-            self._followed_revision = revision
-        elif revision < max([self._followed_revision, *self._files_listed_at.values()]):
-            # The trackers were restored from a backup.
-            self._files_listed_at.clear()
+        for group in groups:
+            quarantine = await self._client.list_quarantine(group)
+            self._rights.set_quarantined(group, frozenset(peer.peer_id for peer in quarantine.peers))
+        revision = min([keys.revision, *revisions])
+        # The revision goes back when the trackers were restored from a backup.
+        if self._followed_revision is None or revision < seen_revision:
+            self._forget_files([*self._files_listed_at, *self._listings])
             self._followed_revision = revision
         for group in groups:
-            try:
-                revocations = await self._client.list_revocations(group)
-                quarantine = await self._client.list_quarantine(group)
-                files = None if group in self._files_listed_at else await self._client.list_files(group)
-            except TrackerError as error:
-                if error.code != "denied":
-                    raise
-                if group in self.groups:
-                    self._events.group_lost(group, NOT_A_MEMBER)
-                continue
-            if group in self._lost_groups:
-                self._lost_groups.discard(group)
-                self.groups.add(group)
-                self._events.group_regained(group)
-            revision = min(revision, revocations.revision, quarantine.revision)
-            self._rights.set_revocations(group, revocations.revocations)
-            epochs += [each.epoch for each in revocations.revocations if each.user]
-            self._events.guest_links_allowed(group, revocations.guest_links)
-            self._rights.set_quarantined(group, frozenset(peer.peer_id for peer in quarantine.peers))
-            if files is not None:
-                self._files_listed_at[group] = files.revision
-                self._cache.file_revisions.pop(group, None)  # it is too high after a restore of the trackers
-                self._cache.set_files(group, files.files)
-                self._events.files_listed(group, files)
-                self._swarm_listeners.outdate(group)
-            if time.monotonic() - self._peers_listed_at.get(group, float("-inf")) >= LISTED_SECONDS:
-                self._peers_listed_at[group] = time.monotonic()
-                self._run_in_background(self._cache_peers(group))
-            self._authorizer.release(group)
+            if group in self._files_listed_at:
+                self._serve(group)
+            elif group in self.groups and group not in self._listings:
+                self._listings[group] = FileListing(asyncio.create_task(self._list_files(group)))
         self._events.rights_changed()
-        if epochs:
-            self._run_in_background(self._confirm(max(epochs)))
         return revision
+
+    async def _list_revocations(self, groups: list[str]) -> tuple[list[str], list[int]]:
+        """Apply each group's revocations as soon as they arrive. A failure is raised only after all groups were tried.
+
+        Return the groups in which this user is a member, and the revisions of all responses.
+        """
+        memberships, revisions = [], []
+        failure: Exception | None = None
+        for group in groups:
+            try:
+                listed = await self._client.list_revocations(group)
+                self._apply_revocations(group, listed)
+                memberships.append(group)
+                revisions.append(listed.revision)
+            except Exception as error:
+                if isinstance(error, ApiProblem) and error.code == "denied":
+                    revisions.append(error.problem.revision)  # the user may be accepted right after it
+                    if group in self.groups:
+                        self._events.group_lost(group, NOT_A_MEMBER)
+                else:
+                    failure = error
+        if failure is not None:
+            raise failure
+        return memberships, revisions
+
+    def _apply_revocations(self, group: str, listed: t.RevocationsAnswer) -> None:
+        self._rights.set_revocations(group, listed.revocations)
+        self._on_answer()
+        self._events.rights_changed()
+        if group in self._lost_groups:
+            self._lost_groups.discard(group)
+            self.groups.add(group)
+            self._events.group_regained(group)
+        self._events.guest_links_allowed(group, listed.guest_links)
+        if epochs := [revocation.epoch for revocation in listed.revocations if revocation.user]:
+            self._run_in_background(self._confirm(max(epochs)))
+
+    async def _list_files(self, group: str) -> None:
+        """List a group's files, and retry until that succeeds."""
+        listing = self._listings[group]
+        for failures in itertools.count(1):
+            try:
+                async with self._listing_slots:
+                    listing.changes.clear()  # the response will be newer
+                    listing.response = await self._client.list_files(group)
+                self._finish_listing(group)
+                return
+            except TrackerError as error:
+                log.info("the files of group %s could not be listed: %s", group, error.message)
+            except Exception:
+                log.exception("listing the files of group %s failed unexpectedly", group)
+            self._authorizer.release(group)  # its revocations are applied, so it need not wait any longer
+            await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
+
+    def _finish_listing(self, group: str) -> None:
+        """Pass the list on, if it is complete. From then on the group's file events are handled directly."""
+        listing = self._listings[group]
+        files = listing.result(self._followed_revision or 0)
+        if files is None:
+            return
+        self._cache.file_revisions.pop(group, None)  # it is too high after a restore of the trackers
+        self._cache.set_files(group, files.files)
+        self._events.files_listed(group, files)
+        del self._listings[group]
+        self._files_listed_at[group] = files.revision
+        self._swarm_listeners.outdate(group)
+        if listing.changes:
+            self._events.swarms_changed(group)  # their peers were announced before the files were known
+        self._serve(group)
+
+    def _forget_files(self, groups: Iterable[str]) -> None:
+        for group in groups:
+            self._files_listed_at.pop(group, None)
+            if (listing := self._listings.pop(group, None)) is not None:
+                listing.task.cancel()
+
+    def _serve(self, group: str) -> None:
+        """Let the group's waiting requests proceed, now that its rights and files are known."""
+        if time.monotonic() - self._peers_listed_at.get(group, float("-inf")) >= LISTED_SECONDS:
+            self._peers_listed_at[group] = time.monotonic()
+            self._run_in_background(self._cache_peers(group))
+        self._authorizer.release(group)
 
     async def _confirm(self, epoch: int) -> None:
         """Tell the trackers that this peer has saved a removal. `kick` and `peer remove` name the peers that do not.
@@ -302,6 +378,9 @@ class GroupWatch:
                     if revision <= self._files_listed_at.get(in_group.group, 0):
                         return  # the list is newer
                 if event.type.startswith("file."):
+                    if (listing := self._listings.get(in_group.group)) is not None:
+                        listing.record(event, revision)
+                        return
                     self._cache.file_revisions[in_group.group] = revision
                 handler(self, in_group)
             except msgspec.ValidationError as error:
