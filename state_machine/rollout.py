@@ -51,7 +51,7 @@ def standings(
             holding = state.holding(swarm_key(group, name, latest.manifest_id), peer_id)
             is_part = follower.report.has_patterns and latest.kind == "folder"
             is_held = holding is not None and (holding.complete or is_part)
-            standing, why = _standing(follower.report, name, latest.first_revision or 0, is_held=is_held)
+            standing, why = _standing(follower.report, name, latest.first_revision, is_held=is_held)
             # A missing holding says nothing: there may have been no room for it.
             if standing == "done" and holding is not None and not is_held:
                 standing, why = "fetching", ""

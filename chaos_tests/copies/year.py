@@ -29,7 +29,6 @@ from peer.keep.rules import Held, Leave, Take, decide
 from state_machine import codec, queries
 from state_machine import commands as c
 from state_machine.copies import Census
-from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
 from state_machine.state.rows import keeper_key
@@ -123,7 +122,6 @@ class Year:
         self._versions: dict[str, Version] = {}  # by manifest id
         self._waits: dict[Version, Computer] = {}
         self._figures = Figures()
-        self._apply(c.RaiseLevel(LEVEL))
         self._apply(c.RegisterUser(USER, "$argon2id$simulated", self._ms))
         self._apply(c.CreateGroup(GROUP, USER, self._ms))
         self._plan_year(random.Random(f"plan {seed}"))

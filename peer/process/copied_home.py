@@ -67,7 +67,7 @@ class CopyCheck:
     async def _check(self, session: LocalSession, answer: t.AnnounceAnswer) -> None:
         if self._is_copy:  # the trackers may notice the two nodes only later
             await set_aside_if_it_runs_twice(self._host.home.folder)
-        if answer.run is None or answer.revision < self._run or session.engine is None:
+        if answer.revision < self._run or session.engine is None:
             return  # the trackers are too old, or this one has not heard of this run yet
         # The clone of a running virtual machine has the same number in its memory, but gets other addresses.
         addresses = session.engine.agent.announcer.own_addresses

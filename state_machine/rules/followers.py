@@ -1,4 +1,4 @@
-"""The rule for what a follower says of itself. It needs level 6 of the log. `state_machine/rollout.py` reads the rows.
+"""The rule for what a follower says of itself. `state_machine/rollout.py` reads the rows.
 
 No event tells of a follower, because no other peer needs to know.
 """

@@ -19,8 +19,6 @@ from cluster.client.idempotency import new_key
 from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
-from state_machine.commands import RaiseLevel
-from state_machine.levels import LEVEL
 from state_machine.machine import StateMachine
 from state_machine.new_cluster import begin_new_cluster
 from testkit.trackers.memory_consensus import MemoryCluster, MemoryConsensus
@@ -229,8 +227,6 @@ async def running(
             for number in range(1, nodes + 1):
                 await start_node(trackers, f"n{number}", folder, changes=changes or {}, **parts)
             await until(lambda: all(node.service.keys.ready for node in trackers.nodes))
-            # The leader does this by itself after some seconds, which would change the revision during a test.
-            await trackers[0].service.write_idempotent(RaiseLevel(LEVEL))
             yield trackers
         finally:
             for node in trackers.nodes:

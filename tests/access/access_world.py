@@ -24,7 +24,6 @@ from cluster.node.config import load_config
 from cluster.node.node import open_node
 from peer.home.identity import load_sign_in
 from peer.settings import GuestAddress, PeerSettings
-from state_machine.levels import LEVEL
 from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
 from testkit.peers.sessions import Session, open_session, serve, share
@@ -113,9 +112,7 @@ class World:
 
         async def is_ready() -> bool:
             status = await self.stranger.status()
-            return (
-                status.ready and status.log_level == LEVEL and await is_accepted(self.operator.list_nodes())
-            )
+            return status.ready and await is_accepted(self.operator.list_nodes())
 
         await until(is_ready, WAIT_SECONDS, "the tracker is ready")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,15 +11,12 @@ from pathlib import Path
 import pytest
 
 import trimaran
-from peer.home.account import tracker_client
-from state_machine.levels import LEVEL
 from testkit.people import Person
 from testkit.ports import free_base_port
 from testkit.processes import wait_until
 from trimaran.connection import peer_lifetime
 from trimaran.errors import Exit, UsageError
 from trimaran.home import lock_holder
-from trimaran.settings import options_of_home
 
 pytestmark = pytest.mark.slow
 
@@ -31,13 +27,8 @@ def ana(tmp_path: Path) -> Iterator[Person]:
     ana = Person(tmp_path / "ana")
     (tmp_path / "model").write_bytes(os.urandom(2_000_000))
 
-    async def log_level() -> int:
-        async with tracker_client(options_of_home(ana.home)) as client:
-            return (await client.status()).log_level
-
     try:
         ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)), "--listen", "127.0.0.1:0")
-        wait_until(lambda: asyncio.run(log_level()) == LEVEL, 60, "the log's level")
         with trimaran.connect(ana.home) as client:
             client.share(tmp_path / "model", "crew")
         yield ana

@@ -17,6 +17,7 @@ from state_machine import commands as c
 from state_machine.levels import FIRST_LEVEL, LEVEL, NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Code, Refused
+from state_machine.rules import upkeep
 from state_machine.state import snapshot
 from testkit.state_digest import state_digest
 
@@ -160,20 +161,12 @@ def test_a_snapshot_of_a_higher_level_is_refused(monkeypatch: pytest.MonkeyPatch
         load([data])
 
 
-def test_the_level_rises_and_never_falls() -> None:
+def test_the_level_rises_and_never_falls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(upkeep, "LEVEL", LEVEL + 1)
     machine = StateMachine()
     assert machine.log_level == FIRST_LEVEL
-    assert (
-        machine.apply([codec.encode(c.RaiseLevel(LEVEL)), codec.encode(c.RaiseLevel(1))]) == [Applied(1)] * 2
-    )
-    assert machine.log_level == LEVEL
-
-
-def test_a_change_of_password_from_an_older_node_says_no_epoch() -> None:
-    older = msgspec.msgpack.encode([["user.password", "ann", "h", 1], "", "", b"", 1])
-    entry = codec.decode(older)
-    assert isinstance(entry, c.Entry)
-    assert entry.command == c.ChangePassword("ann", "h", 1, session_epoch=0)
+    assert run(machine, c.RaiseLevel(LEVEL + 1)) == run(machine, c.RaiseLevel(LEVEL)) == Applied(1)
+    assert machine.log_level == LEVEL + 1
 
 
 def test_fields_appended_by_a_newer_node_are_ignored() -> None:

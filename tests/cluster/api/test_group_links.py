@@ -12,7 +12,6 @@ from cluster.api.group_links import DeviceLink, GroupLink, LinkError, TrackerLin
 from cluster.api.safe_logs import without_secrets
 
 SECRET, PIN = "BF73RF26jDIfkZalT4mCWg", "KDgWbom4clMjfQJExtHFFg"
-LINK = f"https://192.168.1.20:7000/join#1.crew.{SECRET}.{PIN}"  # as earlier builds made it
 WHERE = "MTkyLjE2OC4xLjIwOjcwMDA"
 OWN = f"trimaran-join:crew/{WHERE}/{SECRET}/{PIN}"
 
@@ -27,7 +26,6 @@ def test_every_group_name_survives(group: str) -> None:
 def test_a_link_carries_further_addresses() -> None:
     others = ("https://10.8.0.2:7000", "https://[::1]:7001")
     link = GroupLink("https://192.168.1.20:7000", "a+b", SECRET, PIN, others)
-    assert parse_link(f"{link.tracker}/join#2.a%2Bb.{SECRET}.{PIN}+10.8.0.2:7000+[::1]:7001") == link
     for each in (link, DeviceLink(*link), TrackerLink(link.tracker, SECRET, PIN, others=others)):
         assert "." not in str(each)
         assert parse_link(str(each)) == each
@@ -37,7 +35,7 @@ def test_a_link_carries_further_addresses() -> None:
 def test_a_link_for_a_tracker_is_another_kind() -> None:
     link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN)
     assert str(link) == f"trimaran-tracker:{WHERE}/{SECRET}/{PIN}"
-    assert parse_link(str(link)) == parse_link(f"{link.tracker}/tracker#1.{SECRET}.{PIN}") == link
+    assert parse_link(str(link)) == link
 
 
 @pytest.mark.parametrize("user", ["ana", "n2@host:1", "a.b/ü"])
@@ -50,20 +48,16 @@ def test_a_tracker_link_may_name_its_user(user: str) -> None:
 @pytest.mark.parametrize("raft", ["host2:7100", "192.168.1.21:7100", "[::1]:7100"])
 def test_a_tracker_link_may_name_its_node(raft: str) -> None:
     link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN, "n2", raft)
-    assert parse_link(str(link)) == parse_link(f"{link.tracker}/tracker#1.n2@{raft}.{SECRET}.{PIN}") == link
+    assert parse_link(str(link)) == link
     assert SECRET not in without_secrets(str(link))
 
 
 @pytest.mark.parametrize(
     "pasted",
     [
-        f"  {LINK}\n",
-        f"<{LINK}>",
-        f"“{LINK}”.",
-        f"{LINK[:40]}\n{LINK[40:]}",
-        f"{LINK[:60]}   {LINK[60:]}",
-        LINK.replace("#", "%23"),
-        LINK.replace("https", "HTTPS"),
+        f"  {OWN}\n",
+        f"<{OWN}>",
+        f"{OWN[:60]}   {OWN[60:]}",
         f"“{OWN[:40]}\n{OWN[40:]}”.",
         OWN.replace("trimaran", "Trimaran"),
     ],
@@ -93,37 +87,18 @@ CUT, FOREIGN = "not a whole link", "not a link to a group"
         ("ftp://192.168.1.20/join#1", FOREIGN),
         ("https://", FOREIGN),
         ("https://host:port/join#1", FOREIGN),
-        (LINK.removeprefix("https://"), FOREIGN),
+        (OWN.removeprefix("trimaran-join:"), FOREIGN),
         ("magnet:?xt=urn:btih:abc", FOREIGN),
-        ("https://example.org/", "something else"),
-        ("https://link.example.org/#f=crew&sz=1", "something else"),
-        (LINK.replace("/join", "/"), "something else"),
-        (LINK.replace("https:", "http:"), "not encrypted"),
-        (LINK.partition("#")[0], "after “#” is missing"),
-        (LINK.partition("#")[0] + "#", "after “#” is missing"),
-        (LINK.replace("#1.", "#3."), "newer version"),
-        (LINK.replace("#1.", "#2."), CUT),
-        (LINK.replace("#1.", "#2.") + "+host:7000/path", CUT),
-        (LINK.replace("#1.", "#2.") + "+host:7000" * 8, CUT),
-        (LINK.replace("#1.", "#x."), CUT),
-        (LINK[:-1], CUT),
-        (LINK[:-10], CUT),
-        (LINK[:-23], CUT),
-        (LINK[:-30], CUT),
-        (LINK + "x", CUT),
-        (LINK + ".x", CUT),
-        (LINK.replace("crew", ""), CUT),
-        (LINK.replace(SECRET, SECRET[1:]), CUT),
-        (LINK.replace(SECRET, SECRET[1:] + "ü"), CUT),
-        (LINK.partition("#1.")[0] + "#1", CUT),
-        (LINK + LINK, CUT),
+        ("https://example.org/", FOREIGN),
+        (OWN + "x", CUT),
+        (OWN.replace(SECRET, SECRET[1:]), CUT),
+        (OWN.replace(SECRET, SECRET[1:] + "ü"), CUT),
         (OWN + OWN, CUT),
         (OWN.replace("crew/", ""), CUT),
         (OWN.replace(WHERE, "aC9wYXRo"), CUT),  # h/path
         (OWN.replace(WHERE, "ü"), CUT),
         (OWN.replace("join", "tracker"), CUT),
         (OWN.replace("join", "join2"), "newer version"),
-        (LINK.replace("/join", "/tracker"), CUT),
     ],
 )
 def test_a_bad_link_gets_the_sentence_that_helps(pasted: str, says: str) -> None:

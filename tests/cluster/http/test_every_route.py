@@ -15,9 +15,7 @@ from cluster.api.routes import BY_NAME, KEY_ROUTES, ROUTES, Access, Route
 from cluster.api.tokens import Claims, SessionClaims, sign_session
 from cluster.http.dispatcher import build_routers
 from state_machine.commands import RetireSigningKey
-from state_machine.levels import LEVEL
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, peer_id, running
-from testkit.waiting import until
 
 ANNAS = peer_id("anna's")
 BENS = peer_id("ben's")
@@ -338,7 +336,6 @@ async def test_a_session_that_ended_opens_nothing(trackers: Trackers) -> None:
 async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who: str) -> None:
     """ben is a member of another group; carl was kicked; dan never was in any."""
     session = getattr(trackers, who)
-    await until(lambda: trackers[0].machine.log_level == LEVEL)  # rising is a change, too
     before = trackers[0].machine.revision
     for route in ROUTES:
         sample = SAMPLES[route.name]

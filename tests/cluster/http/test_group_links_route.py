@@ -9,9 +9,7 @@ from pathlib import Path
 import pytest
 
 from state_machine.commands import ClaimTracker
-from state_machine.levels import LEVEL
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
-from testkit.waiting import until
 
 SECRET = "x" * 22
 BODY = {"secret_hash": hashlib.sha256(SECRET.encode()).hexdigest()}
@@ -22,7 +20,6 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
     async with running(tmp_path, 2) as started:
         started.anna = await started.user("anna")
         await started.group("boats", started.anna)
-        await until(lambda: all(started[number].machine.log_level == LEVEL for number in range(2)))
         yield started
 
 

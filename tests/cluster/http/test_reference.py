@@ -100,7 +100,7 @@ async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
         assert samples["trimaran_http_requests_total", "401", "list_groups"] == 1
         assert samples["trimaran_http_request_seconds_count", "register"] == 1
         assert samples["trimaran_http_request_seconds_bucket", "+Inf", "register"] == 1
-        assert samples["trimaran_proposals_total", "applied"] == 4  # a key, the log level, a user, a group
+        assert samples["trimaran_proposals_total", "applied"] == 3  # a key, a user, a group
         assert samples["trimaran_raft_role", "leader"] == 1
         assert samples["trimaran_state", "groups"] == 1
         assert samples["trimaran_revision",] == trackers[0].machine.revision

@@ -20,7 +20,6 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.node.config import load_config
 from cluster.node.init import init_join
-from cluster.node.invites import read_invite
 from cluster.node.process import EXIT_CONFLICT
 from cluster.service.authority import AuthorityError
 from testkit.ports import free_base_port, free_ports
@@ -152,7 +151,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     port, raft_port = free_ports(2)
     invite = (await operator.invite_node("n4", f"127.0.0.1:{raft_port}")).invite
     assert parse_link(invite).node_id == "n4"
-    link = read_invite(invite).link
+    link = parse_link(invite)
     secret = link.secret
     for kept in trackers.folder.rglob("*"):
         assert not kept.is_file() or secret.encode() not in kept.read_bytes(), "the nodes keep only a hash"

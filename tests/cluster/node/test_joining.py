@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
-import hashlib
-import json
 import ssl
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
@@ -14,13 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from cluster.api import certificates as certs
 from cluster.api import types as t
 from cluster.api.certificate_authority import NODE_DAYS, PEER_DAYS, utc_now
-from cluster.api.group_links import TrackerLink, hash_of, new_secret, pin_of
+from cluster.api.group_links import hash_of, new_secret, parse_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.consensus import (
@@ -36,8 +31,7 @@ from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import NodeConfig
 from cluster.node.data_folder import ClusterIdentity
 from cluster.node.errors import ConfigError
-from cluster.node.init import init_first
-from cluster.node.invites import read_invite
+from cluster.node.init import init_first, init_join
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
@@ -78,7 +72,7 @@ def authority(first: NodeConfig) -> NodeAuthority:
 
 
 def join_body(invite: str, *, key: Any = None, **changes: Any) -> t.JoinBody:
-    opened = read_invite(invite).link
+    opened = parse_link(invite)
     key = key or certs.new_key()
     said = {
         "id": opened.node_id,
@@ -187,52 +181,7 @@ def test_an_invite_for_a_node_that_exists_is_refused(authority: NodeAuthority) -
     assert caught.value.field == "raft"
 
 
-CA_PEM = tls.ClusterAuthority.make("c1").pem
-
-
-def earlier_invite() -> str:
-    """As a node of an earlier build makes it."""
-    fields = {
-        "node_id": "n2",
-        "raft": "h:2",
-        "cluster_id": "c1",
-        "inviter": "https://h:1",
-        "ca_pem": CA_PEM,
-        "secret": "secret",
-        "expires_at_ms": 0,
-    }
-    body = json.dumps(fields).encode()
-    coded = base64.urlsafe_b64encode(hashlib.sha256(body).digest()[:4] + body)
-    return "trimaran-invite-1." + coded.decode().rstrip("=")
-
-
-def test_the_invite_of_an_earlier_build_is_read() -> None:
-    whole = earlier_invite()
-    link = TrackerLink("https://h:1", "secret", pin_of(CA_PEM), "n2", "h:2")
-    assert read_invite(f"  {whole[:50]}\n{whole[50:]}\n") == (link, CA_PEM), "line breaks of mail do no harm"
-
-
-@settings(max_examples=50)
-@given(data=st.data())
-def test_a_damaged_invite_is_told_from_a_whole_one(data: st.DataObject) -> None:
-    whole = earlier_invite()
-    place = data.draw(st.integers(0, len(whole) - 1))
-    kind = data.draw(st.sampled_from(["flip", "cut", "insert"]))
-    letter = data.draw(st.sampled_from("Ab1-_"))
-    if kind == "cut":
-        damaged = whole[:place]
-    elif kind == "insert":
-        damaged = whole[:place] + letter + whole[place:]
-    else:
-        damaged = whole[:place] + letter + whole[place + 1 :]
-    try:
-        opened = read_invite(damaged)
-    except AuthorityError:
-        return
-    assert opened == read_invite(whole), "the last letter of base64 may carry bits that mean nothing"
-
-
-def test_nonsense_is_no_invite() -> None:
+async def test_nonsense_is_no_invite(tmp_path: Path) -> None:
     group_link = f"https://h:1/join#1.crew.{new_secret()}.{new_secret()}"
     for text in (
         "",
@@ -243,7 +192,7 @@ def test_nonsense_is_no_invite() -> None:
         "trimaran-invite-1.AAAAAAAA",
     ):
         with pytest.raises(AuthorityError):
-            read_invite(text)
+            await init_join(text, tmp_path / "node", {}, {})
 
 
 class Joiner:
