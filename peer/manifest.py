@@ -12,6 +12,7 @@ A manifest from another peer may be an attack. `Manifest.decode` checks all size
 
 from __future__ import annotations
 
+import re
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
@@ -24,13 +25,16 @@ from msgspec import Meta, Struct
 
 from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, hash_of
 from peer.compression import DecompressionError, compress, decompress
-from peer.paths import PATH_BYTES_MAX, PathError, check_link, check_paths
+from peer.paths import PATH_BYTES_MAX, PathError, check_link, check_paths, each_with_folders
 
 Kind: TypeAlias = Literal["file", "folder"]
 
 FORMAT: Final = 2
 FILES_MAX: Final = 200_000  # with links and empty folders
 MANIFEST_BYTES_MAX: Final = 48 << 20
+# The limit of `Manifest.expanded_bytes`. Planning a download takes about three times as much memory.
+EXPANDED_BYTES_MAX: Final = 128 << 20
+_ENTRY_BYTES: Final = 256  # the estimated memory for a file, link or directory, excluding its path
 
 KIB: Final = 1 << 10
 MIB: Final = 1 << 20
@@ -40,6 +44,7 @@ SIZE_BYTES_MAX: Final = 32 << 40
 # A peer passes on a piece only when it is complete, so a share should have many. But each costs a request (docs/decisions).
 # (largest piece, pieces): pieces double in size, up to that size, while there are more than so many.
 _STEPS: Final = ((4 * MIB, 128), (32 * MIB, 131_072))
+_WIDE_CHARACTER: Final = re.compile("[\U00010000-\U0010ffff]")
 _EMPTY_HASH: Final = hash_of(b"")
 _Path = Annotated[str, Meta(max_length=PATH_BYTES_MAX)]
 
@@ -96,14 +101,20 @@ def piece_bytes_for(size_bytes: int) -> int:
 
 
 class Manifest:
-    """Make one with `of` or `decode`. `starts[n]` is where file n begins in the joined files."""
+    """Make one with `of` or `decode`. `starts[n]` is where file n begins in the joined files.
 
-    def __init__(self, wire: _Wire, manifest_id: str) -> None:
+    The constructor enforces `EXPANDED_BYTES_MAX`, so the limit holds wherever a manifest comes from.
+    """
+
+    def __init__(self, wire: _Wire, manifest_id: str, *, is_checked: bool) -> None:
         self.id = manifest_id
         self.kind: Kind = wire.kind
         self.files = wire.files
         self.empty_folders = wire.empty_folders
         self.links = wire.links
+        self.memory_bytes = self.expanded_bytes(share_name="")
+        if not is_checked:
+            _check(wire)
         self.starts = array("q", accumulate((entry.size_bytes for entry in wire.files), initial=0))
         self.size_bytes = self.starts[-1]
         self.piece_bytes = piece_bytes_for(self.size_bytes)
@@ -129,7 +140,7 @@ class Manifest:
         encoded = msgspec.msgpack.encode(wire)
         if len(encoded) > MANIFEST_BYTES_MAX:
             raise ManifestError(f"its names take more than {MANIFEST_BYTES_MAX} bytes")
-        return cls(wire, hash_of(encoded).hex())
+        return cls(wire, hash_of(encoded).hex(), is_checked=True)
 
     def encode(self) -> bytes:
         """Return the compressed bytes. They are not kept, so that a large manifest is in memory only once."""
@@ -154,11 +165,25 @@ class Manifest:
             wire = _decoder.decode(encoded)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise ManifestError(f"not a manifest: {error}") from None
-        if not is_checked:
-            _check(wire)
-            if msgspec.msgpack.encode(wire) != encoded:
-                raise ManifestError("the manifest is not in its canonical form")
-        return cls(wire, manifest_id)
+        manifest = cls(wire, manifest_id, is_checked=is_checked)
+        if not is_checked and msgspec.msgpack.encode(wire) != encoded:
+            raise ManifestError("the manifest is not in its canonical form")
+        return manifest
+
+    def expanded_bytes(self, share_name: str) -> int:
+        """Estimate the memory for all paths of a working copy, including the directories that they imply.
+
+        Each path in a working copy starts with `share_name`, which the publisher also chooses. Raises ManifestError
+        as soon as the estimate exceeds `EXPANDED_BYTES_MAX`, so this method itself uses bounded memory.
+        """
+        total = sum(_string_bytes(link.target) for link in self.links)
+        for path in each_with_folders(self.paths()):
+            total += _ENTRY_BYTES + _string_bytes(f"{share_name}/{path}")
+            if total > EXPANDED_BYTES_MAX:
+                raise ManifestError(
+                    f"it has too many or too long paths (they expand to more than {EXPANDED_BYTES_MAX // MIB} MiB)"
+                )
+        return total
 
     def has_content_of(self, other: Manifest) -> bool:
         """Whether both differ at most in modification times. Then they count as the same version."""
@@ -194,6 +219,13 @@ class Manifest:
     def pieces_of_file(self, number: int) -> range:
         start, end = self.starts[number], self.starts[number + 1]
         return range(start // self.piece_bytes, -(-end // self.piece_bytes)) if start < end else range(0)
+
+
+def _string_bytes(text: str) -> int:
+    """Return the size of a string's characters in memory, where the widest one sets the width of all (PEP 393)."""
+    if text.isascii():
+        return len(text)
+    return len(text) * (4 if _WIDE_CHARACTER.search(text) else 2)
 
 
 def _check(wire: _Wire) -> None:

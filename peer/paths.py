@@ -17,7 +17,6 @@ from typing import Final
 PART_BYTES_MAX: Final = 255  # ext4, xfs, btrfs, zfs; APFS and NTFS allow 255 characters
 PATH_BYTES_MAX: Final = 1_024
 PATH_DEPTH_MAX: Final = 64
-FOLDERS_MAX: Final = 200_000  # that are not empty, in one manifest
 MARK: Final = (
     ".trimaran"  # beside downloads: has their trash, and shows that a followed folder's disk is connected
 )
@@ -131,8 +130,6 @@ def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[
             parent, _, name = path.rpartition("/")
             _check_part(path, name)
             while parent and parent not in parents:
-                if len(parents) >= FOLDERS_MAX:
-                    raise PathError(path, f"more than {FOLDERS_MAX} folders")
                 parents.add(parent)
                 parent, _, name = parent.rpartition("/")
                 _check_part(path, name)
@@ -144,12 +141,17 @@ def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[
 
 def with_folders(paths: Iterable[str]) -> list[str]:
     """Return the paths and the folders above them, each once."""
-    found: dict[str, None] = {}
+    return list(each_with_folders(paths))
+
+
+def each_with_folders(paths: Iterable[str]) -> Iterator[str]:
+    """Yield the result of `with_folders` lazily, so that a caller can stop before it grows too large."""
+    seen: set[str] = set()
     for path in paths:
-        while path and path not in found:
-            found[path] = None
+        while path and path not in seen:
+            seen.add(path)
+            yield path
             path = path.rpartition("/")[0]
-    return list(found)
 
 
 def fold(name: str) -> str:

@@ -59,8 +59,8 @@ RUNNING_MAX: Final = 8  # downloads that are not stalled; others are queued
 SLOT_SECONDS: Final = 10.0  # then a download that fetches lets the queued ones go first
 AWAY_SECONDS: Final = 2.0  # between looks for a disk or folder that is away
 STUCK_SECONDS: Final = 3.0  # in which the connected peers have none of the missing chunks
-# A plan with so many paths takes much memory. So the follower makes one such plan at a time for each member.
-MANY_PATHS: Final = 10_000
+# Automatic downloads of manifests that expand to at least this size run one at a time for each publisher.
+LARGE_MANIFEST_BYTES: Final = 3 << 20
 PLANS_MAX: Final = 4  # in one run, if the copy keeps changing
 
 
@@ -182,10 +182,11 @@ class DownloadRunner:
             raise errors.withdrawn(copy, "it was taken off the group")
         await context.catalog.save(copy)
         manifest = download.manifest = download.manifest or await self._fetcher(download).manifest()
+        expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, copy.top)
         if _is_by_same_author(download):
             await context.catalog.list_again(copy.group, copy.name, manifest, copy)
         await context.catalog.offer(copy.group, copy.name, manifest)
-        if not update.mode.is_automatic or len(manifest.paths()) < MANY_PATHS:
+        if not update.mode.is_automatic or expanded_bytes < LARGE_MANIFEST_BYTES:
             await self._bring_to(download, manifest)
             return
         del manifest

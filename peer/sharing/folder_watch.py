@@ -232,7 +232,7 @@ class FolderWatch:
     async def _publish(self, copy: Copy, found: Scan, rows: Mapping[str, Row], version: object) -> None:
         """`version` is the one that the copy had before it was scanned."""
         context, publisher = self._context, self._publisher
-        manifest = await publisher.make_manifest(found, rows)
+        manifest = await publisher.make_manifest(found, rows, copy.name)
         async with publisher.lock(copy.group.name, copy.name):
             is_watched = copy.id in self._catalog.copies and copy.is_watched and _is_looked_at(copy)
             if copy.version is not version or copy.update or not is_watched:

@@ -88,7 +88,7 @@ class Publisher:
             hasher.rows, [*source.empty_folders, *([source.path.name] * (source.kind == "folder"))]
         )
         source.files.clear()  # its memory is needed for the manifest
-        manifest = await self.make_manifest(source, rows)
+        manifest = await self.make_manifest(source, rows, name)
         if current is not None:
             manifest = await self._same_in_group(key, current, manifest, replaces=replace) or manifest
         async with self.lock(group, name):
@@ -220,9 +220,12 @@ class Publisher:
         finally:
             await cancel_and_wait(hashing)
 
-    async def make_manifest(self, source: Scan, rows: Mapping[str, Row]) -> Manifest:
+    async def make_manifest(self, source: Scan, rows: Mapping[str, Row], name: str) -> Manifest:
+        """Return the manifest for the share `name`. Raises UsageError if receivers would reject it."""
         try:
-            return await asyncio.to_thread(manifest_of, source.kind, rows)
+            manifest = await asyncio.to_thread(manifest_of, source.kind, rows)
+            await asyncio.to_thread(manifest.expanded_bytes, name)
+            return manifest
         except ManifestError as error:
             raise UsageError(
                 f"{str(source.path / (error.path or ''))!r} cannot be shared: {error.reason}.",

@@ -26,7 +26,7 @@ from peer.storage.index import Index, Place, Status
 
 T = TypeVar("T")
 
-FILES_CACHED: Final = 120_000  # in all manifests that are kept in memory
+MANIFEST_BYTES_CACHED: Final = 40 << 20  # the total `memory_bytes` of the manifests in the LRU cache
 FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
 # In a staging folder: where a new folder is put together, so that it appears complete.
@@ -76,7 +76,7 @@ class Store:
         self.stagings: dict[str, GroupKey] = {}  # the folders of unfinished downloads
         self.doubted_parts: set[str] = set()  # files in those folders that lacked a chunk when it was read
         self._manifests: _Cache[Manifest] = _Cache(
-            FILES_CACHED, lambda each: len(each.files) + len(each.links) + len(each.empty_folders) + 10
+            MANIFEST_BYTES_CACHED, lambda manifest: manifest.memory_bytes + 3000
         )
         # The manifests that have come from a group since the start, also those that were only looked into.
         self.fetched: deque[tuple[GroupKey, str]] = deque(maxlen=FETCHED_KEPT_MAX)

@@ -308,7 +308,7 @@ def test_a_list_that_claims_many_entries_costs_no_memory(count: int) -> None:
 def test_a_manifest_cannot_have_endless_folders() -> None:
     """Each path has 59 folders of its own."""
     tail = "/".join(["é"] * 58)
-    with pytest.raises(ManifestError, match="more than 200000 folders"):
+    with pytest.raises(ManifestError, match="expand to more than"):
         decode(forged(files=[file(f"{number:06}é/{tail}/x") for number in range(20_000)]))
 
 

@@ -128,7 +128,9 @@ async def test_a_manifest_with_a_dangerous_path_is_refused(
     """Its author can publish and serve it. Only the downloader can refuse it."""
     ada, ben = await peers.open("ada"), await peers.open("ben")
     wire = _Wire(FORMAT, "folder", (FileEntry(path, 1, hash_of(b"x")),), (), (link,) if link else ())
-    await publish_bait(ada, "bad", Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex()))
+    await publish_bait(
+        ada, "bad", Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
+    )
     before = sorted(tmp_path.rglob("*"), key=str)
     assert ben.engine is None
     with pytest.raises(TrimaranError) as refused:

@@ -1,0 +1,88 @@
+"""A small manifest cannot make a peer use unbounded memory, and large legitimate shares are accepted."""
+
+from __future__ import annotations
+
+import tracemalloc
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from peer.chunks import hash_of
+from peer.compression import compress
+from peer.home.home import Home
+from peer.manifest import FORMAT, MIB, FileEntry, LinkEntry, Manifest, ManifestError
+from testkit.peers.bait import publish_bait
+from testkit.peers.sessions import Peers, get, share
+from trimaran.errors import TrimaranError
+
+# One character outside the Basic Multilingual Plane makes Python use four bytes for each character of a string.
+WIDE_NAME = "\N{ROCKET}" + "x" * 240
+
+
+def manifest_with_implied_directories() -> tuple[bytes, str]:
+    """Return the compressed bytes (6 kB) and the id of a manifest whose paths take 750 MB."""
+    top = "/".join([WIDE_NAME, "x" * 250, "x" * 250, "x" * 140])
+    directories = [f"{top}/{number:04}" + "/a" * 59 for number in range(3150)]
+    encoded = msgspec.msgpack.encode([FORMAT, "folder", [], directories, []])
+    return compress(encoded), hash_of(encoded).hex()
+
+
+def test_a_manifest_that_expands_too_far_is_rejected_in_bounded_memory() -> None:
+    compressed, manifest_id = manifest_with_implied_directories()
+    tracemalloc.start()
+    try:
+        with pytest.raises(ManifestError):
+            Manifest.decode(compressed, manifest_id)
+        assert tracemalloc.get_traced_memory()[1] < 200 * MIB
+    finally:
+        tracemalloc.stop()
+
+
+def test_such_a_manifest_is_not_loaded_from_the_home_after_a_restart(tmp_path: Path) -> None:
+    compressed, manifest_id = manifest_with_implied_directories()
+    home = Home(tmp_path)
+    home.manifest_file(manifest_id).write_bytes(compressed)
+    assert home.load_manifest(manifest_id) is None
+
+
+def test_link_targets_count_toward_the_limit() -> None:
+    target = "/".join([WIDE_NAME] * 4)
+    with pytest.raises(ManifestError):
+        Manifest.of("folder", [], links=[LinkEntry(str(number), target) for number in range(40_000)])
+
+
+def test_a_node_modules_tree_with_the_maximum_number_of_files_is_accepted() -> None:
+    package = (
+        "node_modules/.pnpm/@scope+package-{0:05}@1.2.3_typescript@5.4.5/node_modules/@scope/package-{0:05}"
+    )
+    files = [
+        FileEntry(
+            f"{package.format(number // 25)}/dist/esm/part-{number % 5}/module-{number}.d.ts", 0, hash_of(b"")
+        )
+        for number in range(200_000)
+    ]
+    assert len(Manifest.of("folder", files).files) == 200_000
+
+
+async def test_the_share_name_counts_because_it_is_part_of_every_planned_path(
+    peers: Peers, tmp_path: Path
+) -> None:
+    mal, ben = await peers.open("mal"), await peers.open("ben")
+    directories = [f"{'x' * 250}/{number:04}" + "/a" * 59 for number in range(1500)]
+    await publish_bait(mal, WIDE_NAME, Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
+    with pytest.raises(TrimaranError) as rejected:
+        await get(ben, WIDE_NAME, tmp_path / "got", only=("nothing",))
+    assert rejected.value.code == "bad-manifest"
+
+
+async def test_a_folder_that_receivers_would_reject_cannot_be_shared(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", 10_000)
+    (tmp_path / "tree" / "/".join("a" * 20)).mkdir(parents=True)
+    ana = await peers.open("ana")
+    with pytest.raises(TrimaranError) as rejected:
+        await share(ana, tmp_path / "tree", WIDE_NAME)
+    assert rejected.value.code == "not-shareable"
+    await share(ana, tmp_path / "tree")
