@@ -194,11 +194,13 @@ class SwarmConnections:
     async def accept(self, request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
         """Answer a request for a connection, and return when the connection has ended. The caller has checked the token."""
         peer_id = claims.peer_id
-        if not swarm.accepts_connection(peer_id) or self._is_redundant(swarm, peer_id, is_outgoing=False):
-            return web.Response(status=409, text="this peer has a link to you already, or too many links")
+        if self._is_redundant(swarm, peer_id, is_outgoing=False):
+            return web.Response(status=409, text="this peer is already connected to you")
         token = self._token(claims.group)
         if token is None:
             return web.Response(status=503, text="this peer has no valid token for the group")
+        if not swarm.accepts_connection(peer_id) and not swarm.make_room_for(claims.user):
+            return web.Response(status=409, text="this peer has too many connections")
         socket = web.WebSocketResponse(
             max_msg_size=frame_bytes_max(swarm.pieces),
             compress=False,
@@ -206,13 +208,13 @@ class SwarmConnections:
             autoping=False,
         )
         connection = None
-        swarm.accepting.add(peer_id)
+        swarm.accepting[peer_id] = claims.user
         try:
             await socket.prepare(request)
             with suppress(PeerRefusedError, TimeoutError, ConnectionError):
                 connection = await self._greet(swarm, socket, peer_id, claims.group, token, is_outgoing=False)
         finally:
-            swarm.accepting.discard(peer_id)
+            swarm.accepting.pop(peer_id, None)
         if connection is not None:
             self._peer_exchange.welcome(swarm, connection)
             await self._read(swarm, connection)

@@ -7,6 +7,7 @@ The piece server, the connections and the download of a file share this state. U
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
@@ -70,7 +71,7 @@ class Swarm:
         self.head_start = HeadStart()
         self.connections: dict[str, SwarmConnection] = {}  # by peer_id
         self.connect_failures: dict[str, str] = {}  # by peer_id: why the latest attempt failed
-        self.accepting: set[str] = set()  # peers whose connections are being accepted
+        self.accepting: dict[str, str] = {}  # by peer_id: the users of connections that are being accepted
         # Peers that sent wrong pieces or a flood of messages. They get no connection and no pieces.
         self.banned: set[str] = set()
         self.uploaded_bytes = 0
@@ -104,6 +105,27 @@ class Swarm:
         leechers = len(self.accepting) + sum(c.have != self.all_pieces for c in self.connections.values())
         is_full = len(self.connections) + len(self.accepting) >= CONNECTIONS_PER_SWARM_MAX
         return not is_full and accepts_connection(complete=self.is_complete, leechers=leechers)
+
+    def make_room_for(self, user: str) -> bool:
+        """Share a full swarm fairly: the user with the most connections loses the oldest one to `user`.
+
+        Return False, and close nothing, unless that leaves the connections spread more evenly. So the peers of one
+        fleet do not displace each other.
+        """
+        competing = [connection for connection in self.connections.values() if not connection.is_closed]
+        if len(self.connections) + len(self.accepting) < CONNECTIONS_PER_SWARM_MAX:
+            # Only the limit on connections between leechers is reached.
+            competing = [connection for connection in competing if connection.have != self.all_pieces]
+        held = Counter(connection.user for connection in competing) + Counter(self.accepting.values())
+        largest_holder = max(held, key=held.__getitem__, default=user)
+        if held[largest_holder] <= held[user] + 1:
+            return False
+        # If all of its connections are still being accepted, the limit is exceeded by one instead.
+        for connection in competing:
+            if connection.user == largest_holder:
+                connection.close()
+                break
+        return True
 
     def add_pieces(self, pieces: PieceSet) -> PieceSet:
         """Add verified pieces. Return those that are new."""

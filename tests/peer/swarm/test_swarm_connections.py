@@ -11,11 +11,14 @@ from pathlib import Path
 import aiohttp
 import pytest
 from aiohttp import web
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
 
-from cluster.api.tokens import Claims
+from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from peer.swarm.connection import FRAMES_WAITING_MAX, SwarmConnection
 from peer.swarm.messages import Hello, encode
 from testkit.peers.sessions import Peers, get, share
+from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
 
 FRAME = 64 << 10
@@ -172,3 +175,45 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(peers: Peers
         with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
             await session.ws_connect(url, headers=headers)
         assert refused.value.status == 403
+
+
+@pytest.mark.parametrize("sends_hello", [True, False])
+@pytest.mark.parametrize(
+    "limit",
+    [
+        "peer.strategy.peer_list.LEECHER_CONNECTIONS_ACCEPTED_MAX",
+        "peer.swarm.swarm.CONNECTIONS_PER_SWARM_MAX",
+    ],
+)
+async def test_one_user_cannot_hold_all_connections_of_a_swarm(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, sends_hello: bool
+) -> None:
+    monkeypatch.setattr(limit, 3)
+    monkeypatch.setattr("peer.swarm.connections.HELLO_SECONDS", 60.0)
+    (tmp_path / "hull.bin").write_bytes(b"planks")
+    ada = await peers.open("ada")
+    await share(ada, tmp_path / "hull.bin")
+    engine, key = await ada.start_engine(), Ed25519PrivateKey.generate()
+    engine.authorizer.keys["test"] = VerifyingKey("test", key.public_key().public_bytes_raw())
+    (swarm,) = engine.swarms
+    swarm.remove_pieces(swarm.all_pieces)  # Only a leecher limits its connections to leechers.
+    url = f"http://{ada.listen_address}/v2/swarms/{swarm.manifest_id}/link"
+
+    async def connect(user: str, device: str, *, sends_hello: bool) -> aiohttp.ClientWebSocketResponse:
+        claims = replace(CLAIMS, user=user, peer_id=peer_id(device), group="boats", group_id=swarm.group.id)
+        token = sign_token(replace(claims, expires_at_ms=1 << 50), key, "test")
+        socket = await session.ws_connect(url, headers={"Authorization": f"Bearer {token}"})
+        if sends_hello:
+            await socket.send_bytes(encode(Hello(claims.peer_id, token, [], b"\0")))
+            await until(lambda: claims.peer_id in swarm.connections)
+        return socket
+
+    async with aiohttp.ClientSession() as session:
+        sockets = [await connect("mal", f"mal{number}", sends_hello=sends_hello) for number in range(3)]
+        sockets.append(await connect("ben", "ben", sends_hello=True))
+        if sends_hello:
+            await until(lambda: peer_id("mal0") not in swarm.connections)
+        with pytest.raises(aiohttp.WSServerHandshakeError) as rejected:
+            await connect("mal", "mal3", sends_hello=False)
+        assert rejected.value.status == 409
+        assert peer_id("ben") in swarm.connections
