@@ -322,7 +322,14 @@ class Engine:
         for peer in peers:
             if peer.peer_id != self.peer_id:
                 self._feed(
-                    swarm, ev.PeerJoined(peer.peer_id, tuple(peer.addresses), peer.complete, unverified=True)
+                    swarm,
+                    ev.PeerJoined(
+                        peer.peer_id,
+                        tuple(peer.addresses),
+                        peer.complete,
+                        unverified=True,
+                        named_by=connection.user,
+                    ),
                 )
 
     def _feed(self, swarm: Swarm, event: ev.Event) -> None:

@@ -72,6 +72,7 @@ class PeerJoined(Struct, frozen=True, gc=False):
     addresses: tuple[str, ...]
     complete: bool = False  # whether it is a seeder; a later connection tells this more reliably
     unverified: bool = False  # only another peer named it: it may not exist, or have other addresses
+    named_by: str = ""  # the user whose peer named an unverified peer
 
 
 class PeerLeft(Struct, frozen=True, gc=False):

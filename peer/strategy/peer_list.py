@@ -10,6 +10,7 @@ import random
 from collections.abc import Iterator
 from typing import Final
 
+from cluster.api.network.acceptor import ConnectionSlots
 from peer.bitfield import PieceSet, without
 from peer.strategy import events as ev
 from peer.strategy.events import Action, Fault
@@ -62,7 +63,10 @@ class PeerList:
         self._further_connection_at = 0.0
         self._banned: set[str] = set()
         # Peers that only other peers named: no tracker did, and no connection reached them.
-        self._unverified: set[str] = set()
+        # The slots are shared fairly among the users who named them.
+        self._unverified: ConnectionSlots[str] = ConnectionSlots(UNVERIFIED_PEERS_MAX)
+        # A connection was given up so that another peer can be tried. Incoming connections cannot take that turn.
+        self._is_replacement_due = False
 
     def __getitem__(self, peer_id: str) -> SourcePeer:
         return self.sources[peer_id]
@@ -98,11 +102,11 @@ class PeerList:
         if event.peer_id == self._own_peer_id or event.peer_id in self._banned:
             return
         if not event.unverified:
-            self._unverified.discard(event.peer_id)
+            self._unverified.release(event.peer_id)
         elif event.peer_id not in self.sources:
-            if len(self._unverified) >= UNVERIFIED_PEERS_MAX:
-                return
-            self._unverified.add(event.peer_id)
+            evicted = self._unverified.take(event.peer_id, event.named_by)
+            if evicted is not None:
+                self.peer_left(ev.PeerLeft(evicted), now)
         source = self._get_or_add(event.peer_id)
         if event.unverified:
             source.unverified_addresses = event.addresses
@@ -131,7 +135,7 @@ class PeerList:
         if event.peer_id in self._banned:
             self._actions.append(ev.DropPeer(event.peer_id, "it sent a wrong piece before", banned=True))
             return
-        self._unverified.discard(event.peer_id)
+        self._unverified.release(event.peer_id)
         source = self._get_or_add(event.peer_id)
         self._stop_connecting(source)
         if source.is_connected:
@@ -219,7 +223,9 @@ class PeerList:
     def open_connections(self, now: float) -> None:
         """Open connections to random known peers, to both seeders and leechers. Unverified peers come last."""
         self.connect_at = None
+        replacements = 1 if self._is_replacement_due else 0
         room = min(CONNECTIONS_MAX - self.connection_count, CONNECTING_MAX) - self._connecting
+        room = max(room, replacements)
         if room <= 0:
             return  # the end of any connection or attempt sets `connect_at` again
         if self.connection_count >= FIRST_CONNECTIONS:
@@ -239,7 +245,8 @@ class PeerList:
         for sources in (seeders, leechers):
             self._rng.shuffle(sources)
             sources.sort(key=lambda source: source.peer_id in self._unverified)
-        leechers = leechers[: self._leecher_room()]
+        leechers = leechers[: max(self._leecher_room(), replacements)]
+        self._is_replacement_due = False
         if len(seeders) + len(leechers) > room:
             self._connect_by(now)
             if len(seeders) > room // 2:  # leave room for leechers: they have more free upload slots
@@ -272,6 +279,7 @@ class PeerList:
         self._disconnect(source)
         source.connect_at = now + REPLACED_CONNECTION_SECONDS
         self._actions.append(ev.DropPeer(source.peer_id, reason))
+        self._is_replacement_due = True
         self._connect_by(now)
         return True
 
@@ -312,4 +320,4 @@ class PeerList:
         is_in_use = source.contact is not Contact.NONE or source.is_listed or source.requests
         if not is_in_use and not source.received_bytes:
             del self.sources[source.peer_id]
-            self._unverified.discard(source.peer_id)
+            self._unverified.release(source.peer_id)

@@ -477,6 +477,16 @@ def test_invented_peers_use_limited_memory_and_do_not_hide_real_peers() -> None:
         now = max(download.wake_at, now + 0.1)
 
 
+def test_the_invented_peers_of_one_user_leave_room_for_those_that_others_name() -> None:
+    download = scheduler(1)
+    download.feed(ev.PeerJoined("early", ("x",), True, unverified=True, named_by="ana"), 0.0)
+    for number in range(2 * UNVERIFIED_PEERS_MAX):
+        download.feed(ev.PeerJoined(f"invented{number}", ("x",), True, unverified=True, named_by="mal"), 0.0)
+    download.feed(ev.PeerJoined("late", ("x",), True, unverified=True, named_by="ben"), 0.0)
+    assert {"early", "late"} <= download.peers.sources.keys()
+    assert len(download.peers.sources) == UNVERIFIED_PEERS_MAX
+
+
 def test_a_peer_that_a_tracker_names_does_not_count_as_unverified() -> None:
     download = scheduler(1)
     for _ in range(2):
@@ -569,11 +579,12 @@ def test_a_download_with_many_connections_opens_further_ones_one_at_a_time() -> 
     assert [len(of(ev.Connect, download.actions(now))) for now in (0.0, 0.1, 0.3, 0.6)] == [1, 0, 1, 1]
 
 
+@pytest.mark.parametrize("connections", [CONNECTIONS_MAX, 256])
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_seeders_that_send_nothing_hold_no_download(is_silent: bool) -> None:
+def test_seeders_that_send_nothing_hold_no_download(is_silent: bool, connections: int) -> None:
     """They take all connections, and answer that they are busy, or not at all."""
     download = scheduler()
-    for number in range(CONNECTIONS_MAX):
+    for number in range(connections):
         download.feed(ev.Connected(f"idle{number}", full_mask(16), ("idle:1",)), 0.0)
     seen: list[ev.Action] = []
     for tenths in range(1200):
