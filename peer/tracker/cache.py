@@ -9,13 +9,14 @@ it. The tracker agent (`agent.py`) saves it in the home.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.network.acceptor import ConnectionSlots
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
 
@@ -46,6 +47,8 @@ class TrackerCache:
         self._user = user
         # By group and name; the file that was updated last is at the end.
         self._files: OrderedDict[tuple[str, str], t.FileView] = OrderedDict()
+        # When the cache is full, the publisher with the most files loses the oldest one.
+        self._file_slots: ConnectionSlots[tuple[str, str]] = ConnectionSlots(FILES_MAX)
         # By manifest id, then by peer id.
         self._peers: OrderedDict[str, OrderedDict[str, t.SwarmPeer]] = OrderedDict()
         # By group, then by peer id; the latest at the end. Also those that have left: they may return before a tracker.
@@ -66,7 +69,7 @@ class TrackerCache:
             return
         self.groups, self._group_peers = content.groups, content.group_peers
         for file in content.files:
-            self._files[file.group, file.name] = file
+            self._add_file(file)
         for manifest_id, peers in content.peers.items():
             self._peers[manifest_id] = OrderedDict((peer.peer_id, peer) for peer in peers)
 
@@ -95,18 +98,32 @@ class TrackerCache:
         for file in self.files(group):
             if file.name not in by_name:
                 self.remove_file(group, file.name)
-        for file in list(by_name.values())[-FILES_MAX:]:
-            self.put_file(file)
+        # Select first, because evicting file by file is slow for a large group with many publishers.
+        seen: Counter[str] = Counter()
+        ranks: dict[str, int] = {}
+        for file in reversed(by_name.values()):
+            seen[file.shared_by] += 1
+            ranks[file.name] = seen[file.shared_by]
+        selected = set(sorted(ranks, key=ranks.__getitem__)[:FILES_MAX])
+        for file in by_name.values():
+            if file.name in selected:
+                self.put_file(file)
+            else:
+                self.remove_file(group, file.name)
 
     def put_file(self, file: t.FileView) -> None:
+        self.remove_file(file.group, file.name)
+        self._add_file(file)
+
+    def _add_file(self, file: t.FileView) -> None:
         self._files[file.group, file.name] = file
-        self._files.move_to_end((file.group, file.name))
-        while len(self._files) > FILES_MAX:
-            self._files.popitem(last=False)
-        self.setting.mark_changed()
+        evicted = self._file_slots.take((file.group, file.name), file.shared_by)
+        if evicted is not None:
+            del self._files[evicted]
 
     def remove_file(self, group: str, name: str) -> None:
         self._files.pop((group, name), None)
+        self._file_slots.release((group, name))
         self.setting.mark_changed()
 
     def remove_group(self, group: str) -> None:
@@ -150,7 +167,7 @@ class TrackerCache:
         if len(by_id) > PEERS_PER_FILE_MAX:
             # Remove a leecher if there is one, even a new one: seeders are more useful.
             leecher = next((peer_id for peer_id, each in by_id.items() if not each.complete), None)
-            by_id.pop(leecher or next(iter(by_id)))
+            by_id.pop(leecher or _oldest_of_largest_user(by_id))
 
     def put_group_peer(self, group: str, peer: t.SwarmPeer) -> None:
         in_group = self._group_peers.setdefault(group, {})
@@ -160,6 +177,10 @@ class TrackerCache:
             return
         in_group[peer.peer_id] = msgspec.structs.replace(peer, pieces=0, complete=False)
         if len(in_group) > PEERS_PER_GROUP_MAX:
-            # The user with the most peers loses one, so that no member can push out those of the others.
-            ((user, _),) = Counter(each.user for each in in_group.values()).most_common(1)
-            del in_group[next(each.peer_id for each in in_group.values() if each.user == user)]
+            del in_group[_oldest_of_largest_user(in_group)]
+
+
+def _oldest_of_largest_user(peers: Mapping[str, t.SwarmPeer]) -> str:
+    """Return the id of the peer to evict, so that no user can push out the peers of the others."""
+    ((user, _),) = Counter(peer.user for peer in peers.values()).most_common(1)
+    return next(peer.peer_id for peer in peers.values() if peer.user == user)

@@ -109,3 +109,26 @@ def test_the_cost_for_each_file_does_not_grow_with_the_group(monkeypatch: pytest
     finally:
         sys.setprofile(None)
     assert calls < 20 * len(files)
+
+
+@pytest.mark.parametrize("is_listing", [False, True])
+def test_one_publisher_cannot_evict_the_files_of_others(
+    monkeypatch: pytest.MonkeyPatch, is_listing: bool
+) -> None:
+    monkeypatch.setattr("peer.tracker.cache.FILES_MAX", 4)
+    cache = empty_cache()
+    flood = [msgspec.structs.replace(file(f"junk{number}", number), shared_by="mal") for number in range(10)]
+    if is_listing:
+        cache.set_files("boats", [file("plan", 99), *flood])
+    else:
+        for view in (file("plan", 99), *flood):
+            cache.put_file(view)
+    assert {view.name for view in cache.files("boats")} == {"plan", "junk7", "junk8", "junk9"}
+
+
+def test_one_user_cannot_evict_the_seeders_of_others() -> None:
+    cache = empty_cache()
+    cache.put_peer("boats", manifest_id(1), peer("ada"))
+    for number in range(100):
+        cache.put_peer("boats", manifest_id(1), msgspec.structs.replace(peer(f"mal{number}"), user="mal"))
+    assert peer("ada") in cache.swarm(manifest_id(1))
