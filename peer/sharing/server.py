@@ -29,7 +29,7 @@ from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, from_wire
 from peer.settings import Compress
 from peer.sharing.listener import LimitedServer
-from peer.sharing.uploads import Uploads
+from peer.sharing.uploads import Uploads, reset
 from peer.storage.store import Store
 from peer.strategy.head_start import LISTS, MANIFEST, RETRY_AFTER_SECONDS
 from peer.strategy.upload_slots import Busy, UploadSlots
@@ -40,6 +40,7 @@ from peer.swarm.swarm import Swarm, Swarms
 from state_machine.names import is_key_user
 
 QUEUE_SECONDS_MAX: Final = 8.0
+PREEMPT_SECONDS: Final = 4.0  # After this wait, a user without a slot takes one from a user who has several.
 NAMED_SECONDS: Final = 0.5  # from the choice of a piece until its upload begins, as the seed picker counts it
 BODY_SECONDS_MAX: Final = 10.0
 IDLE_SECONDS_MAX: Final = 90.0  # then a connection without requests is closed
@@ -99,6 +100,7 @@ class PieceServer:
         self._loop = asyncio.get_running_loop()
         self._tickets = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[None]] = {}  # requests that wait for a slot, by ticket
+        self._slot_requests: dict[int, web.BaseRequest] = {}  # granted or waiting, by ticket
         self._manifests_sent: Counter[str] = Counter()  # now, by user
         # By method, resource of the swarm, and whether a piece's index follows.
         self.routes: dict[tuple[str, str, bool], _Route] = {
@@ -256,7 +258,7 @@ class PieceServer:
         claims, swarm = self._admit(request, manifest_id)
         _check_piece(swarm, index)
         asked = await _read_body(request, PieceBody)
-        async with self._slot(claims):
+        async with self._slot(request, claims):
             return await self._upload_piece(request, manifest_id, index, asked)
 
     async def _send_next(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
@@ -267,7 +269,7 @@ class PieceServer:
             wanted, in_part = from_wire(asked.want, swarm.pieces), from_wire(asked.in_part, swarm.pieces)
         except BitfieldError as error:
             raise _bad_body(error) from error
-        async with self._slot(claims):
+        async with self._slot(request, claims):
             index = swarm.seed_picker.pick(claims.peer_id, wanted, self._loop.time())
             if index is None:
                 return web.Response(status=204)
@@ -323,11 +325,10 @@ class PieceServer:
     async def _turn(self, claims: Claims) -> AsyncIterator[None]:
         """Context manager for sending a manifest or chunk lists. Raises _Refusal (429)."""
         user = claims.user
-        if (
-            self._manifests_sent[user]
-            >= (MANIFESTS_PER_KEY_MAX if is_key_user(user) else MANIFESTS_PER_USER_MAX)
-            or self._manifests_sent.total() >= MANIFESTS_MAX
-        ):
+        sending = self._manifests_sent[user]
+        user_limit = MANIFESTS_PER_KEY_MAX if is_key_user(user) else MANIFESTS_PER_USER_MAX
+        # Every user may have one, so that a few slow readers cannot lock the others out.
+        if sending >= user_limit or (sending and self._manifests_sent.total() >= MANIFESTS_MAX):
             raise _Refusal(429, "busy", "Too many manifests are being sent.", 1.0)
         self._manifests_sent[user] += 1
         try:
@@ -337,25 +338,36 @@ class PieceServer:
             self._manifests_sent += Counter()  # removes zeros
 
     @asynccontextmanager
-    async def _slot(self, claims: Claims) -> AsyncIterator[None]:
+    async def _slot(self, request: web.BaseRequest, claims: Claims) -> AsyncIterator[None]:
         """Context manager for an upload slot; waits until it is granted. Raises _Refusal (429)."""
         ticket = next(self._tickets)
         granted = self.slots.request(claims.peer_id, ticket, self._loop.time(), user=claims.user)
         if isinstance(granted, Busy):
             raise _busy(granted)
+        self._slot_requests[ticket] = request
         try:
             if not granted:
                 waiting = self._waiting[ticket] = self._loop.create_future()
+                preemption = self._loop.call_later(PREEMPT_SECONDS, self._preempt_for, claims.user)
                 try:
                     async with asyncio.timeout(QUEUE_SECONDS_MAX):
                         await waiting
                 except TimeoutError:
                     retry_after_seconds = self.slots.retry_after_seconds(claims.peer_id, self._loop.time())
                     raise _busy(Busy(retry_after_seconds, 0)) from None
+                finally:
+                    preemption.cancel()
             yield
         finally:
+            del self._slot_requests[ticket]
             self._waiting.pop(ticket, None)
             self.release_slot(ticket)
+
+    def _preempt_for(self, user: str) -> None:
+        """Abort an upload to free a slot. Otherwise one user could keep all slots by reading slowly."""
+        ticket = self.slots.ticket_to_preempt(user)
+        if ticket in self._slot_requests and (transport := self._slot_requests[ticket].transport) is not None:
+            reset(transport)
 
     def release_slot(self, ticket: int) -> None:
         """Give the slot of a ticket to the next request."""

@@ -8,6 +8,7 @@ waiting request may still join it.
 
 A user may have many peers. While other users are served or wait, all peers of one user together get one slot at a time.
 So nobody gets more of the bandwidth by starting more peers. An access key stands for a fleet, and gets half of the slots.
+A user who took more slots while alone can be preempted; see `ticket_to_preempt`.
 """
 
 from __future__ import annotations
@@ -99,6 +100,18 @@ class UploadSlots:
             self._rate.idle(now)
         return self._grant_free_slots(now)
 
+    def ticket_to_preempt(self, user: str) -> int | None:
+        """Return the upload to abort for a waiting user who has no slot: the oldest of the user with the most slots.
+
+        Return None if `user` has a slot, or if nobody has more than one.
+        """
+        largest_holder = max(self._granted_to, key=self._granted_to.__getitem__, default=user)
+        if self._granted_to[user] or self._granted_to[largest_holder] <= 1:
+            return None
+        return next(
+            ticket for ticket, _ in self._sending.values() if self._tickets[ticket][0] == largest_holder
+        )
+
     def add_bytes(self, count: int, now: float) -> None:
         """Count sent bytes."""
         self._rate.add(count, now)
@@ -137,11 +150,13 @@ class UploadSlots:
         self._rate.busy(now)
 
     def _grant_free_slots(self, now: float) -> list[int]:
+        """Grant slots in turn, starting with the users who have the fewest."""
         granted = []
-        for downloader in list(self._waiting):
+        users = {downloader: self._tickets[queue[0]][0] for downloader, queue in self._waiting.items()}
+        for downloader in sorted(users, key=lambda downloader: self._granted_to[users[downloader]]):
             if len(self._sending) >= self._slots:
                 break
-            user, _ = self._tickets[self._waiting[downloader][0]]
+            user = users[downloader]
             if self._may_start(user, downloader):
                 queue = self._waiting.pop(downloader)
                 granted.append(queue.popleft())

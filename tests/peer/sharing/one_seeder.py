@@ -57,11 +57,17 @@ class Seeder:
     doubted: list[str]  # the files in which the store has missed a chunk
 
     def token(
-        self, peer: str = "b", *, group: str = "boats", epoch: int = EPOCH, ends_ms: int = 600_000
+        self,
+        peer: str = "b",
+        *,
+        group: str = "boats",
+        epoch: int = EPOCH,
+        ends_ms: int = 600_000,
+        user: str = "",
     ) -> str:
         now = now_ms()
         claims = Claims(
-            user=peer, peer_id=peer * 52, group=group, epoch=epoch, issued_at_ms=now - 60_000,
+            user=user or peer, peer_id=peer * 52, group=group, epoch=epoch, issued_at_ms=now - 60_000,
             expires_at_ms=now + ends_ms,
         )  # fmt: skip
         return sign_token(claims, self.key, "k")

@@ -433,8 +433,11 @@ async def test_the_upload_of_a_manifest_ends_with_the_right_to_it(here: Here, tm
         writer.transport.abort()
 
 
-async def test_each_user_gets_only_a_few_manifests_at_once(here: Here, tmp_path: Path) -> None:
+async def test_each_user_gets_only_a_few_manifests_at_once(
+    here: Here, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Manifests need no upload slot, so without this limit one user could use up memory and bandwidth."""
+    monkeypatch.setattr("peer.sharing.server.MANIFESTS_MAX", MANIFESTS_PER_USER_MAX)
     here.server.uploads.limiter.set_rate(1 << 20, 0.0)
     (tmp_path / here.manifest_id).write_bytes(bytes(32 << 20))
     writers = []

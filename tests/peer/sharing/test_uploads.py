@@ -14,6 +14,7 @@ import pytest
 from one_seeder import EPOCH, LAST, LONG, PIECE, Line, Seeder, now_ms, seeding
 
 from peer.sharing import server, uploads
+from peer.strategy.head_start import HeadStart
 from testkit.peers.piece_requester import chunks_in
 from testkit.waiting import until
 
@@ -240,3 +241,21 @@ async def test_a_peer_that_stops_ends_its_uploads(seeder: Seeder) -> None:
         await seeder.server.stop()
     assert await line.ended() < PIECE
     assert await waiting.ended() == 0
+
+
+@pytest.mark.parametrize("holders", [["mal"] * 8, ["key:a:1"] * 4 + ["key:b:2"] * 4])
+async def test_slow_readers_of_one_user_cannot_keep_all_slots(
+    seeder: Seeder, monkeypatch: pytest.MonkeyPatch, holders: list[str]
+) -> None:
+    monkeypatch.setattr(server, "PREEMPT_SECONDS", 0.05)
+    monkeypatch.setattr(HeadStart, "may_send", lambda *_: True)
+    lines = []
+    for device, user in zip("cdefghijk", [*holders, holders[0]], strict=True):
+        lines.append(await Line.open(seeder, room_bytes=8192))
+        lines[-1].feed(seeder.piece(1, token=seeder.token(device, user=user)))
+    await until(lambda: len(seeder.server.uploads) == 8 and seeder.server.slots.queued == 1)
+    lines.append(bens := await Line.open(seeder))
+    bens.feed(seeder.piece(LAST))
+    assert (await bens.answer())[0] == 200
+    for line in lines:
+        line.writer.transport.abort()
