@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import fcntl
 import os
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 from platformdirs import user_data_path
 
-from trimaran.errors import usage_error
+from trimaran.errors import UsageError, usage_error
 
 NO_HOME: Final = Path("/dev/null/no-home")  # cannot be created; trackers and their operators need no home
 BACKGROUND_LOG: Final = "background.log"
@@ -24,6 +26,8 @@ CHOSEN_ADDRESS: Final = (
 CONTROL_SOCKET: Final = "control.sock"
 GROUPS_FILE: Final = "groups.json"  # in a further home: the names that lead to it
 KEEP_RUNNING: Final = "keep-running"  # a mark that `start` writes, and `stop` deletes
+STATE_FILE: Final = "state.db"
+HOME_FORMAT: Final = 3  # of everything in a home; stored as the `user_version` of the state database
 
 
 class LockHolder(NamedTuple):
@@ -39,6 +43,29 @@ def home_folder(home: str) -> Path:
         return user_data_path("trimaran", appauthor=False)
     except RuntimeError:  # no $HOME, as in containers
         return NO_HOME
+
+
+def check_home_format(state_file: Path) -> None:
+    """Raise UsageError (`home-format`) if another version of Trimaran wrote this state database. Changes no file.
+
+    A missing or empty database passes. So does a damaged one, which is reported when it is opened.
+    """
+    try:
+        if not state_file.stat().st_size:
+            return
+        # With `immutable`, SQLite reads only the main file, and neither creates nor replays a write-ahead log. A plain
+        # `open` would not do: closing that file would release the locks of this process's other connections.
+        with closing(sqlite3.connect(f"{state_file.absolute().as_uri()}?immutable=1", uri=True)) as database:
+            (found,) = database.execute("PRAGMA user_version").fetchone()
+    except (OSError, sqlite3.DatabaseError):
+        return
+    if found != HOME_FORMAT:
+        raise UsageError(
+            f"The home {state_file.parent} was written by another version of Trimaran, in a format that this version "
+            "cannot read. Nothing was changed.",
+            code="home-format",
+            hint="Use the version that wrote it. Or stop that version's daemon and move the home away to start afresh.",
+        )
 
 
 def chosen_address(home: Path) -> str | None:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from trimaran.errors import usage_error
-from trimaran.home import home_folder, kept_ca
+from trimaran.home import STATE_FILE, check_home_format, home_folder, kept_ca
 from trimaran.ownership import refuse_foreign_home, refuse_planted
 from trimaran.values import parse_urls
 
@@ -179,6 +179,7 @@ def is_true(text: str) -> bool:
 def read_file(config: str, home: str) -> dict[str, Any]:
     """The settings file as a table whose keys have underscores. It may be missing unless `config` names it."""
     refuse_foreign_home(home_folder(home))
+    check_home_format(home_folder(home) / STATE_FILE)
     if config:
         refuse_planted(Path(config))
     path = Path(config).expanduser() if config else home_folder(home) / "config.toml"
@@ -206,6 +207,7 @@ def read_file(config: str, home: str) -> dict[str, Any]:
             settings[key] = str(path.absolute().parent / Path(as_text(settings[key])).expanduser())
     if settings.get("home") and not home:
         refuse_foreign_home(Path(settings["home"]))
+        check_home_format(Path(settings["home"]) / STATE_FILE)
     return settings
 
 

@@ -3,7 +3,7 @@
 A tracker sends it (`cluster/http/nodes.py`), `trimaran cluster snapshot save` keeps it, and `trimaran tracker restore`
 begins a new cluster with it.
 
-    trimaran snapshot 1       the format
+    trimaran snapshot 2       the format
     {"cluster_id": ...}       `SnapshotDescription`, in one line
     ...                       the state, in the format of `state_machine/state/snapshot.py`
     32 bytes                  SHA-256 of everything before
@@ -17,7 +17,8 @@ from pathlib import Path
 
 import msgspec
 
-MAGIC = b"trimaran snapshot 1\n"
+_MAGIC_PREFIX = b"trimaran snapshot "
+MAGIC = _MAGIC_PREFIX + b"2\n"
 DESCRIPTION_BYTES_MAX = 1 << 20
 _DIGEST_BYTES = 32
 _PART_BYTES = 1 << 20
@@ -56,8 +57,12 @@ class SnapshotFile:
         self.path = path
         with path.open("rb") as file:
             self._head = file.readline(len(MAGIC))
+            if not self._head.startswith(_MAGIC_PREFIX):
+                raise SnapshotFileError(f"{path} is no snapshot of Trimaran")
             if self._head != MAGIC:
-                raise SnapshotFileError(f"{path} is no snapshot of Trimaran, or one of a newer version")
+                raise SnapshotFileError(
+                    f"{path} was written by another version of Trimaran, and only that can read it"
+                )
             line = file.readline(DESCRIPTION_BYTES_MAX)
             self._head += line
         try:

@@ -24,7 +24,7 @@ import msgspec
 import tomlkit
 
 from cluster.consensus import NodeInfo
-from cluster.node.data_folder import DataFolder
+from cluster.node.data_folder import DataFolder, check_data_format
 from cluster.node.errors import ConfigError
 from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
@@ -108,6 +108,7 @@ def load_config(
             "the node's data folder is not given: --data-dir or TRIMARAN_DATA_DIR", field="data_dir"
         )
     folder = DataFolder(Path(given).expanduser().absolute())
+    check_data_format(folder)
     return _check(folder, _Sources(flags or {}, environment, _read(folder.settings), folder.settings))
 
 

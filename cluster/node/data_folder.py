@@ -3,8 +3,8 @@
 The other modules of this folder get the paths of the files from `DataFolder`.
 
 node.toml       the settings            ca.pem           the cluster's CA, for users
-cluster.json    the cluster's id and    ca/ca.key        its key: this node may invite and renew
-                its first members       tls/             this node's certificates and keys
+cluster.json    the format, cluster id  ca/ca.key        its key: this node may invite and renew
+                and first members       tls/             this node's certificates and keys
 begun           this node has run       operator/        an operator's certificate and key
 trackers.txt    the URLs of all members, for operators while this node does not run
 lock            locked while it runs    owner.json       the user, if this is a home's tracker
@@ -18,13 +18,18 @@ new-computer    it came from another computer, and no member has reached it here
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from cluster.consensus import NodeInfo
-from cluster.node.errors import ConfigError
+from cluster.node.errors import ConfigError, DataFormatError
 from state_machine.commands import ClaimTracker
 from trimaran.hints import command_line
+
+# The format of everything in a data directory, including the meaning of the commands in its log. A log of another
+# format must never be replayed, because the same commands could produce a different state.
+DATA_FORMAT: Final = 2
 
 
 class DataFolder:
@@ -60,9 +65,32 @@ class DataFolder:
             return None
 
 
+class _FormatHeader(msgspec.Struct):
+    """The one field of `cluster.json` that every version can read."""
+
+    format: int = 1
+
+
+def check_data_format(folder: DataFolder) -> None:
+    """Raise `DataFormatError` if the directory has another format. Changes no file.
+
+    A missing or damaged `cluster.json` passes, and is reported by `ClusterIdentity.load`.
+    """
+    try:
+        found = msgspec.json.decode(folder.cluster.read_bytes(), type=_FormatHeader).format
+    except (OSError, msgspec.DecodeError):
+        return
+    if found != DATA_FORMAT:
+        raise DataFormatError(
+            f"The data directory {folder.path} was written by another version of Trimaran: it has format {found}, "
+            f"and this version reads format {DATA_FORMAT}. Nothing was changed."
+        )
+
+
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """The content of `cluster.json`: what a node must know before it can ask another node."""
 
+    format: int = DATA_FORMAT
     cluster_id: str
     members: list[NodeInfo]
 
@@ -71,7 +99,8 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def load(cls, folder: DataFolder) -> ClusterIdentity:
-        """Read `cluster.json`. Raises `ConfigError` when the folder is no node's data folder."""
+        """Read `cluster.json`. Raises `ConfigError` when the folder is no node's data folder, or has another format."""
+        check_data_format(folder)
         try:
             return msgspec.json.decode(folder.cluster.read_bytes(), type=cls)
         except OSError as error:

@@ -36,7 +36,7 @@ from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest, ManifestError, OtherManifestError
 from state_machine.names import ANY_KEY, is_key_user, name_fault
 from trimaran.errors import ConflictError, UsageError
-from trimaran.home import has_tracker
+from trimaran.home import STATE_FILE, check_home_format, has_tracker
 from trimaran.ownership import refuse_foreign_home
 
 KEY_FILE = "peer.key"
@@ -65,7 +65,7 @@ class Home:
         self.certificate_file = self.folder / "peer.pem"
         self.session_file = self.folder / SESSION_FILE
         self.next_identity = self.folder / "next-identity"
-        self.state_file = self.folder / "state.db"
+        self.state_file = self.folder / STATE_FILE
         self.manifests = self.folder / "manifests"
         self._lock: int | None = None
         self._lock_count = 0
@@ -73,6 +73,7 @@ class Home:
             # The folder itself may be any folder that the user named, so its mode stays.
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             refuse_foreign_home(self.folder)
+            check_home_format(self.state_file)
             self.manifests.mkdir(mode=0o700, exist_ok=True)
             with contextlib.suppress(PermissionError):
                 self.manifests.chmod(0o700)

@@ -23,10 +23,10 @@ from typing import Any
 import msgspec
 
 from peer.home.records import Copy, Offer
-from trimaran.errors import TrimaranError, UsageError
+from trimaran.errors import TrimaranError
+from trimaran.home import HOME_FORMAT, check_home_format
 from trimaran.reports import Limits
 
-_SCHEMA_VERSION = 2
 # `storage/index.py` owns the tables from `files` on.
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS pending (
@@ -58,6 +58,7 @@ class StateDatabase:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._lock = threading.RLock()
+        check_home_format(file)
         with self._as_os_error():
             self._open(file)
 
@@ -73,23 +74,22 @@ class StateDatabase:
             self.connection = sqlite3.connect(
                 file, isolation_level=None, check_same_thread=False, timeout=10.0
             )
-            self.connection.execute("PRAGMA journal_mode=WAL")
             for suffix in ("", "-wal", "-shm"):  # SQLite gives later files the mode of the database
                 with suppress(FileNotFoundError, PermissionError):
                     Path(f"{file}{suffix}").chmod(0o600)
             self.connection.execute("PRAGMA synchronous=FULL")
             self.connection.execute("PRAGMA fullfsync=ON")  # on macOS: also empty the drive's own cache
-            (version,) = self.connection.execute("PRAGMA user_version").fetchone()
-            if version > _SCHEMA_VERSION:
-                raise UsageError(
-                    f"The state in {file} was written by another version of Trimaran (format {version}).",
-                    code="home-format",
-                    hint="Use the version that wrote it, or another home.",
+            if self.connection.execute("PRAGMA user_version").fetchone() == (0,):
+                # This precedes WAL mode, so that the format number is in the main file for `check_home_format`.
+                self.connection.executescript(
+                    f"BEGIN IMMEDIATE; {_SCHEMA} PRAGMA user_version={HOME_FORMAT}; COMMIT"
                 )
-            if version < _SCHEMA_VERSION:  # not always, so that the database can be opened on a full disk
-                self.connection.executescript(_SCHEMA)
-            if version < _SCHEMA_VERSION or small_blocks:  # this first write reserves all blocks of the index
-                self.connection.execute(f"PRAGMA user_version={_SCHEMA_VERSION}")
+            self.connection.execute("PRAGMA journal_mode=WAL")
+            self.connection.execute(
+                "PRAGMA user_version"
+            )  # This creates the log's index, which needs disk space.
+            if small_blocks:  # This first write reserves all blocks of the index.
+                self.connection.execute(f"PRAGMA user_version={HOME_FORMAT}")
         except sqlite3.DatabaseError as error:
             if error.sqlite_errorcode in _FULL:
                 raise

@@ -27,7 +27,7 @@ from peer.storage.trash import location, make_trash
 from peer.storage.update import recover
 from trimaran.reports import State
 
-_OWNER = f"{MARK}/keeper"  # names the group and the peer, so that no two keepers use one folder
+_OWNER = f"{MARK}/replica"  # names the group and the peer, so that no two keepers use one folder
 
 
 def owner_of(folder: Path) -> tuple[str, str] | None:

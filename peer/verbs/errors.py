@@ -14,7 +14,7 @@ from pathlib import Path
 from cluster.api.certificates import CertificateError
 from cluster.api.safe_logs import without_secrets
 from cluster.client.errors import TrackerError
-from cluster.node.errors import ConfigError, NodeConflictError, NodeError, SnapshotError
+from cluster.node.errors import ConfigError, DataFormatError, NodeConflictError, NodeError, SnapshotError
 from cluster.service.authority import AuthorityError
 from peer.errors import sentence, translate_system_error, translate_tracker_error
 from trimaran.errors import (
@@ -57,6 +57,12 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
             message,
             code="bad-certificate",
             hint="Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
+        )
+    if isinstance(error, DataFormatError):
+        return UsageError(
+            message,
+            code="data-format",
+            hint="Use the version that wrote it, or create a new cluster in another directory.",
         )
     if isinstance(error, ConfigError):
         has_no_node = error.field == "node_id"

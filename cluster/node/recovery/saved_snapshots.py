@@ -85,7 +85,7 @@ def _check_replaceable(target: Path) -> None:
         if target.is_file() and (not target.stat().st_size or SnapshotFile(target)):
             return
     raise NodeConflictError(
-        f"{target} exists, and is no snapshot", hint="Nothing was saved. Choose another name."
+        f"{target} exists, and is no snapshot of this version", hint="Nothing was saved. Choose another name."
     )
 
 

@@ -34,7 +34,7 @@ import msgspec
 from cluster.raft.messages import Entry, index_of
 from cluster.raft.storage.checked_block import BlockInvalidError, decode_block, encode_block
 
-FORMAT = 1
+FORMAT = 2
 SEGMENT_MAGIC = b"TRIMJRNL"
 HEAD_MAGIC = b"TRIMHEAD"
 HEAD_NAME = "journal.head"

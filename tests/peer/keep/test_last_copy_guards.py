@@ -76,10 +76,10 @@ async def test_a_released_file_waits_for_a_day_and_for_ten_minutes_without_a_bre
     await (await (await crew.on("cho")).start_engine()).publisher.flush_announcements()
     assert await stays(), "the other keeper was off"
 
-    away = (folder / ".trimaran/keeper").rename(crew.folder / "away")
+    away = (folder / ".trimaran/replica").rename(crew.folder / "away")
     await crew.rounds("ben")
     await crew.age("ben", 3600)
-    away.rename(folder / ".trimaran/keeper")
+    away.rename(folder / ".trimaran/replica")
     assert await stays(), "its rounds have failed"
 
     await crew.do("ana", "copies.set", group="boats", copies=2)
