@@ -51,7 +51,7 @@ class Pair:
     arrivals: Path  # the folder into which the receiver downloads
 
     def share(self, source: Path, *options: str) -> None:
-        run(self.sharer, "share", str(source), "--group", GROUP, "--all", *options)
+        run(self.sharer, "share", str(source), "--group", GROUP, "--allow-secret=*", *options)
 
     def get(self, name: str, *options: str) -> None:
         run(self.receiver, "get", f"{GROUP}/{name}", "--output", str(self.arrivals), *options)

@@ -109,7 +109,7 @@ def run(folder: Path, count: int) -> None:
             changed_bytes, before_bytes = change(model, version), sent_bytes(fleet.ana.host)
             if version == 3:
                 broken.home.with_suffix(".user.broken").touch()
-            fleet.ana.answer("share", str(model), "--group", "crew", "--replace", "--all")
+            fleet.ana.answer("share", str(model), "--group", "crew", "--replace")
             if version == 2:
                 fleet.kill_a_follower_and_the_leader(before_bytes + changed_bytes // 4)
             exit_code, output = fleet.wait_for_rollout()

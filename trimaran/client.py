@@ -85,7 +85,7 @@ class Client(Subject):
         force: bool = False,
         message: str = "",
         exclude: Sequence[str] = (),
-        takes_secrets: bool | None = None,
+        allow_secrets: Sequence[str] | None = None,
         watch: bool | None = None,
         dereference: bool | None = None,
         creates_group: bool = True,
@@ -96,7 +96,10 @@ class Client(Subject):
         """Share a file or a folder with a group, which may be left out if you are in only one.
 
         Files that match a pattern of `exclude` (as in `.gitignore`) are left out. A folder with files that look secret
-        is refused, unless `takes_secrets`; with False, so is a single such file. With `watch`, the peer shares the folder again when it has changed. With `replace`, it is
+        is rejected (`secrets`), unless patterns of `allow_secrets` match them all. Each detail of that error is
+        `PATTERN: REASON`. A `path` that is a single file is checked only if `allow_secrets` is not None.
+
+        With `watch`, the peer shares the folder again when it has changed. With `replace`, it is
         the new version of its name, and keeps the choices of the earlier one: None leaves a choice as it is. `message` is
         one line about this version. A copy that lacks a newer version of another member is refused (`stale-copy`), because
         it would undo that; `force` replaces it anyway.
@@ -335,7 +338,7 @@ class Client(Subject):
         name: str | None = None,
         valid_seconds: int | None = None,
         exclude: Sequence[str] = (),
-        takes_secrets: bool = False,
+        allow_secrets: Sequence[str] = (),
         dereference: bool = False,
         new_link: bool = False,
         port: int | None = None,

@@ -15,7 +15,6 @@ from msgspec import Meta, Struct
 from msgspec.structs import asdict
 
 from peer.errors import translated_errors
-from peer.patterns import SECRETS
 from peer.verbs import browse, own_copies, versions
 from peer.verbs.host import Host
 from trimaran.errors import NotFoundError
@@ -100,7 +99,6 @@ def list_local(asked: LocalArguments) -> object:
         "entries": found[:LISTED_MAX],
         "is_cut": len(found) > LISTED_MAX or len(read) == READ_MAX,
         "has_home": home.is_relative_to(folder),  # nobody means to share all that
-        "secrets": SECRETS,  # the patterns that leave them out
     }
 
 

@@ -22,7 +22,7 @@ class Choices(Struct, frozen=True, kw_only=True):
     path: str
     group_id: int
     exclude: tuple[str, ...] = ()
-    takes_secrets: bool = False
+    allow_secrets: tuple[str, ...] = ()
     dereference: bool = False
 
 
@@ -30,7 +30,7 @@ class Given(Struct, frozen=True, kw_only=True):
     """The options of one command. None changes nothing."""
 
     exclude: Sequence[str] = ()
-    takes_secrets: bool | None = None
+    allow_secrets: Sequence[str] = ()
     dereference: bool | None = None
     watch: bool | None = None  # belongs to the copy
 
@@ -76,7 +76,7 @@ class SavedChoices:
     def end(self, name: str) -> None:
         """After `unshare`, only the exclusions stay. Raises OSError."""
         if (choices := self._load(name)) is not None:
-            self.save(msgspec.structs.replace(choices, takes_secrets=False, dereference=False))
+            self.save(msgspec.structs.replace(choices, allow_secrets=(), dereference=False))
 
     def _load(self, key: str) -> Choices | None:
         if (body := self._database.setting(self._prefix + key)) is not None:
@@ -87,12 +87,14 @@ class SavedChoices:
 def changed(earlier: Choices, given: Given) -> tuple[Choices, list[str]]:
     """Apply the options of a command. Also return what was kept, as options of `share`."""
     kept = [f"--exclude={pattern}" for pattern in earlier.exclude if pattern not in given.exclude]
-    kept += ["--all"] if earlier.takes_secrets and given.takes_secrets is None else []
+    kept += [
+        f"--allow-secret={pattern}" for pattern in earlier.allow_secrets if pattern not in given.allow_secrets
+    ]
     kept += ["--dereference"] if earlier.dereference and given.dereference is None else []
     choices = msgspec.structs.replace(
         earlier,
         exclude=joined(earlier.exclude, given.exclude),
-        takes_secrets=earlier.takes_secrets if given.takes_secrets is None else given.takes_secrets,
+        allow_secrets=joined(earlier.allow_secrets, given.allow_secrets),
         dereference=earlier.dereference if given.dereference is None else given.dereference,
     )
     return choices, kept

@@ -268,7 +268,7 @@ def _ignore(_: object) -> None:
 
 
 def _any_file(choices: Choices) -> Choices:
-    return replace(choices, takes_secrets=True)
+    return replace(choices, allow_secrets=("*",))
 
 
 def _identify(copies: Sequence[Copy]) -> dict[str, tuple[int, bool]]:

@@ -184,10 +184,10 @@ class Publisher:
         def run() -> Scan:
             options = ScanOptions(
                 exclude=choices.exclude,
-                takes_secrets=choices.takes_secrets,
+                allow_secrets=choices.allow_secrets,
                 dereference=choices.dereference,
                 received_links=self._context.store.index.received_links() if choices.dereference else (),
-                known={path for path, row in (known or {}).items() if row.ctime_ns},
+                known={path for path, row in (known or {}).items() if row.ctime_ns and is_file(row.content)},
             )
             return scan(path, options)
 

@@ -20,7 +20,14 @@ from peer.manifest import Kind
 from peer.paths import PathError, check_link, is_reserved_name, path_errors
 from peer.patterns import LEFT_BEHIND, Patterns
 from peer.storage.index import Signature
-from peer.storage.secret_files import is_private, looks_secret, secret_file, secret_folder
+from peer.storage.secret_files import (
+    KEY_SUFFIXES,
+    secret_file,
+    secret_folder,
+    secrets_found,
+    why_secret,
+    why_target_secret,
+)
 from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
 from trimaran.values import pattern_of
@@ -66,7 +73,7 @@ class Scan(Struct):
 
 class ScanOptions(Struct, frozen=True, kw_only=True):
     exclude: Sequence[str] = ()  # patterns, besides `LEFT_BEHIND`
-    takes_secrets: bool = False
+    allow_secrets: Sequence[str] = ()  # patterns of paths that may be shared although they look secret
     dereference: bool = False
     received_links: Container[int] = ()  # inodes
     known: Container[str] = ()  # paths that have passed the checks of their names before
@@ -95,8 +102,8 @@ def scan(path: Path, options: ScanOptions) -> Scan:
     refused = walk.refused + [(path / each.path, each.reason) for each in path_errors(walk.new_paths, ())]
     if refused:
         raise _refusal(path, refused)
-    if walk.secrets and not options.takes_secrets:
-        raise _secrets_found(path, walk.secrets)
+    if walk.secrets:
+        raise secrets_found(path, walk.secrets)
     return walk.scan
 
 
@@ -104,11 +111,12 @@ class _Walk:
     def __init__(self, found: Scan, options: ScanOptions) -> None:
         self.scan = found
         self.new_paths: list[str] = []  # relative to the shared folder, like `secrets`
-        self.secrets: list[str] = []
+        self.secrets: dict[str, str] = {}  # by path: why it looks secret
         self.refused: list[tuple[Path, str]] = []  # with the reasons
         self._options = options
         self._top = f"{found.path.name}/"
         self._excluded = Patterns([*LEFT_BEHIND, *options.exclude])
+        self._allowed_secrets = Patterns(options.allow_secrets)
 
     def add_folder(self, folder: str, prefix: str, *above: tuple[int, int]) -> None:
         """Add what is below a folder, whose path in the share is `prefix`. `above` identifies the folders on the way."""
@@ -151,8 +159,7 @@ class _Walk:
                 return
             status = entry.stat()
         if stat.S_ISDIR(status.st_mode):
-            if looks_secret(relative, Path(entry.path), is_folder=True):
-                self.secrets.append(f"{relative}/")
+            self._check_secret(entry, relative, status)
             self.add_folder(entry.path, f"{relative}/", *above, (status.st_dev, status.st_ino))
         elif target is None and not stat.S_ISREG(status.st_mode):
             self.refused.append((Path(entry.path), "a special file (socket, pipe or device)"))
@@ -160,11 +167,18 @@ class _Walk:
             self.scan.files[self._top + relative] = Seen.of(status, target)
             if is_new:
                 self.new_paths.append(relative)
-            is_checked = is_new and target is None and not self._options.takes_secrets
-            if is_checked and (
-                looks_secret(relative, path := Path(entry.path)) or is_private(status, path.parent)
-            ):
-                self.secrets.append(relative)
+            # A certificate file that was shared before may have gained its private key since.
+            if target is None and (is_new or relative.endswith(KEY_SUFFIXES)):
+                self._check_secret(entry, relative, status)
+
+    def _check_secret(self, entry: os.DirEntry[str], relative: str, status: os.stat_result) -> None:
+        if self._allowed_secrets.match(relative, is_folder=stat.S_ISDIR(status.st_mode)):
+            return
+        reason = why_secret(Path(entry.path), status)
+        if not reason and entry.is_symlink():
+            reason = why_target_secret(Path(entry.path), status)
+        if reason:
+            self.secrets[relative] = reason
 
     def _why_not_followed(
         self, link: Path, status: os.stat_result, above: tuple[tuple[int, int], ...]
@@ -235,16 +249,6 @@ def _refusal(root: Path, refused: Sequence[tuple[Path, str]]) -> TrimaranError:
     if any(reason == _LINK_OUT for _, reason in refused):
         hint = f"To share what the links point to, add --dereference. Or: {hint[0].lower()}{hint[1:]}"
     return UsageError(message, code="not-shareable", hint=hint, details=details)
-
-
-def _secrets_found(path: Path, secrets: Sequence[str]) -> TrimaranError:
-    what = "a file that looks" if len(secrets) == 1 else f"{len(secrets)} files or folders that look"
-    return UsageError(
-        f"{str(path)!r} has {what} secret. Nothing was shared.",
-        code="secrets",
-        hint="Leave them out with --exclude, or share them, too, with --all.",
-        details=_shortened([repr(each) for each in secrets]),
-    )
 
 
 def _shortened(lines: list[str]) -> tuple[str, ...]:

@@ -1,20 +1,26 @@
 """Secret files: recognizes the keys of this program, which are never shared, and other files that look secret.
 
 A folder with keys of this program is recognized by the names of its files. The user may share other files of such a
-folder. Other secrets are recognized by name, mode or content; the user must confirm that they are to be shared.
+folder. Other secrets are recognized by name or content; the user must allow each of them before it is shared.
 `scanner.py` calls this module before it hashes anything.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+import stat
+from collections.abc import Collection, Mapping
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
 from peer.patterns import SECRETS, Patterns
+from trimaran.errors import TrimaranError, UsageError
+from trimaran.formatting import format_count
+from trimaran.hints import shell_line
+from trimaran.values import pattern_of
 
 
 class _SecretFolder(Struct, frozen=True):
@@ -62,23 +68,53 @@ def secret_file(path: Path) -> str:
     return ""
 
 
-_KEY_SUFFIXES: Final = (".pem", ".key")  # also those of certificates and presentations
+KEY_SUFFIXES: Final = (".pem", ".key")  # also those of certificates and presentations
 _KEY_BYTES_MAX: Final = 64 << 10
+_DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
 
 
-def looks_secret(relative: str, path: Path, *, is_folder: bool = False) -> bool:
-    """Whether a file or folder has the name of a secret, or contains a private key. `relative` is its path in the
-    share."""
-    name = relative.rpartition("/")[2]
-    if _secrets.match(name, is_folder=is_folder):
-        return True
-    if is_folder or not name.endswith(_KEY_SUFFIXES):
-        return False
-    with path.open("rb") as file:
-        return b"PRIVATE KEY-----" in file.read(_KEY_BYTES_MAX)
+def why_secret(path: Path, status: os.stat_result) -> str:
+    """Return why a file or folder looks secret, or "" if it does not. `status` is that of the file. Raises OSError.
+
+    A mode such as 0600 is no reason, because many libraries write ordinary files with it. It only makes a small file worth
+    searching for a private key.
+    """
+    if stat.S_ISDIR(status.st_mode):
+        is_secret = _secrets.match(path.name, is_folder=True)
+        return "folders with this name often contain credentials" if is_secret else ""
+    if _secrets.match(path.name):
+        return "files with this name often contain credentials"
+    is_small_and_private = not status.st_mode & 0o077 and status.st_size <= _KEY_BYTES_MAX
+    if path.name.endswith(KEY_SUFFIXES) or is_small_and_private:
+        with path.open("rb") as file:
+            if b"PRIVATE KEY-----" in file.read(_KEY_BYTES_MAX):
+                return "it contains a private key"
+    return ""
 
 
-def is_private(file: os.stat_result, folder: Path) -> bool:
-    """Whether only the owner may read a file, although others may list its folder."""
-    return not file.st_mode & 0o077 and bool(folder.stat().st_mode & 0o044)
+def why_target_secret(link: Path, status: os.stat_result) -> str:
+    """Return why the target of a symbolic link looks secret, or "". `status` is that of the target. Raises OSError."""
+    target = link.resolve()
+    if reason := why_secret(target, status):
+        return f"it links to {target}, and {reason}"
+    for folder in target.parents:
+        if not link.is_relative_to(folder) and _secrets.match(folder.name, is_folder=True):
+            return f"it links into {folder}, and folders with this name often contain credentials"
+    return ""
+
+
+def secrets_found(path: Path, reasons: Mapping[str, str]) -> TrimaranError:
+    """Return the error for files that look secret. `reasons` is by path in the share.
+
+    Each detail is `PATTERN: REASON`, and front ends pass the pattern back. A pattern escapes spaces, so it contains no ": ".
+    """
+    listed = {pattern_of(name): reason for name, reason in islice(reasons.items(), _DETAILS_MAX)}
+    options = shell_line(*(f"--allow-secret={pattern}" for pattern in listed))
+    more = f" The first {len(listed)} are listed." if len(listed) < len(reasons) else ""
+    return UsageError(
+        f"{str(path)!r} was not shared, because {format_count(len(reasons), 'path')} may be secret.{more}",
+        code="secrets",
+        hint=f"Leave them out with --exclude, or share them by adding: {options}",
+        details=tuple(f"{pattern}: {reason}" for pattern, reason in listed.items()),
+    )

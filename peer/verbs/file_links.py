@@ -123,7 +123,7 @@ async def send(
     name: str | None,
     valid_seconds: ValidSeconds | None,
     exclude: tuple[str, ...],
-    takes_secrets: bool,
+    allow_secrets: tuple[str, ...],
     dereference: bool,
     new_link: bool,
     port: Port | None,
@@ -146,7 +146,7 @@ async def send(
                 GROUP,
                 name,
                 replace=False,
-                given=Given(exclude=exclude, takes_secrets=takes_secrets, dereference=dereference or None),
+                given=Given(exclude=exclude, allow_secrets=allow_secrets, dereference=dereference or None),
                 on_progress=on_progress,
             )
             for warning in shared.warnings:

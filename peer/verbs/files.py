@@ -16,11 +16,12 @@ from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.download.manager import Wish
 from peer.home.records import Mode, Selection
+from peer.patterns import Patterns
 from peer.session.by_link import LinkSession
 from peer.settings import FollowOptions
 from peer.sharing.choices import Given
 from peer.sharing.waiting_shares import ShareRequest
-from peer.storage.secret_files import looks_secret
+from peer.storage.secret_files import secrets_found, why_secret
 from peer.verbs import copies, groups, offline
 from peer.verbs.host import Host, performs
 from state_machine.names import is_key_user, message_fault
@@ -53,7 +54,7 @@ async def share(
     force: bool,
     message: str,
     exclude: tuple[str, ...],
-    takes_secrets: bool | None,
+    allow_secrets: tuple[str, ...] | None,
     watch: bool | None,
     dereference: bool | None,
     creates_group: bool,
@@ -63,15 +64,18 @@ async def share(
 ) -> r.ShareReport:
     check_message(message)
     await host.session()  # before a group is created: another process may have to do all this
-    is_file = stat.S_ISREG((await asyncio.to_thread(path.stat)).st_mode)  # a mistyped path creates no group
-    if takes_secrets is False and is_file and await asyncio.to_thread(looks_secret, path.name, path):
-        raise DeniedError(
-            f"{path} looks secret, and was not shared.", code="secrets", hint="To share it, add --all."
-        )
+    status = await asyncio.to_thread(path.stat)  # a mistyped path creates no group
+    is_checked = allow_secrets is not None and not Patterns(allow_secrets).match(path.name)
+    if (
+        is_checked
+        and stat.S_ISREG(status.st_mode)
+        and (reason := await asyncio.to_thread(why_secret, path, status))
+    ):
+        raise secrets_found(path, {path.name: reason})
     is_offline, is_group_new = await check_group(host, group, creates_group=creates_group, wait=wait)
     if is_group_new:
         await groups.create(host, group)
-    given = Given(exclude=exclude, takes_secrets=takes_secrets, dereference=dereference, watch=watch)
+    given = Given(exclude=exclude, allow_secrets=allow_secrets or (), dereference=dereference, watch=watch)
     request = ShareRequest(str(path), group, name, replace or force, force, message, given)
     report = await (await host.engine()).waiting_shares.share(request, on_progress, is_offline=is_offline)
     if wait:

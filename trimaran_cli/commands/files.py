@@ -65,9 +65,10 @@ def share(
             metavar="PATTERN", help="Leave out these files of a folder, as in a .gitignore. May be repeated."
         ),
     ] = (),
-    all_files: Annotated[
-        bool | None, Parameter(name="--all", negative="--no-all", help="Share files that look secret, too.")
-    ] = None,
+    allow_secret: Annotated[
+        tuple[str, ...],
+        Parameter(metavar="PATTERN", help="Share these files although they look secret. May be repeated."),
+    ] = (),
     watch: Annotated[
         bool | None,
         Parameter(
@@ -103,11 +104,11 @@ def share(
     While no tracker answers, the share waits in the peer, also across restarts. `status` shows it, and `unshare` ends it.
 
     Files that editors and systems leave behind in folders (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are left out;
-    `--exclude '!NAME'` takes them again. If a folder has files that look secret (`.env`, `.ssh`, `.git`, private keys,
-    files that only you may read), they are named, and nothing is shared without `--all`.
+    `--exclude '!NAME'` takes them again. If a folder has files that look secret (`.env`, `.ssh`, `.git`, private keys),
+    they are listed with the reason, and nothing is shared until you name each with `--exclude` or `--allow-secret`.
 
-    A new version keeps the name and the options of the earlier one, and the command says which. `--exclude` adds to the
-    patterns. To take a choice back, use `--exclude '!PATTERN'`, `--no-all` or `--no-watch`.
+    A new version keeps the name and the options of the earlier one, and the command says which. `--exclude` and
+    `--allow-secret` add to the patterns. To take a choice back, use `'!PATTERN'` or `--no-watch`.
 
     A relative symbolic link that stays inside the folder arrives as a link. Any other needs `--dereference`.
 
@@ -166,9 +167,8 @@ def share(
                         force=force,
                         message=message,
                         exclude=exclude,
-                        takes_secrets=bool(all_files)
-                        if len(paths) > 1 and path.is_file()
-                        else all_files,  # `*` is no choice
+                        # Naming one file is consent to share it, but several may come from the shell's `*`.
+                        allow_secrets=allow_secret if allow_secret or len(paths) > 1 else None,
                         watch=watch,
                         dereference=dereference,
                         creates_group=creates_group,

@@ -53,7 +53,7 @@ export async function shareCopies(into, picked) {
 }
 
 /** Share what the `Chooser` has returned, from where it is. */
-export async function sharePath(into, { path, name, watch, secrets }) {
+export async function sharePath(into, { path, name, watch }) {
   const group = into.group.name;
   // The copy of a share may have another name than the share.
   if (!await attempt("Reading", { name }, async () => { name = await act("page.name_for", { group, path }); })) return;
@@ -63,14 +63,15 @@ export async function sharePath(into, { path, name, watch, secrets }) {
     { path, group, replace, watch, creates_group: false, ...choices }).catch(async (refusal) => {
     // The same content may be offered by anybody, so only now is it known to be refused.
     if (["conflict", "denied"].includes(refusal.code) && refused.size) throw notYours(into, name);
-    if (refusal.code !== "secrets" || choices.takes_secrets) throw refusal;
-    // A new version keeps the patterns of the earlier one. Others in their place could let out what those left out.
-    const canLeaveOut = !replace && !choices.exclude && refusal.details.length > 0;
+    if (refusal.code !== "secrets") throw refusal;
     const answer = await ask({
-      title: "Share what looks secret?", text: `${refusal.message} ${refusal.details.join(", ")}`,
-      yes: `Share it with all of ${group}`, danger: true, other: canLeaveOut && "Leave it out",
+      title: "Share what looks secret?", text: `${refusal.message} ${refusal.details.join("; ")}.`,
+      yes: `Share it with all of ${group}`, danger: true, other: "Leave it out",
     });
-    return answer && share(answer === "other" ? { exclude: secrets } : { ...choices, takes_secrets: true });
+    // The answer covers only the listed files. Any other secret leads to another question.
+    const option = answer === "other" ? "exclude" : "allow_secrets";
+    const patterns = refusal.details.map((detail) => detail.split(": ")[0]);
+    return answer && share({ ...choices, [option]: [...choices[option] ?? [], ...patterns] });
   });
   await attempt("Reading", { name }, async () => {
     const report = await share({}).catch(hints);
@@ -104,7 +105,7 @@ export function DropZone({ group, onFiles, onFolder, children }) {
     ${children}${isOver && html`<p class="drop-hint">Drop to share with ${group}</p>`}</section>`;
 }
 
-/** Chooses a folder of this computer; with `isForSharing`, also a file. Calls `onChosen({path, name, watch, secrets})`. */
+/** Chooses a folder of this computer; with `isForSharing`, also a file. Calls `onChosen({path, name, watch})`. */
 export function Chooser({ title, text, verb, isForSharing, onChosen, onClose }) {
   const [asked, setAsked] = useState({ path: "", search: "" }), [listing, setListing] = useState(null), [error, setError] = useState(null);
   const [file, setFile] = useState(null), [watch, setWatch] = useState(false), list = useRef();
@@ -122,7 +123,7 @@ export function Chooser({ title, text, verb, isForSharing, onChosen, onClose }) 
   const chosen = file ?? listing?.above.at(-1), isTooWide = !file && (!listing || listing.has_home);
   const choose = () => {
     onClose();
-    onChosen({ ...chosen, watch: (!file && watch) || null, secrets: listing.secrets });
+    onChosen({ ...chosen, watch: (!file && watch) || null });
   };
   const place = (each) => html`<button class="plain" key=${each.path} onClick=${() => enter(each.path)}><${Name}>${each.name}<//></button>`;
   return html`<${Dialog} title=${title} onClose=${onClose}>

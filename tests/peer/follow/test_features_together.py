@@ -132,7 +132,6 @@ async def test_a_revert_takes_the_watched_folder_back_unless_it_has_unpublished_
     (work / "one").chmod(0o600)
     assert (await versions.revert(host_of(ana), "boats/plan@1", "")).warnings == []
     assert ((work / "one").read_text(), (work / "one").stat().st_mode & 0o077) == ("1", 0)
-    (work / "one").chmod(0o644)  # a private file looks secret, and would stop the watch
     assert [Path(row.stored_at).read_text() for row in await versions.list_trash(host_of(ana), work)] == ["2"]
     write(work, two="later")
     await arrives(tmp_path / "crew/plan/two", "later")

@@ -337,7 +337,7 @@ async def test_names_that_programs_obey_arrive_only_on_purpose(peers: Peers, tmp
     }
     for number, (name, paths) in enumerate(shares.items()):
         source = write(tmp_path / str(number), *paths)
-        await ana.share(source, "boats", name, replace=False, takes_secrets=True, on_progress=ignore)
+        await ana.share(source, "boats", name, replace=False, allow_secrets=("*",), on_progress=ignore)
     ben = await follows(peers, crew)
     await reported(ben, lambda report: sum("trimaran get" in each.why for each in report.held_back) == 5)
     await arrives(crew / "code/main.py", "main.py")

@@ -274,6 +274,27 @@ async def test_picked_and_dropped_files_are_shared_and_a_second_one_becomes_a_ne
 
 
 @pytest.mark.slow
+async def test_consent_covers_only_the_secrets_that_the_dialog_lists(
+    peers: Peers, browser: Browser, home_folder: Path
+) -> None:
+    ana, project = await peers.open("ana"), home_folder / "project"
+    made(project, ".env", 10)
+    page = await browser.open(await host_of(ana).open_page())
+    await button(page, "Share").click()
+    await page.get_by_role("menuitem", name="A folder").click()
+    await button(page.get_by_role("dialog"), "project").click()
+    await button(page, "Share project").click()
+    await page.get_by_text("/.env: ").wait_for()
+
+    made(project, ".netrc", 10)
+    await button(page, "Share it with all of boats").click()
+    await page.get_by_text("/.netrc: ").wait_for()
+    await button(page, "Leave it out").click()
+    await is_here(page, "project")
+    assert await ana.paths_of_files("boats", "project") == [".env"]
+
+
+@pytest.mark.slow
 async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got(
     peers: Peers, browser: Browser, home_folder: Path
 ) -> None:

@@ -29,7 +29,9 @@ async def share(ana: Session, path: Path, name: str | None = None, **options: An
 async def test_all_choices_are_kept(peers: Peers, course: Path, tmp_path: Path, between: str) -> None:
     await peers.account("ben")
     ana, name = await peers.open("ana"), "course" if "member" in between else "maths"
-    await share(ana, course, name, exclude=("solutions",), takes_secrets=True, watch=True, dereference=True)
+    await share(
+        ana, course, name, exclude=("solutions",), allow_secrets=("/.env",), watch=True, dereference=True
+    )
     if between == "restart":
         await peers.close(ana)
         ana = await peers.open("ana")
@@ -43,7 +45,7 @@ async def test_all_choices_are_kept(peers: Peers, course: Path, tmp_path: Path, 
     (course / ".env").write_text("new")
     report = await share(ana, course)
     assert (report.name, report.files) == (name, 2)
-    assert {"--exclude=solutions", "--all", "--watch", "--dereference"} <= set(report.kept)
+    assert {"--exclude=solutions", "--allow-secret=/.env", "--watch", "--dereference"} <= set(report.kept)
 
 
 async def test_choices_change_only_when_the_user_says_so(peers: Peers, course: Path) -> None:
@@ -58,7 +60,7 @@ async def test_another_folder_keeps_the_exclusions_and_is_checked_for_secrets(
     peers: Peers, course: Path
 ) -> None:
     ana = await peers.open("ana")
-    await share(ana, course, exclude=("solutions",), takes_secrets=True)
+    await share(ana, course, exclude=("solutions",), allow_secrets=("/.env",))
     moved = course.rename(course.with_name("moved"))
     (moved / ".env").write_text("secret")
     with pytest.raises(TrimaranError):

@@ -29,8 +29,8 @@ def write(root: Path, *names: str, data: bytes = b"x") -> Path:
     return root
 
 
-def shared(root: Path, *exclude: str, takes_secrets: bool = False) -> list[str]:
-    found = scan(root, ScanOptions(exclude=exclude, takes_secrets=takes_secrets))
+def shared(root: Path, *exclude: str, allow_secrets: tuple[str, ...] = ()) -> list[str]:
+    found = scan(root, ScanOptions(exclude=exclude, allow_secrets=allow_secrets))
     return sorted(path.partition("/")[2] for path in found.files)
 
 
@@ -78,10 +78,9 @@ def test_secrets_are_named_and_need_consent(tmp_path: Path) -> None:
     with pytest.raises(TrimaranError) as refused:
         scan(root, ScanOptions())
     assert refused.value.code == "secrets"
-    assert set(refused.value.details) == {
-        "'.env'", "'.git/'", "'.ssh/'", "'.ssh/id_ed25519'", "'private.txt'", "'server.pem'"
-    }  # fmt: skip
-    assert len(shared(root, takes_secrets=True)) == 8
+    patterns = tuple(detail.partition(": ")[0] for detail in refused.value.details)
+    assert patterns == ("/.env", "/.git", "/.ssh", "/.ssh/id_ed25519", "/server.pem")
+    assert len(shared(root, allow_secrets=patterns)) == 8
     assert shared(root, ".*", "*.pem", "private.txt") == ["main.py", "talk.key"]
 
 
@@ -127,7 +126,7 @@ def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
 
 def test_the_trash_and_unfinished_downloads_are_never_shared(tmp_path: Path) -> None:
     root = write(tmp_path / "all", "file", ".trimaran/trash/old", f"sub/{staging_name('0' * 24)}/part")
-    assert shared(root, "!.trimaran*", takes_secrets=True) == ["file"]
+    assert shared(root, "!.trimaran*") == ["file"]
 
 
 def targets(root: Path, options: ScanOptions) -> dict[str, str | None]:
@@ -163,7 +162,8 @@ def test_a_link_out_of_the_folder_needs_dereference(tmp_path: Path, target: str)
         ("../pipe", "a special file"),
         ("../home/peer.key", "a link to "),
         ("../home", "cannot be shared"),
-        ("../private", "looks secret"),
+        ("../.netrc", "may be secret"),
+        ("../.aws/credentials", "may be secret"),
     ],
 )
 def test_dereference_does_not_follow_every_link(tmp_path: Path, target: str, reason: str) -> None:
@@ -175,8 +175,8 @@ def test_dereference_does_not_follow_every_link(tmp_path: Path, target: str, rea
         Identity(home, None, insecure=True)
     elif "pipe" in target:
         os.mkfifo(outer / "pipe")
-    elif "private" in target:
-        (write(outer, "private") / "private").chmod(0o600)
+    elif "secret" in reason:
+        write(outer, target.removeprefix("../"))
     with pytest.raises(TrimaranError) as refused:
         scan(root, ScanOptions(dereference=True))
     assert reason in "".join((refused.value.message, *refused.value.details))

@@ -43,9 +43,10 @@ def send(
             metavar="PATTERN", help="Leave out these files of a folder, as in a .gitignore. May be repeated."
         ),
     ] = (),
-    all_files: Annotated[
-        bool, Parameter(name="--all", negative="", help="Send files that look secret, too.")
-    ] = False,
+    allow_secret: Annotated[
+        tuple[str, ...],
+        Parameter(metavar="PATTERN", help="Send these files although they look secret. May be repeated."),
+    ] = (),
     dereference: Annotated[
         bool, Parameter(help="Send what links point to, if they lead out of the folder.")
     ] = False,
@@ -110,7 +111,7 @@ def send(
                 name=name,
                 valid_seconds=valid_seconds,
                 exclude=exclude,
-                takes_secrets=all_files,
+                allow_secrets=allow_secret,
                 dereference=dereference,
                 new_link=new_link,
                 port=port,
