@@ -616,7 +616,6 @@ class SharedFile(Struct, frozen=True, kw_only=True):
     size_bytes: int
     pieces: int
     piece_bytes: int
-    algorithm: str
     manifest_id: str
     seeders: int  # running peers that have all of it
     leechers: int  # and that have a part
@@ -625,7 +624,6 @@ class SharedFile(Struct, frozen=True, kw_only=True):
     file_id: int  # the same in all versions
     version: int = 0  # its number, from 1
     as_of: str | None = None  # only while no tracker answers: when this peer last heard of the group
-    format: int = 1  # of the manifest
     message: str = ""
     copies: CopyCount | None = None  # counted for lists of files and of versions, and for `info`
     owner: str = ""  # who shared it first, and may rename and remove it; "" if that is not known

@@ -34,7 +34,7 @@ class _Writer:
             number += 1
             name, manifest_id = f"{self._prefix}-{number % 200}", f"{number:064x}"
             body = FileBody(
-                kind="file", size_bytes=1, pieces=1, piece_bytes=262_144, algorithm="sha256",
+                kind="file", size_bytes=1, pieces=1, piece_bytes=262_144,
                 manifest_id=manifest_id, replace=True,
             )  # fmt: skip
             begun = time.monotonic()

@@ -73,14 +73,14 @@ request = function()
   local name = string.format("bench-%04d", math.random(0, {KEYS - 1}))
   return wrk.format("PUT", "/v1/groups/bench/files/" .. name,
     {{["Content-Type"]="application/json", ["Authorization"]="Bearer {self.session}", ["Idempotency-Key"]=key}},
-    '{{"kind":"file","size_bytes":1048576,"pieces":4,"piece_bytes":262144,"algorithm":"sha256","manifest_id":"' .. manifest .. '","replace":true}}')
+    '{{"kind":"file","size_bytes":1048576,"pieces":4,"piece_bytes":262144,"manifest_id":"' .. manifest .. '","replace":true}}')
 end
 """
 
     def write_once(self, number: int, sequence: int, seconds: float) -> bool:
         headers = {"Idempotency-Key": new_key(), "Authorization": f"Bearer {self.session}"}
         body = {
-            "kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": 262144, "algorithm": "sha256",
+            "kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": 262144,
             "manifest_id": f"{sequence:064x}", "replace": True,
         }  # fmt: skip
         status, _ = ask(f"{self.urls[number]}/v1/groups/bench/files/probe", "PUT", body, headers, seconds)

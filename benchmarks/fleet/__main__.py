@@ -105,8 +105,8 @@ class Fleet:
 
     async def publish(self, key: ShareKey) -> None:
         body = t.FileBody(
-            kind="file", size_bytes=PIECES << 20, pieces=PIECES, piece_bytes=1 << 20, algorithm="sha256",
-            manifest_id=key.manifest_id, replace=True, format=2,
+            kind="file", size_bytes=PIECES << 20, pieces=PIECES, piece_bytes=1 << 20,
+            manifest_id=key.manifest_id, replace=True,
         )  # fmt: skip
         await patiently(lambda: self.owner.publish_file(GROUP, key.name, body))
 

@@ -277,7 +277,7 @@ class Year:
         manifest_id, pieces = self._chance.randbytes(32).hex(), -(-size_bytes // (1 << 20))
         file = self._apply(
             c.PublishVersion(
-                GROUP, name, "file", size_bytes, pieces, 1 << 20, "blake3", manifest_id, True, USER, self._ms, 0, 2
+                GROUP, name, "file", size_bytes, pieces, 1 << 20, manifest_id, True, USER, self._ms, 0
             )
         )  # fmt: skip
         version = self._versions[manifest_id] = Version(name, file["version"], manifest_id, size_bytes)

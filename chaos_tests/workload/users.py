@@ -169,7 +169,7 @@ class Workload:
     @staticmethod
     def _file_body(manifest: str, replace: bool) -> dict[str, Any]:
         return {
-            "kind": "file", "size_bytes": 1 << 20, "pieces": 4, "piece_bytes": 1 << 18, "algorithm": "sha256",
+            "kind": "file", "size_bytes": 1 << 20, "pieces": 4, "piece_bytes": 1 << 18,
             "manifest_id": manifest, "replace": replace,
         }  # fmt: skip
 

@@ -153,9 +153,6 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
         parameters.append(
             ("manifest_id", {"type": "string"}, "The version of the file; default: the current one")
         )
-        parameters.append(
-            ("format", _WHOLE_NUMBER, "The newest format of manifests that the caller reads; default: 1")
-        )
         parameters.append(("stuck", {"type": "string"}, "With `true`, a sample has the sharer and keepers"))
     if route.name == "show_file":
         parameters.append(("version", _WHOLE_NUMBER, "The number of a version; default: the current one"))

@@ -25,7 +25,7 @@ from cluster.client.errors import TrackerError
 from peer.errors import is_unanswered, path_as_utf8, translate_tracker_error, translated_errors
 from peer.home.pending_writes import PendingWrites
 from peer.home.records import Copy, GroupKey, Selection
-from peer.manifest import FORMAT, Manifest, ManifestError
+from peer.manifest import Manifest, ManifestError
 from peer.paths import PathError, check_name
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import Choices, Given, SavedChoices, changed
@@ -252,9 +252,7 @@ class Publisher:
             size_bytes=manifest.size_bytes,
             pieces=manifest.pieces,
             piece_bytes=manifest.piece_bytes,
-            algorithm="blake3",
             manifest_id=manifest.id,
-            format=FORMAT,
             replace=replaces is not None,
             replaces=replaces.version or None if replaces is not None else None,
             message=message,

@@ -22,7 +22,7 @@ from cluster.api import types as t
 from cluster.api.tokens import Claims, sign_token
 from cluster.client.errors import ApiProblem
 from cluster.client.watch_stream import Heartbeat
-from peer.manifest import FORMAT, piece_bytes_for
+from peer.manifest import piece_bytes_for
 from peer.trackerless.file_link import FileLink
 from peer.trackerless.keys import FileLinkKeys
 from peer.trackerless.meeting import MeetingPlace
@@ -196,8 +196,6 @@ def _file_view(link: FileLink) -> t.FileView:
         size_bytes=link.size_bytes,
         pieces=-(-link.size_bytes // piece_bytes),
         piece_bytes=piece_bytes,
-        algorithm="blake3",
-        format=FORMAT,
         manifest_id=link.manifest_id,
         seeders=0,
         leechers=0,

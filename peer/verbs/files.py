@@ -211,9 +211,7 @@ async def info_or_recall(host: Host, shared: str) -> r.FileInfo:
 
 async def info(host: Host, shared: str) -> r.FileInfo:
     file = await show_file(host, shared)
-    peers = (
-        await groups.read(host, lambda at: at.show_swarm(file.group, file.name, format=file.format))
-    ).peers
+    peers = (await groups.read(host, lambda at: at.show_swarm(file.group, file.name))).peers
     counted = await groups.read(host, lambda at: at.list_copies(file.group, file.name))
     found = msgspec.to_builtins(file) | {"peers": peers, "copies": counted.copies, "holders": counted.holders}
     return msgspec.convert(found, r.FileInfo, from_attributes=True)

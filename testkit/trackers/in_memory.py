@@ -41,7 +41,6 @@ def file_body(name: str = "a", **changes: Any) -> dict[str, Any]:
         "size_bytes": 100_000,
         "pieces": 2,
         "piece_bytes": 65_536,
-        "algorithm": "sha256",
         "manifest_id": manifest_id(name),
     } | changes
 

@@ -31,9 +31,7 @@ async def test_unread_answers_are_limited_and_read_ones_are_whole(tmp_path: Path
         ada = trackers.client().as_session(session)
         since = (await ada.create_group("boats")).revision
         names = ['"' * 250 + f"{number:04}" for number in range(FILES)]  # long in JSON
-        body = t.FileBody(
-            kind="file", size_bytes=1, pieces=1, piece_bytes=MIB, algorithm="sha256", manifest_id="a" * 64
-        )
+        body = t.FileBody(kind="file", size_bytes=1, pieces=1, piece_bytes=MIB, manifest_id="a" * 64)
         for start in range(0, FILES, 10):
             await asyncio.gather(
                 *(ada.publish_file("boats", name, body) for name in names[start : start + 10])

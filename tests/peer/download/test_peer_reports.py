@@ -12,7 +12,6 @@ import pytest
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
-from peer.manifest import FORMAT
 from peer.strategy.events import Fault
 from testkit.peers.sessions import Peers, get, share
 from testkit.waiting import until
@@ -74,7 +73,7 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
     client = ben.engine.client
 
     async def is_named() -> bool:
-        told = await client.show_swarm("boats", "hull.bin", format=FORMAT)
+        told = await client.show_swarm("boats", "hull.bin")
         return me in {peer.peer_id for peer in told.peers}
 
     await until(was_hidden.is_set, 20.0)

@@ -18,7 +18,6 @@ from cluster.client.failover import Failover
 from peer.follow import command_process, commands, follower
 from peer.follow.reporter import FileStanding, Findings
 from peer.follow.standings import Standings
-from peer.manifest import FORMAT
 from peer.settings import FollowOptions
 from peer.verbs import rollout as verb
 from peer.verbs import versions
@@ -197,9 +196,7 @@ async def test_neither_files_that_wait_nor_a_lost_leader_disturb_a_rollout(
     await shows(ana, lambda report: report.fetching)
     for number in range(limits.FOLLOWER_NOTES_MAX + 1):  # nobody has them
         path = f"/v1/groups/boats/files/junk{number}"
-        assert (
-            await trackers.call("PUT", path, body=file_body(path, format=FORMAT), session=peers.owner)
-        ).status == 200
+        assert (await trackers.call("PUT", path, body=file_body(path), session=peers.owner)).status == 200
 
     seen: list[Rollout] = []
     waiting = asyncio.create_task(verb.rollout(host_of(ana), "boats/plan.odt", "", True, 180.0, seen.append))

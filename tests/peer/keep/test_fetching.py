@@ -48,8 +48,8 @@ async def test_a_false_entry_with_the_manifest_of_a_file_does_not_hold_that_back
     engine = await crew.running["ana"].start_engine()
     client = engine.client
     real = (await client.show_file("boats", "thesis")).file
-    same = {key: getattr(real, key) for key in ("kind", "pieces", "piece_bytes", "algorithm", "manifest_id")}
-    await client.publish_file("boats", "alias", t.FileBody(size_bytes=0, format=real.format, **same))
+    same = {key: getattr(real, key) for key in ("kind", "pieces", "piece_bytes", "manifest_id")}
+    await client.publish_file("boats", "alias", t.FileBody(size_bytes=0, **same))
     fact = t.FactBody(
         group="boats", name="alias", manifest_id=real.manifest_id, pieces=real.pieces, complete=True
     )

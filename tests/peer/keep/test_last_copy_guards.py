@@ -22,7 +22,7 @@ DAY_SECONDS = DAY_MS / 1000
 
 def version(number: int) -> t.FileView:
     return t.FileView(
-        group="g", name="f", kind="file", size_bytes=1, pieces=1, piece_bytes=16384, algorithm="blake3",
+        group="g", name="f", kind="file", size_bytes=1, pieces=1, piece_bytes=16384,
         manifest_id=f"m{number}", seeders=1, leechers=0, shared_by="ana", shared_at="", version=number,
     )  # fmt: skip
 

@@ -99,7 +99,7 @@ async def test_the_manifest_of_a_withdrawn_version_brings_none_of_it_back(
     # Eve has the harmless files, and so her peer serves the manifest.
     await get(eve, "model", crew.folder / "eves")
     eves = await eve.start_engine()
-    fields = ("kind", "size_bytes", "pieces", "piece_bytes", "algorithm", "manifest_id", "format")
+    fields = ("kind", "size_bytes", "pieces", "piece_bytes", "manifest_id")
     body = t.FileBody(replace=True, **{each: getattr(first, each) for each in fields})
     await eves.client.publish_file("boats", "model", body)
     eves.store.save_manifest(manifest)

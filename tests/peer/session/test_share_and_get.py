@@ -169,7 +169,7 @@ async def test_a_restarted_peer_shares_again_without_hashing(peers: Peers, tmp_p
     assert states == {"kept.bin": State.COMPLETE, "edited.bin": State.CHANGED, "gone.bin": State.MISSING}
 
     async def listed(name: str) -> list[bool]:
-        path = f"/v1/groups/boats/files/{name}/swarm?format=2"
+        path = f"/v1/groups/boats/files/{name}/swarm"
         swarm = await peers.trackers.call("GET", path, session=peers.owner)
         return [peer["complete"] for peer in swarm.json["peers"]]
 
@@ -345,9 +345,7 @@ async def test_unshare_withdraws_the_peer_and_keeps_the_file(peers: Peers, tmp_p
     ada = await peers.open("ada")
     await share(ada, source)
     await ada.unshare("boats", "hull.bin")
-    swarm = await peers.trackers.call(
-        "GET", "/v1/groups/boats/files/hull.bin/swarm?format=2", session=peers.owner
-    )
+    swarm = await peers.trackers.call("GET", "/v1/groups/boats/files/hull.bin/swarm", session=peers.owner)
     assert swarm.json["peers"] == []
     assert source.exists()
     assert await ada.ps() == []

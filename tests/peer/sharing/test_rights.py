@@ -226,8 +226,8 @@ async def test_a_new_group_with_the_name_of_a_deleted_one_gets_none_of_its_files
     mals = await peers.trackers.user("mal")
     await peers.trackers.group("boats", mals, {"ada": peers.owner})
     body = {
-        "kind": "file", "size_bytes": 1 << 20, "pieces": 4, "piece_bytes": 1 << 18, "algorithm": "blake3",
-        "manifest_id": manifest_id, "format": 2,
+        "kind": "file", "size_bytes": 1 << 20, "pieces": 4, "piece_bytes": 1 << 18,
+        "manifest_id": manifest_id,
     }  # fmt: skip
     path = "/v1/groups/boats/files/salaries.xlsx"
     assert (await peers.trackers.call("PUT", path, body=body, session=mals)).status == 200

@@ -156,8 +156,6 @@ async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_refused(
             "size_bytes": (1 << 20) - 1,
             "pieces": 4,
             "piece_bytes": 262_144,
-            "algorithm": "blake3",
-            "format": FORMAT,
             "manifest_id": shared.manifest_id,
         },
         session=peers.owner,

@@ -28,7 +28,6 @@ def file(name: str, number: int) -> t.FileView:
         size_bytes=1,
         pieces=1,
         piece_bytes=16_384,
-        algorithm="sha256",
         manifest_id=manifest_id(number),
         shared_by="ada",
         shared_at="",
