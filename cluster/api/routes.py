@@ -9,6 +9,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.api import types as t
+from state_machine import limits
+
+BODY_BYTES_MAX = 32 << 10  # unless a route allows more
+_FACT_BYTES_MAX = 1024  # of a `FactBody` in JSON, with the longest names
 
 
 class Access(StrEnum):
@@ -31,6 +35,7 @@ class Route:
     answer: type | None = None  # None: the answer is not JSON of `types.py`
     writes: bool = False  # needs an Idempotency-Key
     in_group: bool = False  # the resource belongs to a group, and is always read linearizably
+    body_bytes_max: int = BODY_BYTES_MAX
 
 
 OPEN, SESSION, OPERATOR, INVITE = Access.OPEN, Access.SESSION, Access.OPERATOR, Access.INVITE
@@ -77,7 +82,7 @@ ROUTES: tuple[Route, ...] = (
     Route("next_ca", "POST", "/v1/cluster/ca", OPERATOR,
           "Make the next CA, and let this node use it", answer=t.CaKeyAnswer),
     Route("use_ca", "PUT", "/v1/cluster/ca", OPERATOR,
-          "Let this node use the next CA", body=t.CaKeyBody, answer=t.Done),
+          "Let this node use the next CA", body=t.CaKeyBody, answer=t.Done, body_bytes_max=128 << 10),
     # users
     Route("show_quotas", "GET", "/v1/cluster/quotas", OPERATOR,
           "Show the quotas", answer=t.QuotasAnswer),
@@ -196,7 +201,8 @@ ROUTES: tuple[Route, ...] = (
           "Withdraw an earlier version of a file", answer=t.Done, writes=True, in_group=True),
     # followers
     Route("put_follower", "PUT", "/v1/groups/{g}/followers/{peer_id}", SESSION,
-          "Report how far a follower is with the files of a group", body=t.FollowerBody, answer=t.FollowerAnswer, in_group=True),
+          "Report how far a follower is with the files of a group", body=t.FollowerBody, answer=t.FollowerAnswer, in_group=True,
+          body_bytes_max=64 << 10),
     Route("show_rollout", "GET", "/v1/groups/{g}/files/{name}/rollout", SESSION,
           "Show how far the followers are with a file; the query `version` chooses an earlier one, and `key` the computers of one access key", answer=t.RolloutAnswer, in_group=True),
     # keepers and copies
@@ -218,9 +224,11 @@ ROUTES: tuple[Route, ...] = (
     Route("remove_keeper", "DELETE", "/v1/groups/{g}/keepers/{peer_id}", SESSION,
           "End a keeper. Its files stay on its disk", answer=t.Done, writes=True, in_group=True),
     Route("list_duties", "POST", "/v1/groups/{g}/keepers/{peer_id}/duties", SESSION,
-          "Show a keeper which of some files need it", body=t.DutiesBody, answer=t.DutiesAnswer, in_group=True),
+          "Show a keeper which of some files need it", body=t.DutiesBody, answer=t.DutiesAnswer, in_group=True,
+          body_bytes_max=128 << 10),
     Route("change_claims", "POST", "/v1/groups/{g}/keepers/{peer_id}/claims", SESSION,
-          "Claim and release files, as a keeper", body=t.ClaimsBody, answer=t.ClaimsAnswer, in_group=True),
+          "Claim and release files, as a keeper", body=t.ClaimsBody, answer=t.ClaimsAnswer, in_group=True,
+          body_bytes_max=256 << 10),
     Route("list_removed", "GET", "/v1/groups/{g}/removed", SESSION,
           "List the removed files that keepers hold", answer=t.RemovedAnswer, in_group=True),
     Route("restore_file", "POST", "/v1/groups/{g}/removed/{name}", SESSION,
@@ -269,7 +277,8 @@ ROUTES: tuple[Route, ...] = (
     Route("put_peer", "PUT", "/v1/peers/{peer_id}", SESSION,
           "Bind a peer to the user, and issue its certificate", body=t.PeerBody, answer=t.PeerAnswer),
     Route("announce", "POST", "/v1/peers/{peer_id}/announce", SESSION,
-          "Announce a peer's addresses and files", body=t.AnnounceBody, answer=t.AnnounceAnswer),
+          "Announce a peer's addresses and files", body=t.AnnounceBody, answer=t.AnnounceAnswer,
+          body_bytes_max=limits.FACTS_PER_ANNOUNCE_MAX * _FACT_BYTES_MAX),
     Route("check_peer", "POST", "/v1/peers/{peer_id}/check", SESSION,
           "Try to reach the calling peer at its addresses", body=t.PeerCheckBody, answer=t.PeerCheckAnswer),
     Route("relay_peer", "POST", "/v1/peers/{peer_id}/relay", SESSION,

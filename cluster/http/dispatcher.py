@@ -13,6 +13,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
@@ -23,7 +24,7 @@ from aiohttp import web
 from aiohttp.web_exceptions import HTTPException
 
 from cluster.api import problems as kinds
-from cluster.api.routes import BY_NAME, KEY_ROUTES, ROUTES, Access, Route
+from cluster.api.routes import BODY_BYTES_MAX, BY_NAME, KEY_ROUTES, ROUTES, Access, Route
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Answer
 from cluster.http import (
@@ -42,7 +43,7 @@ from cluster.http import (
     watch,
 )
 from cluster.http.operating import ca_rotation, invites, operators, people
-from cluster.service.budget import CHANGES_SAVED_SECONDS, SLICE_BYTES, Budget, RateLimit
+from cluster.service.budget import CHANGES_SAVED_SECONDS, SLICE_BYTES, Pool, RateLimit, for_maker, owner_of
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
@@ -89,7 +90,11 @@ _SIGNING = frozenset({"register", "login", "login_with_key"})  # these routes ne
 _ANNOUNCING = frozenset({"announce", "change_claims", "note_heard", "put_follower"})
 _REGISTERING = frozenset({"register", "register_by_link", "use_device_link"})
 _EMPTY_BODY_BYTES_MAX = 64
-_STRANGERS_BODY_BYTES_MAX = 32 * 1024  # of a caller who has proved nothing yet; certificate requests fit
+_BODY_BYTES_PER_ROW = 128  # that are charged as one row; the smallest fact of an announcement has this size
+_KEY_PEER_REQUESTS_MAX = 32
+_KEY_PEER_WATCHES_MAX = 8
+_OPERATORS = "/operators"  # their owner in the node's pools
+_ERROR_CHARS_MAX = 300  # a decoder's message can quote the body
 _CALLER_LEFT = 499  # the status in the metrics when the caller closed the connection, as in nginx
 
 # Parts of the messages of msgspec's ValidationError.
@@ -114,7 +119,7 @@ def build_routers(handlers: dict[str, Handler]) -> dict[tuple[str, int], web.Url
 
 
 class Dispatcher:
-    """`identified` is called with the connection and its user when a session is valid."""
+    """`identified` is called with the connection and its owner when the caller is authenticated."""
 
     def __init__(
         self,
@@ -133,7 +138,8 @@ class Dispatcher:
             "change_password": service.sessions.read,
         }
         settings = service.settings
-        self._requests = Budget(settings.requests_max, settings.caller_requests_max)
+        self._requests = Pool("requests", settings.requests_max)
+        self._watches = Pool("event streams", settings.watchers_max, retry_after_seconds=5.0)
         self._changes = RateLimit(
             "changes by this user",
             CHANGES_SAVED_SECONDS * settings.user_changes_per_second,
@@ -146,20 +152,21 @@ class Dispatcher:
             settings.registrations_per_address / settings.attempts_seconds,
             service.monotonic,
         )
-        self._body_bytes = Budget(settings.bodies_bytes_max, settings.bodies_bytes_max // 4)
-        self._answer_bytes = Budget(settings.answers_bytes_max, settings.answers_bytes_max // 4)
+        self._body_bytes = Pool("large requests", settings.bodies_bytes_max)
+        self._answer_bytes = Pool("unread responses", settings.answers_bytes_max)
 
     async def handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
         service = self._service
         started = service.monotonic()
         route_name = "none"
-        request: Request | None = None
         try:
             route, params = await self._find_route(http_request)
             route_name = route.name
             request = Request(http_request, route, params)
-            await self._check(request)
-            response = await (self._run_for_key if request.is_of_key else self._run)(request)
+            await self._check_caller(request)
+            with self._admit_body(request):
+                await self._read_body(request)
+                response = await self._run(request)
         except ProblemError as problem:
             response = self._problem(problem)
         except HTTPException as error:
@@ -173,22 +180,8 @@ class Dispatcher:
             response = self._problem(
                 ProblemError(kinds.INTERNAL, "The tracker met an unexpected error; it is in the node's log.")
             )
-        finally:
-            if request is not None and request.body_bytes:
-                self._body_bytes.give_back(request.caller, request.body_bytes)
         service.metrics.request(route_name, response.status, service.monotonic() - started)
         return response
-
-    async def _run_for_key(self, request: Request) -> web.StreamResponse:
-        """As `_run`, within the quotas of an access key. A peer that was forgotten while it was off is bound again."""
-        key_peers, session = self._service.key_peers, request.session
-        if (peer_of_session(session.session_id) or "") not in self._service.machine.state.peers:
-            with key_peers.running(session, is_stream=False):
-                await key_peers.bind(session.user, session.session_id)
-        if request.route.name == "relay_peer":  # the relay has quotas, and one such request for each peer
-            return await self._run(request)
-        with key_peers.running(session, is_stream=request.route.answer is None):
-            return await self._run(request)
 
     async def _run(self, request: Request) -> web.StreamResponse:
         """Call the handler, and send its answer. Raises `ProblemError` when too many requests are running.
@@ -196,34 +189,50 @@ class Dispatcher:
         Requests count only from here, so that a caller who sends half a request takes no place of others. An answer
         counts until the caller has read it.
         """
+        service, session = self._service, request.session
         handler = self._handlers[request.route.name]
         if request.route.access is Access.OPERATOR:
             handler = partial(operators.logged_act, handler)
-        # Event streams have limits of their own, and monitoring must always work.
-        if request.route.answer is None:
-            answer = await handler(self._service, request)
-            assert isinstance(answer, web.StreamResponse)
-            return answer
-        caller = request.computer
-        if not self._requests.take(caller, 1):
-            raise _overloaded()
-        try:
-            answer = await handler(self._service, request)
+        with self._hold_slot(request):
+            if (
+                request.is_of_key
+                and (peer_of_session(session.session_id) or "") not in service.machine.state.peers
+            ):
+                await service.key_peers.bind(
+                    session.user, session.session_id
+                )  # it was forgotten while offline
+            answer = await handler(service, request)
             if isinstance(answer, web.StreamResponse):
                 return answer
             body = self._encode(answer)
             del answer  # it may be large, and the caller may read slowly
             return await (self._send_long if len(body) > SLICE_BYTES else _send_short)(request, body)
-        finally:
-            self._requests.give_back(caller, 1)
+
+    def _hold_slot(self, request: Request) -> AbstractContextManager[None]:
+        """Hold one of the node's slots for requests or for watches. Raises `ProblemError`."""
+        settings = self._service.settings
+        if request.route.name == "watch":
+            quotas = _quotas(
+                request, settings.user_watchers_max, settings.key_watchers_max, _KEY_PEER_WATCHES_MAX
+            )
+            return self._watches.hold(request.owner, quotas)
+        if request.route.answer is None:  # the relay has quotas of its own, and monitoring must always work
+            return nullcontext()
+        quotas = _quotas(
+            request, settings.caller_requests_max, settings.key_requests_max, _KEY_PEER_REQUESTS_MAX
+        )
+        return self._requests.hold(request.owner, quotas)
 
     async def _send_long(self, request: Request, body: bytes) -> web.StreamResponse:
         """Send an answer in slices, as fast as the caller reads. Raises `ProblemError` and ConnectionError."""
-        size = min(len(body), self._answer_bytes.caller_max)
-        if not self._answer_bytes.take(request.caller, size):
-            # A change has taken effect already, so the node must not answer that nothing was done.
-            raise _overloaded() if request.route.method == "GET" else ConnectionAbortedError()
-        try:
+        with ExitStack() as held:
+            try:
+                held.enter_context(_hold_bytes(self._answer_bytes, request, len(body)))
+            except ProblemError:
+                if request.route.method == "GET":
+                    raise
+                # A change has taken effect already, so the node must not answer that nothing was done.
+                raise ConnectionAbortedError from None
             response = web.StreamResponse(headers=_ANSWER_HEADERS)
             response.content_length = len(body)
             await response.prepare(request.http_request)
@@ -231,8 +240,6 @@ class Dispatcher:
                 await response.write(body[start : start + SLICE_BYTES])
             await response.write_eof()
             return response
-        finally:
-            self._answer_bytes.give_back(request.caller, size)
 
     async def _find_route(self, http_request: web.BaseRequest) -> tuple[Route, dict[str, str]]:
         """Return the route and the parameters in the path. Raises `ProblemError`."""
@@ -251,11 +258,8 @@ class Dispatcher:
             raise ProblemError(kinds.METHOD_NOT_ALLOWED, f"This resource allows {methods}.", allow=methods)
         raise ProblemError(kinds.NO_SUCH_ROUTE, "There is nothing at this path.")
 
-    async def _check(self, request: Request) -> None:
-        """Check the caller, then the Idempotency-Key and the body, and store them in `request`. Raises `ProblemError`.
-
-        The body of a caller without access is not even read.
-        """
+    async def _check_caller(self, request: Request) -> None:
+        """Check the caller and the Idempotency-Key, and store them in `request`. Raises `ProblemError`."""
         service, route, http_request = self._service, request.route, request.http_request
         if route.access is Access.SESSION or route.name in _SIGNING:
             service.require_right_clock()
@@ -267,7 +271,8 @@ class Dispatcher:
             except MaybeStaleError:
                 await service.barrier()
                 request.session = check(authorization)
-            self._identified(http_request.protocol, request.user)
+            request.owner = owner_of(service.machine.state, request.user)
+            self._identified(http_request.protocol, request.owner)
             if service.claim is not None and request.user != service.claim.user:
                 service.reached_ms = service.wall_ms()
             request.is_of_key = is_key_user(request.user) and request.user not in service.machine.state.users
@@ -279,60 +284,66 @@ class Dispatcher:
                     service.key_peers.count_change(request.user)
         elif route.access is Access.OPERATOR:
             request.operator = await operators.check_operator(service, request)
-        elif route.name in _REGISTERING:
-            self._registrations.take(request.network)
+            request.owner = _OPERATORS
+            self._identified(http_request.protocol, request.owner)
+        else:
+            request.owner = request.caller
+            if route.name in _REGISTERING:
+                self._registrations.take(request.network)
         if route.writes:
             request.request_id = check_request_id(
                 http_request.headers.get("Idempotency-Key"), service.wall_ms(), limits.REQUEST_ID_AHEAD_MS_MAX
             )
-        if route.body is not None:
-            request.raw_body = _parse_json(http_request, await self._read_body(request))
-            request.body = convert_body(request.raw_body, route.body)
-        elif http_request.body_exists:
-            data = await self._read_body(request)
-            if data.strip() not in (b"", b"{}"):
-                raise ProblemError(kinds.INVALID, "This request takes no body.", field="body")
 
-    def _body_bytes_max(self, route: Route) -> int:
-        settings = self._service.settings
-        if route.body is None:
-            return _EMPTY_BODY_BYTES_MAX
-        if route.access in (Access.OPEN, Access.INVITE):
-            return _STRANGERS_BODY_BYTES_MAX
-        return settings.announce_body_bytes_max if route.name == "announce" else settings.body_bytes_max
-
-    async def _read_body(self, request: Request) -> bytes:
-        """Return the whole body. Raises `ProblemError` for one that is too large, too slow or compressed."""
-        settings, http_request = self._service.settings, request.http_request
-        bytes_max = self._body_bytes_max(request.route)
+    def _admit_body(self, request: Request) -> AbstractContextManager[None]:
+        """Charge the caller for the body before it is read, and reserve its memory. Raises `ProblemError`."""
+        route, http_request = request.route, request.http_request
+        if not http_request.body_exists:
+            return nullcontext()
         length = http_request.content_length
-        if length is not None and length > bytes_max:
-            raise _too_large(bytes_max)
+        if length is None:
+            raise ProblemError(kinds.INVALID, "A body needs a Content-Length.", field="Content-Length")
+        bytes_max = _EMPTY_BODY_BYTES_MAX if route.body is None else route.body_bytes_max
+        if length > bytes_max:
+            raise ProblemError(
+                kinds.TOO_LARGE, f"The body is larger than the {bytes_max} bytes this route takes."
+            )
         if http_request.headers.get("Content-Encoding", "identity") != "identity":
             raise ProblemError(
                 kinds.UNSUPPORTED_MEDIA_TYPE, "Compressed bodies are not accepted.", field="Content-Encoding"
             )
-        content = http_request.content
+        self._service.row_rate.take(request, length // _BODY_BYTES_PER_ROW)
+        # A small body fits into its connection's buffers. It must never be rejected because of others' large ones.
+        return nullcontext() if length <= BODY_BYTES_MAX else _hold_bytes(self._body_bytes, request, length)
+
+    async def _read_body(self, request: Request) -> None:
+        """Read and decode the body into `request.body`. Raises `ProblemError` if it is too slow or invalid."""
+        content = request.http_request.content
         if content.is_eof():  # a small body arrives together with the headers
             data = content.read_nowait()
-            if len(data) > bytes_max:
-                raise _too_large(bytes_max)
-            return data
-        parts: list[bytes] = []
-        try:
-            async with asyncio.timeout(settings.body_seconds):
-                while part := await content.readany():
-                    if request.body_bytes + len(part) > bytes_max:
-                        raise _too_large(bytes_max)
-                    if not self._body_bytes.take(request.caller, len(part)):
-                        raise _overloaded()
-                    request.body_bytes += len(part)
-                    parts.append(part)
-        except TimeoutError:
+        else:
+            try:
+                async with asyncio.timeout(self._service.settings.body_seconds):
+                    data = await content.read()
+            except TimeoutError:
+                raise ProblemError(
+                    kinds.TOO_SLOW,
+                    "The body did not arrive in time; nothing was done.",
+                    retry_after_seconds=1.0,
+                ) from None
+        if request.route.body is None:
+            if data.strip() not in (b"", b"{}"):
+                raise ProblemError(kinds.INVALID, "This request takes no body.", field="body")
+            return
+        if request.http_request.content_type != JSON:
             raise ProblemError(
-                kinds.TOO_SLOW, "The body did not arrive in time; nothing was done.", retry_after_seconds=1.0
-            ) from None
-        return b"".join(parts)
+                kinds.UNSUPPORTED_MEDIA_TYPE,
+                "The body must be JSON, sent as application/json.",
+                field="Content-Type",
+            )
+        if len(data) > BODY_BYTES_MAX:
+            await self._service.row_rate.take_turn(request)
+        request.body = decode_body(data, request.route.body)
 
     def _encode(self, answer: Answer) -> bytes:
         document = msgspec.to_builtins(answer)
@@ -370,6 +381,19 @@ def _check_route_of_key(request: Request) -> None:
         raise swarms.not_your_peer(swarms.peer_id_of(request))
 
 
+def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) -> dict[str, int]:
+    """Return the quotas for `Pool.hold`. A peer gets a part of its key's quota, and a key a part of its maker's."""
+    if not request.is_of_key:
+        return {request.owner: user_max}
+    return {request.owner: for_maker(key_max), request.user: key_max, request.computer: key_peer_max}
+
+
+def _hold_bytes(pool: Pool, request: Request, size_bytes: int) -> AbstractContextManager[None]:
+    """Hold memory of a pool. One user or key may hold a quarter. Raises `ProblemError`."""
+    share = pool.size // 4
+    return pool.hold(request.owner, _quotas(request, share, share, share), min(size_bytes, share))
+
+
 async def _send_short(request: Request, body: bytes) -> web.StreamResponse:
     response = web.Response(body=body, headers=_ANSWER_HEADERS)
     await response.prepare(request.http_request)
@@ -377,12 +401,15 @@ async def _send_short(request: Request, body: bytes) -> web.StreamResponse:
     return response
 
 
-def convert_body(raw: Any, body: type) -> Any:
-    """Convert decoded JSON to the type of the route's body. Raises a `ProblemError` that names the wrong field."""
+def decode_body(data: bytes, body: type) -> Any:
+    """Decode JSON as the type of a route's body. Raises a `ProblemError` that names the wrong field.
+
+    Decoding stops at the first value of the wrong type, so a hostile body never becomes a tree of objects.
+    """
     try:
-        return msgspec.convert(raw, body, strict=True)
+        return msgspec.json.decode(data, type=body)
     except msgspec.ValidationError as error:
-        message = str(error)
+        message = str(error)[:_ERROR_CHARS_MAX]
         path = _FIELD_PATH.search(message)
         name = _FIELD_NAME.search(message)
         field = ".".join(part for part in (path and path[1], name and name[1]) if part)
@@ -393,33 +420,8 @@ def convert_body(raw: Any, body: type) -> Any:
             fault = f"{bound} {format_count(int(count), 'character')}"
         detail = f"{field}: {fault}." if field else f"The body is not what this route takes: {fault}."
         raise ProblemError(kinds.INVALID, detail, field=field or "body") from None
-
-
-def _parse_json(http_request: web.BaseRequest, data: bytes) -> Any:
-    if http_request.content_type != JSON:
-        raise ProblemError(
-            kinds.UNSUPPORTED_MEDIA_TYPE,
-            "The body must be JSON, sent as application/json.",
-            field="Content-Type",
-        )
-    try:
-        return orjson.loads(data)
-    except orjson.JSONDecodeError as error:
-        raise ProblemError(
-            kinds.INVALID, f"The body is not JSON (at byte {error.pos} of {len(data)}).", field="body"
-        ) from None
-
-
-def _overloaded() -> ProblemError:
-    return ProblemError(
-        kinds.OVERLOADED,
-        "This node is handling too many requests; nothing was done.",
-        retry_after_seconds=0.5,
-    )
-
-
-def _too_large(bytes_max: int) -> ProblemError:
-    return ProblemError(kinds.TOO_LARGE, f"The body is larger than the {bytes_max} bytes this route takes.")
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise ProblemError(kinds.INVALID, f"The body is not JSON: {error}.", field="body") from None
 
 
 def _problem_of_aiohttp(error: HTTPException) -> ProblemError:

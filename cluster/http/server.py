@@ -4,7 +4,7 @@
 
 What a connection may take depends on what its other side has proved. Connections in a TLS handshake, those of strangers
 (without a valid session yet) and those of users have separate slots. So strangers cannot take the slots of users. Within
-each kind, the slots are shared fairly: between networks, or between users (`cluster/api/network/acceptor.py`).
+each kind, the slots are shared fairly: between networks, or between owners (`cluster/api/network/acceptor.py`).
 
 Some connections are not for this node, but for a peer behind a router. The relay takes them (`cluster/service/peers/relay.py`).
 """
@@ -48,8 +48,8 @@ def make_runner(service: Service) -> web.ServerRunner:
         access_log=None,
         keepalive_timeout=service.settings.idle_seconds,
         max_line_size=8_190,
-        max_field_size=8_190,
-        max_headers=64,
+        max_field_size=4_096,
+        max_headers=32,
         lingering_time=2.0,
         auto_decompress=False,  # the dispatcher refuses compressed bodies, which could become very large
     )
@@ -131,10 +131,10 @@ class _Server(web.Server):
         self._silent.pop(http_request.protocol, None)
         return await self._dispatcher.handle(http_request)
 
-    def _identified(self, connection: web.RequestHandler, user: str) -> None:
-        """Give the connection the slot of a user. The dispatcher calls this after checking a session."""
+    def _identified(self, connection: web.RequestHandler, owner: str) -> None:
+        """Give the connection the slot of a user. The dispatcher calls this once the caller is authenticated."""
         if self._strangers.release(connection):
-            self._close(self._users.take(connection, user))
+            self._close(self._users.take(connection, owner))
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)

@@ -78,7 +78,7 @@ async def list_unaware_peers(service: Service, request: Request) -> t.UnawareAns
     revocation = state.revocations.get(request.group, revocation_key(request.params["user"], ""))
     if revocation is None:
         return t.UnawareAnswer(peers=[])
-    service.row_rate.take(request.user, len(state.members.rows(request.group)))
+    service.row_rate.take(request, len(state.members.rows(request.group)))
     peers = [
         t.UnawarePeer(peer_id=peer.peer_id, user=peer.user, running=peer.counter is not None)
         for peer in queries.unaware_peers(state, request.group, revocation)

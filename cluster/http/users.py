@@ -29,7 +29,11 @@ async def register(service: Service, request: Request) -> t.RegisterAnswer:
     body: t.RegisterBody = request.body
     await service.claim_tracker()
     password_hash = await service.passwords.hash(
-        body.password, user=body.user, request_id=request.request_id, is_registration=True
+        body.password,
+        owner=request.owner,
+        user=body.user,
+        request_id=request.request_id,
+        is_registration=True,
     )
     command = RegisterUser(
         body.user,
@@ -120,7 +124,7 @@ async def check_password(
     """Check a password, counting the attempt for the user and the caller's address. Raises `ProblemError`."""
     service.attempts.begin(user, request.network, exists=password_hash is not None)
     try:
-        is_correct = await service.passwords.verify(password, password_hash)
+        is_correct = await service.passwords.verify(password, password_hash, owner=request.owner)
     except ProblemError:  # too many passwords are waiting, and this one was not checked
         service.attempts.cancel(user, request.network)
         raise
@@ -182,7 +186,7 @@ async def change_password(service: Service, request: Request) -> t.Done:
                 hint="Nothing was changed. Try again with the password that you sign in with.",
             )
     new_hash = await service.passwords.hash(
-        body.new_password, user=request.user, request_id=request.request_id
+        body.new_password, owner=request.owner, user=request.user, request_id=request.request_id
     )
     command = ChangePassword(
         request.user, new_hash, service.wall_ms(), request.session.epoch, service.token_expiry_ms()

@@ -87,11 +87,9 @@ async def watch(service: Service, request: Request) -> web.StreamResponse:
     prefixes = _prefixes(request)
     since = _since(request)
     heartbeat_rounds = _heartbeat_rounds(service, request)
-    _check_number(service, request)
     await service.barrier()
     if since is not None:
         await _wait_for_revision(service, since)
-    _check_number(service, request)  # again, because many requests can wait at the same time
     if request.http_request.transport is None:
         raise ConnectionResetError("the caller has left")
     sink = StreamSink(request.http_request.transport)
@@ -111,18 +109,6 @@ def _heartbeat_rounds(service: Service, request: Request) -> int:
     """Return in one of how many rounds the caller gets a heartbeat. Peers of earlier builds need one in each."""
     seconds = min((request.query_int("heartbeat_ms") or 0) / 1000, _HEARTBEAT_SECONDS_MAX)
     return max(1, int(seconds / service.settings.heartbeat_seconds))
-
-
-def _check_number(service: Service, request: Request) -> None:
-    """Raise `ProblemError` when this node, or the user, has too many event streams."""
-    settings, hub = service.settings, service.hub
-    is_user_full = not request.is_of_key and hub.watchers_of(request.user) >= settings.user_watchers_max
-    if len(hub) >= settings.watchers_max or is_user_full:
-        raise ProblemError(
-            kinds.OVERLOADED,
-            "This node, or your account at this node, already has the largest number of event streams.",
-            retry_after_seconds=5.0,
-        )
 
 
 async def _stream(request: Request, sink: StreamSink) -> web.StreamResponse:

@@ -1,19 +1,22 @@
-"""Budgets of what a node has little of, such as memory for request bodies or changes per second, shared between callers.
+"""Rate limits and pools that share a node's resources between callers.
 
-The HTTP handlers and `cluster/http/dispatcher.py` take from them. One caller gets only a part, so that others still get
-theirs.
+Rates are limited for each user, each access key, and all keys of one maker. Pools are shared between owners
+(`owner_of`), so creating more keys or devices gains nothing.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
+from cluster.service.request import Request
 from state_machine.limits import MAKER_QUOTA_PERCENT
-from state_machine.names import is_key_user
+from state_machine.state.state import State
 
 # The largest write to a caller's connection. Over TLS, asyncio encrypts a write of any size at once, keeps several
 # copies of it, and reports an empty buffer. So no budget would notice a large write that the caller never reads.
@@ -22,6 +25,16 @@ CHANGES_SAVED_SECONDS: Final = 40  # who changed nothing for so long may make al
 _CALLERS_MAX: Final = 100_000
 _FREE_ROWS_MAX: Final = 200  # in one request; they take no longer than the rest of it
 _ROWS_SAVED_SECONDS: Final = 10
+_SMALL_SHARE: Final = 256  # an owner with less than 1/256 of a pool may use its reserve
+
+
+def owner_of(state: State, user: str) -> str:
+    """Return the name under which a user shares a node's pools with others.
+
+    All access keys of one maker are one owner. The maker is a separate owner, and so can always revoke them.
+    """
+    maker = state.maker_of(user)
+    return user if maker == user else f"{maker}/keys"
 
 
 class RateLimit:
@@ -104,9 +117,11 @@ class KeyRate:
 
 
 class RowRate:
-    """The rate of a user's large requests, counted in rows: files that are listed or announced.
+    """Limits the work of large requests, counted in rows that are listed or parsed.
 
-    Each row takes some microseconds, in which the node does nothing else.
+    Each row takes some microseconds, in which the node does nothing else. A rate limit bounds the total, but allows
+    bursts of several seconds. So large requests also take turns: after each one, the same owner's requests for that
+    route wait for as long as it took. That keeps every iteration of the event loop short.
     """
 
     def __init__(
@@ -117,52 +132,96 @@ class RowRate:
         monotonic: Callable[[], float],
     ) -> None:
         self._of_users = RateLimit(
-            "large requests by this user", _ROWS_SAVED_SECONDS * per_second, per_second, monotonic
+            "large requests by this caller", _ROWS_SAVED_SECONDS * per_second, per_second, monotonic
         )
         self._of_keys = KeyRate(
             "large requests", _ROWS_SAVED_SECONDS * key_per_second, key_per_second, maker_of, monotonic
         )
+        self._pauses: dict[tuple[str, str], asyncio.Event] = {}  # by owner and route; set when the pause ends
 
-    def _limit(self, user: str) -> RateLimit | KeyRate:
-        return self._of_keys if is_key_user(user) else self._of_users
+    def _limit(self, request: Request) -> RateLimit | KeyRate:
+        return self._of_keys if request.is_of_key else self._of_users
 
-    def take(self, user: str, rows: int) -> None:
-        """Count a request. Raises the `ProblemError` `overloaded`, after which clients wait and try again."""
+    def take(self, request: Request, rows: int) -> None:
+        """Charge for rows before they are read. Raises the `ProblemError` `overloaded`, which clients retry."""
         if rows > _FREE_ROWS_MAX:
-            self._limit(user).take(user, rows, kinds.OVERLOADED)
+            self._limit(request).take(request.caller, rows, kinds.OVERLOADED)
+            self._start_pause(request)
 
-    def admit(self, user: str) -> None:
-        """Begin a request whose rows are known only after they are read. Raises as `take` while the user owes any."""
-        self._limit(user).take(user, 0, kinds.OVERLOADED)
+    def admit(self, request: Request) -> None:
+        """Begin a request whose rows are known only after they are read. Raises as `take` while the caller owes any."""
+        self._limit(request).take(request.caller, 0, kinds.OVERLOADED)
 
-    def owe(self, user: str, rows: int) -> float:
-        """Count rows that such a request has read. Return the seconds that it must wait before it reads more."""
-        return self._limit(user).owe(user, rows) if rows > _FREE_ROWS_MAX else 0.0
+    def owe(self, request: Request, rows: int) -> float:
+        """Charge for rows without rejecting the request. Return the seconds that it should wait before it reads more."""
+        if rows <= _FREE_ROWS_MAX:
+            return 0.0
+        self._start_pause(request)
+        return self._limit(request).owe(request.caller, rows)
+
+    async def wait_for_turn(self, request: Request) -> None:
+        """Wait until the request may do its work. It must then charge for its rows without another `await`."""
+        while (pause := self._pauses.get((request.owner, request.route.name))) is not None:
+            await pause.wait()
+
+    async def take_turn(self, request: Request) -> None:
+        """Wait for the turn of a request whose work was charged earlier."""
+        await self.wait_for_turn(request)
+        self._start_pause(request)
+
+    def _start_pause(self, request: Request) -> None:
+        queue = (request.owner, request.route.name)
+        if queue in self._pauses:
+            return
+        self._pauses[queue] = asyncio.Event()
+        loop = asyncio.get_running_loop()
+        started_at = loop.time()
+
+        def end_pause() -> None:
+            self._pauses.pop(queue).set()
+
+        # The next iteration of the loop begins when the work is done, which tells how long the work took.
+        loop.call_soon(lambda: loop.call_later(loop.time() - started_at, end_pause))
 
 
-class Budget:
-    """At most `total_max` at the same time for all callers, and `caller_max` for each."""
+class Pool:
+    """A resource of which callers hold parts for a while, such as request slots or buffer memory.
 
-    def __init__(self, total_max: int, caller_max: int) -> None:
-        self.total_max = total_max
-        self.caller_max = caller_max
-        self._total = 0
-        self._by_caller: dict[str, int] = {}
+    The last quarter is a reserve for owners who hold little. So a few owners together cannot take everything.
+    `what` completes "This node has too many ...".
+    """
 
-    def take(self, caller: str, amount: int) -> bool:
-        """Take an amount, or return False when it is not available."""
-        taken = self._by_caller.get(caller, 0) + amount
-        if taken > self.caller_max or self._total + amount > self.total_max:
-            return False
-        self._by_caller[caller] = taken
-        self._total += amount
-        return True
+    def __init__(self, what: str, size: int, retry_after_seconds: float = 0.5) -> None:
+        self.size = size
+        self.used = 0
+        self._what = what
+        self._retry_after_seconds = retry_after_seconds
+        self._held = Counter[str]()  # by owner, and by each name that has a quota
 
-    def give_back(self, caller: str, amount: int) -> None:
-        self._total -= amount
-        left = self._by_caller.get(caller, 0) - amount
-        assert left >= 0 <= self._total, "more was given back than taken"
-        if left:
-            self._by_caller[caller] = left
-        else:
-            self._by_caller.pop(caller, None)
+    @contextmanager
+    def hold(self, owner: str, quotas: Mapping[str, int], amount: int = 1) -> Iterator[None]:
+        """Hold an amount inside the `with` block. Raises the `ProblemError` `overloaded` if it is not available.
+
+        The amount also counts against each of `quotas`, which maps a name (such as a key) to the most that it may hold.
+        """
+        may_use_reserve = self._held[owner] <= self.size // _SMALL_SHARE
+        available = self.size if may_use_reserve else self.size * 3 // 4
+        is_over_quota = any(self._held[name] + amount > quota for name, quota in quotas.items())
+        if is_over_quota or self.used + amount > available:
+            raise ProblemError(
+                kinds.OVERLOADED,
+                f"This node has too many {self._what}, in total or from this caller; nothing was done.",
+                retry_after_seconds=self._retry_after_seconds,
+            )
+        names = {owner, *quotas}
+        self.used += amount
+        for name in names:
+            self._held[name] += amount
+        try:
+            yield
+        finally:
+            self.used -= amount
+            for name in names:
+                self._held[name] -= amount
+                if not self._held[name]:
+                    del self._held[name]

@@ -7,15 +7,12 @@ a key names its peer and that peer's computer. It lasts as long as the key, also
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from cluster.api import problems as kinds
-from cluster.api.tokens import SessionClaims
-from cluster.service.budget import CHANGES_SAVED_SECONDS, Budget, KeyRate, RateLimit, for_maker
+from cluster.service.budget import CHANGES_SAVED_SECONDS, KeyRate, RateLimit
 from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
-from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 from state_machine.commands import AnyCommand, ExpirePeers, ForgetKeyPeers, PutKeyPeer
 from state_machine.machine import StateMachine
@@ -23,8 +20,6 @@ from state_machine.rules.access_keys import is_due, rivals_of
 
 FORGET_SECONDS: Final = 30.0  # between two rounds
 _FORGOTTEN_PER_COMMAND_MAX: Final = 256
-_PEER_WATCHES_MAX: Final = 8
-_PEER_REQUESTS_MAX: Final = 32
 _ROOMS_PER_SECOND: Final = 5  # so often the full keys of one maker may look at all of their peers
 
 
@@ -33,10 +28,7 @@ def session_id_of(peer_id: str, computer: str) -> str:
 
 
 class KeyPeers:
-    """One peer gets only a part of its key's quotas, and one key a part of its maker's.
-
-    All keys together leave a quarter of the node to people.
-    """
+    """Binds the peers of access keys, limits their changes, and forgets those that stay offline."""
 
     def __init__(
         self,
@@ -54,17 +46,6 @@ class KeyPeers:
         self._rooms = RateLimit(
             "new computers with this access key", _ROOMS_PER_SECOND, _ROOMS_PER_SECOND, monotonic
         )
-        requests_max, watches_max = settings.requests_max * 3 // 4, settings.watchers_max * 3 // 4
-        self._requests = (
-            Budget(requests_max, _PEER_REQUESTS_MAX),
-            Budget(requests_max, settings.key_requests_max),
-            Budget(requests_max, for_maker(settings.key_requests_max)),
-        )
-        self._watches = (
-            Budget(watches_max, _PEER_WATCHES_MAX),
-            Budget(watches_max, settings.key_watchers_max),
-            Budget(watches_max, for_maker(settings.key_watchers_max)),
-        )
 
     def _maker_of(self, user: str) -> str:
         return self._machine.state.maker_of(user)
@@ -72,21 +53,6 @@ class KeyPeers:
     def count_change(self, user: str) -> None:
         """Raises `ProblemError`, after which clients wait and try again."""
         self._changes.take(user, 1, kinds.OVERLOADED)
-
-    @contextmanager
-    def running(self, session: SessionClaims, *, is_stream: bool) -> Iterator[None]:
-        """Count a request while it runs. Raises `ProblemError`."""
-        callers = session.session_id.partition(".")[0], session.user, self._maker_of(session.user)
-        with ExitStack() as taken:
-            for budget, caller in zip(self._watches if is_stream else self._requests, callers, strict=True):
-                if not budget.take(caller, 1):
-                    raise ProblemError(
-                        kinds.OVERLOADED,
-                        "This access key has too many requests at this node; nothing was done.",
-                        retry_after_seconds=5.0 if is_stream else 0.5,
-                    )
-                taken.callback(budget.give_back, caller, 1)
-            yield
 
     async def bind(self, user: str, session_id: str) -> None:
         """Bind the peer of a session to its key, unless it is. Raises `ProblemError`."""

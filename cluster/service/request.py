@@ -9,6 +9,7 @@ import hashlib
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 import orjson
 from aiohttp import web
 
@@ -29,19 +30,19 @@ NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expi
 class Request:
     """`params` are the parameters in the path.
 
-    `body` has the type that the route names; `raw_body` is the decoded JSON.
+    `body` has the type that the route names.
     """
 
     http_request: web.BaseRequest
     route: Route
     params: dict[str, str]
+    # Who shares the node's pools with others: see `budget.owner_of`. Without a session, "/" and the caller's network.
+    owner: str = ""
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
     is_of_key: bool = False  # the session is that of an access key
     request_id: str = ""
     body: Any = None
-    raw_body: Any = None
-    body_bytes: int = 0  # taken from the dispatcher's budget until the request is answered
 
     @property
     def user(self) -> str:
@@ -72,13 +73,11 @@ class Request:
         `fields` replace or add fields of the body. The hash is written to the log, so a handler replaces passwords by
         their slow hashes, which cannot be guessed from it.
         """
-        raw = self.raw_body
-        if fields is not None:
-            raw = {**(raw or {}), **fields}
+        body = (msgspec.to_builtins(self.body) or {}) | (fields or {})
         digest = hashlib.sha256(self.route.name.encode())
         for name in sorted(self.params):
             digest.update(b"\0" + self.params[name].encode("utf-8", "surrogatepass"))
-        digest.update(b"\0\0" + orjson.dumps(raw, option=orjson.OPT_SORT_KEYS))
+        digest.update(b"\0\0" + orjson.dumps(body, option=orjson.OPT_SORT_KEYS))
         return digest.digest()
 
     def query(self, name: str, default: str = "") -> str:

@@ -13,7 +13,6 @@ import secrets
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Final, TypeVar
 
 from argon2 import PasswordHasher, Type
@@ -21,6 +20,7 @@ from argon2.exceptions import Argon2Error, InvalidHashError
 
 from cluster.api import problems as kinds
 from cluster.api.tokens import SessionClaims, TokenError, TokenFault, verify_session
+from cluster.service.budget import Pool
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 from cluster.service.signing_keys import KeyRing
@@ -55,17 +55,19 @@ class Passwords:
             type=Type.ID,
         )
         self._executor = ThreadPoolExecutor(settings.hash_threads, thread_name_prefix="argon2id")
-        self._waiting_max = settings.hash_queue_max
-        self._waiting = 0
+        self._queue = Pool("waiting password checks", settings.hash_queue_max, retry_after_seconds=1.0)
         self._registration = asyncio.Lock()  # one at a time, so that sign-ins need not wait for many
         # Verified when the user does not exist, so that the time of the answer does not reveal it.
         self._dummy_hash = self._hasher.hash(secrets.token_urlsafe(16))
 
-    async def hash(self, password: str, *, user: str, request_id: str, is_registration: bool = False) -> str:
+    async def hash(
+        self, password: str, *, owner: str, user: str, request_id: str, is_registration: bool = False
+    ) -> str:
         """Return the password's hash as a PHC string.
 
         The salt is derived from the request id, which has 74 random bits. So a repeated request has the same hash on
         every node. Registrations may fill only half of the queue, and a sign-in waits for at most one of them.
+        `owner` is that of the request, who is charged for the place in the queue.
         """
         salt = hashlib.sha256(f"trimaran password\0{request_id}\0{user}".encode("utf-8", "surrogatepass"))
 
@@ -73,10 +75,13 @@ class Passwords:
             return self._hasher.hash(password, salt=salt.digest()[:16])
 
         if is_registration:
-            return await self._run(work, (self._waiting_max + 1) // 2, self._registration)
-        return await self._run(work, self._waiting_max)
+            with self._queue.hold(owner, {"/registrations": (self._queue.size + 1) // 2}):
+                async with self._registration:
+                    return await self._run(work)
+        with self._queue.hold(owner, {}):
+            return await self._run(work)
 
-    async def verify(self, password: str, password_hash: str | None) -> bool:
+    async def verify(self, password: str, password_hash: str | None, *, owner: str) -> bool:
         """Whether this is the password. With None, for a user who does not exist, takes as long and returns False."""
         exists = password_hash is not None
 
@@ -86,23 +91,11 @@ class Passwords:
             except (Argon2Error, InvalidHashError):
                 return False
 
-        return await self._run(work, self._waiting_max)
+        with self._queue.hold(owner, {}):
+            return await self._run(work)
 
-    async def _run(
-        self, work: Callable[[], _R], waiting_max: int, turn: AbstractAsyncContextManager[Any] | None = None
-    ) -> _R:
-        if self._waiting >= waiting_max:
-            raise ProblemError(
-                kinds.OVERLOADED,
-                "Too many sign-ins and registrations are waiting; nothing was done.",
-                retry_after_seconds=1.0,
-            )
-        self._waiting += 1
-        try:
-            async with turn or nullcontext():
-                return await asyncio.get_running_loop().run_in_executor(self._executor, work)
-        finally:
-            self._waiting -= 1
+    async def _run(self, work: Callable[[], _R]) -> _R:
+        return await asyncio.get_running_loop().run_in_executor(self._executor, work)
 
     def close(self) -> None:
         self._executor.shutdown(wait=False, cancel_futures=True)

@@ -33,21 +33,19 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     requests_max: int = 4_096  # requests at the same time; more are refused for now
     caller_requests_max: int = 256  # the same for one user, or for one address without a session
     user_changes_per_second: int = 50  # changes of one user; at first 40 times as many at once
-    body_bytes_max: int = 256 * 1024  # size of a request
-    bodies_bytes_max: int = 64 << 20  # size of all requests that are arriving; one caller may use a quarter
+    bodies_bytes_max: int = 64 << 20  # size of all large requests in progress; one caller may use a quarter
     answers_bytes_max: int = 256 << 20  # size of all long answers being read; one caller may use a quarter
-    user_rows_per_second: int = 20_000  # files in large requests of one user; at first tenfold
-    announce_body_bytes_max: int = 8 << 20  # size of an announcement
+    user_rows_per_second: int = 20_000  # rows in large requests of one user; at first tenfold
 
     # Access keys. Each is for thousands of computers. All keys of one maker get a fifth more than one.
     key_requests_max: int = 2_048  # requests of one key at the same time
     key_changes_per_second: int = 3_000  # changes and announcements of one key; at first 40 times as many
-    key_rows_per_second: int = 100_000  # files in large requests of one key; at first tenfold
+    key_rows_per_second: int = 100_000  # rows in large requests of one key; at first tenfold
     key_watchers_max: int = 12_000  # open watches of one key
 
     # Relay, for peers behind routers.
     relay_connections_max: int = 1_000  # connections that are passed on to peers at the same time; 0: none
-    relay_user_connections_max: int = 200  # the same for the peers of one user
+    relay_user_connections_max: int = 200  # the same for one user, or for all keys of one maker
     relay_user_bytes_per_second: int = 50_000_000  # passed on for the peers of one user
     relay_user_bytes_per_day: int = 500_000_000_000  # the same within a day
 

@@ -119,7 +119,9 @@ def _route(route: Route) -> str:
         for name, schema, about in parameters:
             lines.append(f"- `?{name}=` {schema['type']}: {about}")
         lines.append("")
-    body = "no body" if route.body is None else _link(route.body)
+    body = (
+        "no body" if route.body is None else f"{_link(route.body)}, up to {route.body_bytes_max >> 10:,} KiB"
+    )
     answer = "not JSON" if route.answer is None else _link(route.answer)
     lines.append(f"Body: {body}. Answer: {answer}.\n")
     return "\n".join(lines)

@@ -105,7 +105,9 @@ async def join_node(service: Service, request: Request) -> t.JoinAnswer:
         user, password = body.account.user, body.account.password
         account = (
             user,
-            await service.passwords.hash(password, user=user, request_id=hashed, is_registration=True),
+            await service.passwords.hash(
+                password, owner=request.owner, user=user, request_id=hashed, is_registration=True
+            ),
         )
     key = certificates.key_fingerprint(certificates.request_key(body.csr_pem))
     node, address = (

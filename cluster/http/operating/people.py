@@ -25,7 +25,9 @@ async def reset_password(service: Service, request: Request) -> t.Done:
     """Set a new password without the present one. Ends all sessions of the user."""
     body: t.ResetBody = request.body
     user = request.params["user"]
-    password_hash = await service.passwords.hash(body.new_password, user=user, request_id=request.request_id)
+    password_hash = await service.passwords.hash(
+        body.new_password, owner=request.owner, user=user, request_id=request.request_id
+    )
     command = ChangePassword(
         user, password_hash, service.wall_ms(), token_expiry_ms=service.token_expiry_ms()
     )

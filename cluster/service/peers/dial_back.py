@@ -13,17 +13,15 @@ import asyncio
 import ipaddress
 import socket
 import ssl
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeAlias
 
-from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.certificates import DATE_ERRORS
 from cluster.api.network.acceptor import network_of
 from cluster.api.network.addresses import HELLO_PATH, host_and_port
-from cluster.service.problems import ProblemError
+from cluster.service.budget import Pool
 
 SECONDS: Final = 3.0  # that a failed check takes
 RUNNING_MAX: Final = 64
@@ -42,24 +40,17 @@ class DialBack:
 
     def __init__(self, tls: Callable[[], ssl.SSLContext] | None) -> None:
         self._tls = tls
-        self._running: Counter[str] = Counter()  # by the caller's network
+        self._running = Pool("reachability checks", RUNNING_MAX, retry_after_seconds=SECONDS)
 
-    async def check(self, peer_id: str, addresses: list[str], caller: str) -> list[t.AddressCheck]:
+    async def check(
+        self, peer_id: str, addresses: list[str], caller: str, owner: str
+    ) -> list[t.AddressCheck]:
         """Connect to a peer that called from the IP address `caller`. Raises `ProblemError` when too many ask at once."""
-        network = network_of(caller)
-        if self._running.total() >= RUNNING_MAX or self._running[network] >= RUNNING_PER_NETWORK_MAX:
-            raise ProblemError(
-                kinds.OVERLOADED, "Too many peers are being dialled back.", retry_after_seconds=SECONDS
-            )
-        self._running[network] += 1
-        try:
+        with self._running.hold(owner, {f"/{network_of(caller)}": RUNNING_PER_NETWORK_MAX}):
             context = await asyncio.to_thread(self._tls) if self._tls is not None else None
             return await asyncio.gather(
                 *(self._check(peer_id, address, caller, context) for address in addresses)
             )
-        finally:
-            self._running[network] -= 1
-            self._running += Counter()  # removes the networks without a running check
 
     async def _check(
         self, peer_id: str, address: str, caller: str, context: ssl.SSLContext | None

@@ -8,7 +8,8 @@ waiting peer, that peer is told, and opens a connection to this node. The relay 
 TLS runs from peer to peer inside. So the relay sees which addresses exchange how many bytes, and cannot read or change
 anything. Members' rights are checked by the peers, as on direct connections.
 
-A connection ends at the quota of the waiting peer's user, and with that peer's right to the relay.
+A connection ends at the quota of the waiting peer's user, and with that peer's right to the relay. All access keys of one
+maker count as one user here.
 """
 
 from __future__ import annotations

@@ -134,9 +134,6 @@ class WatchHub:
     def __len__(self) -> int:
         return len(self._watchers)
 
-    def watchers_of(self, user: str) -> int:
-        return len(self._by_user.get(user, ()))
-
     @property
     def floor(self) -> int:
         """The revision after which all events are kept."""

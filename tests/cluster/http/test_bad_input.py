@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -16,7 +17,7 @@ from hypothesis import strategies as st
 
 from cluster.api import types as t
 from cluster.api.routes import ROUTES
-from cluster.http.dispatcher import convert_body
+from cluster.http.dispatcher import decode_body
 from cluster.service.problems import ProblemError
 from state_machine import limits
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, peer_id, running
@@ -43,10 +44,10 @@ GROUPS = "/v1/groups"
         (b'{"name": "boats"} x', "body"),
         (b"\xff\xfe", "body"),
         (b'{"name": "\\ud800"}', "body"),
-        (b"[" * 100_000 + b"]" * 100_000, "body"),
-        (b'{"name": ' + b"[" * 2_000 + b"]" * 2_000 + b"}", "body"),
+        (b"[" * 16_000 + b"]" * 16_000, "body"),
+        (b'{"name": ' + b"[" * 2_000 + b"]" * 2_000 + b"}", "name"),
         (b'{"name": NaN}', "body"),
-        (b'{"name": 1e999}', "body"),
+        (b'{"name": 1e999}', "name"),
         (b'{"name": 123456789012345678901234567890}', "name"),
         (b'{"name": ""}', "name"),
         (b'{"name": "a\\u0000b"}', "name"),
@@ -97,7 +98,7 @@ async def test_other_than_json_is_refused(trackers: Trackers) -> None:
     assert reply.status == 200
 
 
-async def test_bodies_are_bounded_with_and_without_a_length(trackers: Trackers) -> None:
+async def test_bodies_are_bounded_and_need_a_length(trackers: Trackers) -> None:
     large = b'{"name": "' + b"x" * 300_000 + b'"}'
     reply = await trackers.call("POST", GROUPS, data=large, session=trackers.anna)
     assert (reply.status, reply.code) == (413, "too-large")
@@ -107,7 +108,7 @@ async def test_bodies_are_bounded_with_and_without_a_length(trackers: Trackers) 
             yield b"x" * 10_000
 
     reply = await trackers.call("POST", GROUPS, data=parts(), session=trackers.anna)  # type: ignore[arg-type]
-    assert (reply.status, reply.code) == (413, "too-large")
+    assert (reply.status, reply.json["field"]) == (400, "Content-Length")
     reply = await trackers.call(
         "POST", f"{GROUPS}/boats/join-requests", data=b"x" * 1_000, session=trackers.anna
     )
@@ -279,19 +280,34 @@ async def test_an_announcement_of_thousands_of_facts_is_taken_whole(trackers: Tr
             "pieces": 0,
             "complete": False,
         }
-        for n in range(5_000)
+        for n in range(3_000)
     ]
     for whole in (True, True):
         facts = [{**fact, "pieces": 2}, *unknown]
         reply = await trackers.announce(peer, trackers.anna, whole=whole, facts=facts)
         assert reply.status == 200, reply.body[:500]
-        assert len(reply.json["dropped"]) == 5_000
+        assert len(reply.json["dropped"]) == 3_000
         assert not reply.json["whole_wanted"]
     swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", session=trackers.anna)
     assert [peer["complete"] for peer in swarm.json["peers"]] == [True]
     too_many = [{**fact, "pieces": 2}] * (limits.FACTS_PER_ANNOUNCE_MAX + 1)
     reply = await trackers.announce(peer, trackers.anna, facts=too_many)
     assert (reply.status, reply.json["field"]) == (400, "facts")
+
+
+async def test_the_longest_announcement_fits_into_a_body(trackers: Trackers) -> None:
+    fact = {
+        "group": "\N{ROCKET}" * limits.GROUP_NAME_CHARS_MAX,
+        "name": '"' * limits.FILE_NAME_BYTES_MAX,
+        "manifest_id": "0" * 64,
+        "pieces": limits.PIECES_PER_FILE_MAX,
+        "complete": False,
+        "gone": False,
+        "kept": False,
+    }
+    peer = await trackers.peer("p", trackers.anna)
+    reply = await trackers.announce(peer, trackers.anna, facts=[fact] * limits.FACTS_PER_ANNOUNCE_MAX)
+    assert reply.status == 200
 
 
 async def test_failed_sign_ins_are_limited_by_account_and_address(trackers: Trackers) -> None:
@@ -324,7 +340,7 @@ async def test_a_sign_in_whose_password_nobody_looked_at_is_no_failed_one(
     consensus.cut_off = False
     await trackers.login("anna")
 
-    monkeypatch.setattr(service.passwords, "_waiting_max", 0)
+    monkeypatch.setattr(service.passwords._queue, "size", 0)
     for _ in range(most):
         assert (await trackers.call("POST", "/v1/sessions", body=body, key="")).code == "overloaded"
         reply = await trackers.call("PUT", "/v1/users/me/password", body=change, session=trackers.anna)
@@ -345,10 +361,10 @@ async def test_registrations_leave_room_for_sign_ins(tmp_path: Path) -> None:
         passwords._executor.submit(go_on.wait, 10)  # the one thread is at work
         try:
             taken = [register("ben"), register("carl")]
-            await until(lambda: passwords._waiting == 2)
+            await until(lambda: passwords._queue.used == 2)
             assert (await register("dora")).code == "overloaded"
             sign_in = asyncio.create_task(trackers.login("anna"))
-            await until(lambda: passwords._waiting == 3)
+            await until(lambda: passwords._queue.used == 3)
         finally:
             go_on.set()
         assert await sign_in
@@ -374,7 +390,7 @@ def test_any_json_is_a_body_or_names_its_fault(body: type, raw: Any, names: st.D
         fields = st.sampled_from(list(t.Struct.__struct_fields__ or body.__struct_fields__))  # type: ignore[attr-defined]
         raw = names.draw(st.dictionaries(fields, _JSON))
     try:
-        converted = convert_body(raw, body)
+        converted = decode_body(json.dumps(raw).encode(), body)
     except ProblemError as problem:
         assert problem.kind.status == 400
         assert problem.field

@@ -443,7 +443,10 @@ async def test_a_session_that_ends_while_the_body_comes_changes_nothing(
         yield data[5:]
 
     monkeypatch.setattr(service.sessions, "check", checked)
-    late = asyncio.create_task(trackers.call(method, path, data=slowly(), session=trackers.ben))  # type: ignore[arg-type]
+    length = {"Content-Length": str(len(orjson.dumps(body)))}
+    late = asyncio.create_task(
+        trackers.call(method, path, data=slowly(), session=trackers.ben, headers=length)
+    )  # type: ignore[arg-type]
     async with asyncio.timeout(5):
         await admitted.wait()
     assert (await trackers.call("DELETE", "/v1/sessions/current", session=trackers.ben)).status == 200
