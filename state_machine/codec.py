@@ -13,8 +13,9 @@ import msgspec
 
 from . import limits
 from .commands import AnyCommand, Entry
+from .errors import Error
 from .levels import LEVEL, NewerLogError, level_of
-from .outcomes import Code, Refused
+from .outcomes import Refused
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(Entry)
@@ -29,17 +30,13 @@ def encode(
 
 def decode(data: bytes) -> Entry | Refused:
     if len(data) > limits.COMMAND_BYTES_MAX:
-        return Refused(
-            Code.OVER_LIMIT,
-            f"a command of {len(data)} bytes is longer than {limits.COMMAND_BYTES_MAX}",
-            hint="Ask for less at once.",
-        )
+        return Refused(Error.COMMAND_TOO_LARGE, {"limit": limits.COMMAND_BYTES_MAX})
     try:
         entry = _decoder.decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError, MemoryError) as error:
+    except (msgspec.MsgspecError, ValueError, RecursionError, MemoryError):
         if (level := _level_in(data)) is not None and level > LEVEL:
             raise NewerLogError(level) from None
-        return Refused(Code.MALFORMED, f"the bytes are no command: {str(error)[:200]}")
+        return Refused(Error.MALFORMED_COMMAND)
     if entry.level > LEVEL:
         raise NewerLogError(entry.level)
     return entry

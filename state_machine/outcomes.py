@@ -1,29 +1,16 @@
-"""Outcomes of commands: applied or refused. `StateMachine.apply` returns one for each command.
+"""The outcomes of commands. `StateMachine.apply` returns one for each command.
 
-The tracker service turns the outcome into the answer to a request.
-
-A refusal is a value and not an exception, because it is remembered and given again to a repeated request.
+A rejection is a value rather than an exception, because the idempotency cache stores it for repeated requests.
 """
 
 from __future__ import annotations
 
-from enum import StrEnum
-from typing import Any
+from enum import StrEnum, auto
+from typing import Any, Final
 
 import msgspec
 
-
-class Code(StrEnum):
-    """Why a command was refused. `cluster/service/problems.py` maps each to an HTTP problem."""
-
-    MALFORMED = "malformed"  # the bytes are no command
-    INVALID = "invalid"  # `field` breaks a rule
-    OVER_LIMIT = "over_limit"
-    NOT_FOUND = "not_found"
-    DENIED = "denied"  # not a member, or without the needed role
-    CONFLICT = "conflict"  # a taken name, other content, already a member, ...
-    REQUEST_MISMATCH = "request_mismatch"  # the request id was used with another request
-    REQUEST_TOO_OLD = "request_too_old"  # the request may have been executed; its outcome is no longer kept
+from .errors import Description, Error, describe
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True, tag="applied"):
@@ -38,15 +25,45 @@ class Applied(msgspec.Struct, frozen=True, array_like=True, tag="applied"):
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
-    code: Code
-    message: str  # for people
-    field: str = ""
-    hint: str = ""  # for people: what to do next
+    """The command was rejected and rolled back. `revision` is that of the unchanged state."""
+
+    error: Error
+    parameters: dict[str, str | int] = {}
     revision: int = 0
     replayed: bool = False
 
+    def describe(self) -> Description:
+        return describe(self.error, self.parameters)
+
 
 Outcome = Applied | Refused
+
+
+class DropReason(StrEnum):
+    """Why a fact of an announcement was not accepted."""
+
+    INVALID_ADDRESSES = auto()
+    INVALID_PIECE_COUNT = auto()
+    NOT_A_MEMBER = auto()
+    VERSION_NOT_LISTED = auto()
+    TOO_MANY_FACTS = auto()
+    FILE_QUOTA = auto()
+    PEER_QUOTA = auto()
+    USER_QUOTA = auto()
+    ENOUGH_PEERS = auto()
+
+
+DROP_MESSAGES: Final[dict[str, str]] = {
+    DropReason.INVALID_ADDRESSES: "too many addresses, or one that is too long",
+    DropReason.INVALID_PIECE_COUNT: "the version has fewer pieces than were announced",
+    DropReason.NOT_A_MEMBER: "not a member of the group",
+    DropReason.VERSION_NOT_LISTED: "the group no longer lists this version under this name",
+    DropReason.TOO_MANY_FACTS: "too many facts in one announcement",
+    DropReason.FILE_QUOTA: "too many devices hold versions of this file; remove versions that nobody needs",
+    DropReason.PEER_QUOTA: "the peer is in too many swarms",
+    DropReason.USER_QUOTA: "the devices of this user hold too many versions together; remove one that is not used",
+    DropReason.ENOUGH_PEERS: "the swarm has enough peers",
+}
 
 
 class FactDropped(msgspec.Struct, frozen=True, array_like=True):
@@ -55,7 +72,7 @@ class FactDropped(msgspec.Struct, frozen=True, array_like=True):
     group: str
     name: str
     manifest_id: str
-    reason: str
+    reason: DropReason
 
 
 class AnnounceValue(msgspec.Struct, frozen=True, array_like=True):

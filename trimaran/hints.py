@@ -3,10 +3,6 @@
 People paste these commands into a shell, and other people choose the names in them. So a command is never put together
 as text. A word in capitals, such as GROUP, is one that the reader fills in. The command ends its message, or stands
 between backticks, so that no full stop is pasted with it.
-
-The rules of the state machine give hints, too. Their refusals are part of the
-replicated state (`state/answered_requests.py`), so a change to the text that these functions return for them needs a new
-log level.
 """
 
 from __future__ import annotations

@@ -35,6 +35,11 @@ class Metrics:
         proposals = Counter(
             "trimaran_proposals", "Proposals by how they ended", ["end"], registry=self._registry
         )
+        self._internal_errors = Counter(
+            "trimaran_apply_errors",
+            "Commands that failed with an internal error on this node, and were rolled back",
+            registry=self._registry,
+        )
         # `labels` checks its arguments under a lock, which takes longer than the counting.
         self._requests = cache(requests.labels)
         self._seconds = cache(seconds.labels)
@@ -53,6 +58,9 @@ class Metrics:
 
     def proposal(self, end: str) -> None:
         self._proposals(end).inc()
+
+    def internal_error(self) -> None:
+        self._internal_errors.inc()
 
     def log_written(self, seconds: float) -> None:
         self._log_writes.observe(seconds)

@@ -11,7 +11,8 @@ from typing import Any
 from cluster import consensus
 from cluster.api import problems as kinds
 from cluster.api.problems import Kind
-from state_machine.outcomes import Code, Refused
+from state_machine.errors import Code
+from state_machine.outcomes import Refused
 
 
 class ProblemError(Exception):
@@ -27,6 +28,7 @@ class ProblemError(Exception):
         *,
         field: str = "",
         hint: str = "",
+        reason: str = "",
         retry_after_seconds: float | None = None,
         allow: str | None = None,
     ) -> None:
@@ -34,6 +36,7 @@ class ProblemError(Exception):
         self.kind = kind
         self.detail = detail
         self.field = field
+        self.reason = reason  # the error code of the state machine
         self.hint = hint or kind.advice
         self.retry_after_seconds = retry_after_seconds
         self.allow = allow  # the header `Allow`
@@ -48,6 +51,7 @@ class ProblemError(Exception):
             "hint": self.hint,
             "field": self.field,
             "code": self.kind.code,
+            "reason": self.reason,
             "retry_after_seconds": self.retry_after_seconds,
         } | envelope
 
@@ -61,6 +65,7 @@ _BY_CODE: dict[Code, Kind] = {
     Code.CONFLICT: kinds.CONFLICT,
     Code.REQUEST_MISMATCH: kinds.REQUEST_MISMATCH,
     Code.REQUEST_TOO_OLD: kinds.REQUEST_TOO_OLD,
+    Code.INTERNAL: kinds.INTERNAL,
 }
 assert _BY_CODE.keys() == set(Code), "every refusal of the state machine has a kind of problem"
 
@@ -85,7 +90,8 @@ _REFUSAL_DETAIL: dict[consensus.Refusal, str] = {
 
 
 def command_refused(refused: Refused) -> ProblemError:
-    return ProblemError(_BY_CODE[refused.code], refused.message, field=refused.field, hint=refused.hint)
+    code, message, field, hint = refused.describe()
+    return ProblemError(_BY_CODE[code], message, field=field, hint=hint, reason=refused.error)
 
 
 def proposal_rejected(rejected: consensus.Rejected) -> ProblemError:

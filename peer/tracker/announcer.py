@@ -28,6 +28,7 @@ from peer.tracker.events import TrackerEvents
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
 from state_machine import limits
+from state_machine.outcomes import DROP_MESSAGES
 from state_machine.state.rows import swarm_key
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -243,7 +244,7 @@ class Announcer:
                 key = ShareKey(dropped.group, dropped.name, dropped.manifest_id)
                 # What was offered again meanwhile is announced again.
                 if key not in self._changed and self._offered.pop(key, None) is not None:
-                    self._events.share_rejected(key, dropped.reason)
+                    self._events.share_rejected(key, DROP_MESSAGES.get(dropped.reason, dropped.reason))
         return answer
 
 

@@ -14,10 +14,11 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import PutSigningKey, RetireSigningKey
 from state_machine.draft import Draft
-from state_machine.names import quoted
-from state_machine.outcomes import Code
+from state_machine.errors import Error, RuleError
 from state_machine.state.rows import SigningKey
 from state_machine.state.state import State
+
+from .validation import check_length
 
 KEY_ID_CHARS_MAX = 128
 PUBLIC_KEY_BYTES = 32
@@ -34,23 +35,15 @@ def _event_value(key_id: str, key: SigningKey) -> dict[str, Any]:
 
 def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
     for field, text in (("key_id", command.key_id), ("node_id", command.node_id)):
-        if not 0 < len(text) <= KEY_ID_CHARS_MAX:
-            raise draft.refusal(Code.INVALID, f"{field} has 1 to {KEY_ID_CHARS_MAX} characters", field)
-    if len(command.public_key) != PUBLIC_KEY_BYTES:
-        raise draft.refusal(Code.INVALID, f"an Ed25519 public key has {PUBLIC_KEY_BYTES} bytes", "public_key")
+        check_length(text, field, 1, KEY_ID_CHARS_MAX)
+    check_length(command.public_key, "public_key", PUBLIC_KEY_BYTES, PUBLIC_KEY_BYTES)
     existing = state.signing_keys.get(command.key_id)
     if existing is not None:
         if existing.node_id == command.node_id and existing.public_key == command.public_key:
             return
-        raise draft.refusal(
-            Code.CONFLICT, f"key id {quoted(command.key_id)} already names another key", "key_id"
-        )
+        raise RuleError(Error.SIGNING_KEY_EXISTS, key_id=command.key_id)
     if len(state.signing_keys) >= limits.SIGNING_KEYS_MAX:
-        raise draft.refusal(
-            Code.OVER_LIMIT,
-            f"{limits.SIGNING_KEYS_MAX} signing keys are known already",
-            hint="Retire keys that are no longer used.",
-        )
+        raise RuleError(Error.TOO_MANY_SIGNING_KEYS, limit=limits.SIGNING_KEYS_MAX)
 
     key = SigningKey(command.node_id, command.public_key, command.at_ms)
     state.signing_keys.put(command.key_id, key)
@@ -60,7 +53,7 @@ def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
 def retire_signing_key(state: State, command: RetireSigningKey, draft: Draft) -> None:
     existing = state.signing_keys.get(command.key_id)
     if existing is None:
-        raise draft.refusal(Code.NOT_FOUND, f"there is no signing key {quoted(command.key_id)}", "key_id")
+        raise RuleError(Error.SIGNING_KEY_NOT_FOUND, key_id=command.key_id)
     if existing.valid_until_ms == command.valid_until_ms:
         return
     key = replace(existing, valid_until_ms=command.valid_until_ms)

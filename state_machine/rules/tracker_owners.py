@@ -33,7 +33,6 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
         else:
             state.invitations.put(command.invitation_hash, Invitation(_NEVER_MS))
     state.tracker_owners.put(command.node_id, TrackerOwner(user, command.is_founder))
-    draft.touch()
 
 
 def note_invited(state: State, draft: Draft, user: str) -> None:
@@ -44,8 +43,7 @@ def note_invited(state: State, draft: Draft, user: str) -> None:
 
 def forget_user(state: State, user: str) -> None:
     """Take care that the next user of this name inherits nothing."""
-    if user in state.invited_users:
-        state.invited_users.drop(user)
+    state.invited_users.discard(user)
     for node_id, owner in list(state.tracker_owners.items()):
         if owner.user == user:
             state.tracker_owners.put(node_id, replace(owner, user=None))

@@ -8,8 +8,8 @@ from test_state_keepers import M0, M1, Fleet
 
 from state_machine import commands as c
 from state_machine import limits
+from state_machine.errors import Code
 from state_machine.follower_reports import FollowerNote, FollowerReport, FollowerSpan
-from state_machine.outcomes import Code
 from state_machine.rollout import is_list_full, standings
 from testkit.trackers.in_memory import peer_id
 
@@ -24,7 +24,7 @@ class Followers(Fleet):
         return [standing for _, standing, _ in standings(self.state, "g", name, version)]
 
     def code(self, command: c.AnyCommand) -> Code:
-        return run(self.machine, command).code
+        return run(self.machine, command).describe().code
 
 
 @pytest.fixture

@@ -14,9 +14,10 @@ from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash
 
 from state_machine import codec, queries, timestamps
 from state_machine import commands as c
+from state_machine.errors import Code
 from state_machine.levels import FIRST_LEVEL, LEVEL, NewerLogError
 from state_machine.machine import RULES, StateMachine
-from state_machine.outcomes import Applied, Code, Refused
+from state_machine.outcomes import Applied, Refused
 from state_machine.rules import upkeep
 from state_machine.state import snapshot
 from testkit.state_digest import state_digest
@@ -49,7 +50,7 @@ def test_random_bytes_are_refused(junk: list[bytes]) -> None:
         except NewerLogError:  # the junk happens to look like an entry of a newer version
             continue
         assert isinstance(outcome, Refused)
-        assert outcome.code == Code.MALFORMED
+        assert outcome.describe().code == Code.MALFORMED
     assert state_digest(machine) == before
 
 
@@ -112,7 +113,9 @@ def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
     data = codec.encode(command, caller="ann", request_id=request_id(1), request_hash=request_hash("x"))
     before = state_digest(machine)
     outcomes = machine.apply([data[:cut] for cut in range(len(data))] + [data + b"\x00"])
-    assert {outcome.code for outcome in outcomes if isinstance(outcome, Refused)} == {Code.MALFORMED}
+    assert {outcome.describe().code for outcome in outcomes if isinstance(outcome, Refused)} == {
+        Code.MALFORMED
+    }
     assert not any(isinstance(outcome, Applied) for outcome in outcomes)
     assert state_digest(machine) == before
 
@@ -134,7 +137,7 @@ def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
 def test_huge_and_deep(data: bytes) -> None:
     [outcome] = StateMachine().apply([data])
     assert isinstance(outcome, Refused)
-    assert len(outcome.message) < 400
+    assert len(outcome.describe().message) < 400
 
 
 @pytest.mark.parametrize(

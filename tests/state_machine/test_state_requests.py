@@ -10,8 +10,9 @@ from state_worlds import copy_of, request_hash, request_id, run
 
 from state_machine import codec, limits
 from state_machine import commands as c
+from state_machine.errors import Code
 from state_machine.machine import StateMachine
-from state_machine.outcomes import Applied, Code, Outcome, Refused
+from state_machine.outcomes import Applied, Outcome, Refused
 from testkit.state_digest import state_digest
 
 NOW = 1_700_000_000_000
@@ -50,7 +51,7 @@ def test_another_body_under_the_same_id_is_refused() -> None:
     run(machine, register("ann"), **request, request_hash=request_hash("a"))
     other = run(machine, register("bob"), **request, request_hash=request_hash("b"))
     assert isinstance(other, Refused)
-    assert other.code == Code.REQUEST_MISMATCH
+    assert other.describe().code == Code.REQUEST_MISMATCH
     assert machine.revision == 1
 
 
@@ -70,7 +71,7 @@ def test_an_id_that_is_no_uuid7_is_refused(bad: str) -> None:
     machine = StateMachine()
     outcome = run(machine, register("ann"), caller="ann", request_id=bad, request_hash=request_hash("a"))
     assert isinstance(outcome, Refused)
-    assert (outcome.code, outcome.field) == (Code.INVALID, "Idempotency-Key")
+    assert (outcome.describe().code, outcome.describe().field) == (Code.INVALID, "Idempotency-Key")
     assert machine.revision == 0
 
 
@@ -81,7 +82,7 @@ def test_an_id_without_the_hash_of_its_request_is_refused(request_hash_: bytes) 
         machine, register("ann"), caller="ann", request_id=request_id(NOW), request_hash=request_hash_
     )
     assert isinstance(outcome, Refused)
-    assert outcome.code == Code.INVALID
+    assert outcome.describe().code == Code.INVALID
 
 
 def test_an_id_from_the_future_is_refused_and_may_come_again_later() -> None:
@@ -90,7 +91,7 @@ def test_an_id_from_the_future_is_refused_and_may_come_again_later() -> None:
     request = {"caller": "ann", "request_hash": request_hash("a")}
     late = run(machine, register("ann"), request_id=request_id(ahead + 1), **request)
     assert isinstance(late, Refused)
-    assert late.code == Code.INVALID
+    assert late.describe().code == Code.INVALID
     assert isinstance(run(machine, register("ann"), request_id=request_id(ahead), **request), Applied)
 
 
@@ -106,7 +107,7 @@ def test_what_was_forgotten_is_too_old_for_its_caller_only(monkeypatch: pytest.M
             request_id=request_id(minted_ms),
             request_hash=request_hash("a"),
         )
-        return outcome.code if isinstance(outcome, Refused) else outcome.replayed
+        return outcome.describe().code if isinstance(outcome, Refused) else outcome.replayed
 
     assert [ask("ann", 500), ask("ann", 600), ask("ann", 700)] == [False, False, False]
     assert ask("ann", 600) is True
@@ -135,7 +136,7 @@ def test_the_latest_of_what_was_forgotten_counts(monkeypatch: pytest.MonkeyPatch
         assert isinstance(ask(minted_ms), Applied)
     again = ask(900)
     assert isinstance(again, Refused)
-    assert again.code == Code.REQUEST_TOO_OLD
+    assert again.describe().code == Code.REQUEST_TOO_OLD
 
 
 def test_outcomes_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -205,7 +206,7 @@ def test_no_request_is_ever_executed_twice(asked: list[tuple[str, int, bool]]) -
                 assert outcome.replayed
                 assert (caller, number) in executed
             else:
-                assert outcome.code == Code.REQUEST_TOO_OLD
+                assert outcome.describe().code == Code.REQUEST_TOO_OLD
             if through_snapshot:
                 loaded = copy_of(machine)
                 assert state_digest(loaded) == state_digest(machine)

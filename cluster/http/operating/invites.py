@@ -16,12 +16,13 @@ from cluster.api.network.acceptor import plain_address
 from cluster.http.group_links import ALL
 from cluster.http.swarms import problem_of_authority
 from cluster.service.authority import Authority, AuthorityError
-from cluster.service.problems import ProblemError
+from cluster.service.problems import ProblemError, command_refused
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine.commands import CreateNodeInvite, EndNodeInvites, UseNodeInvite
+from state_machine.errors import Error
 from state_machine.invites import InvitedNode, NodeInvite
-from state_machine.rules.node_invites import ASK_AGAIN, ENDED
+from state_machine.outcomes import Refused
 from state_machine.state.rows import group_link_id
 from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
@@ -98,7 +99,7 @@ async def join_node(service: Service, request: Request) -> t.JoinAnswer:
         # Without the secret, a caller causes no work and no entry in the log.
         invite = service.machine.state.node_invites.get(hashed)
         if invite is None or invite.maker_node not in {None, *service.members()}:
-            raise ProblemError(kinds.DENIED, f"{ENDED.capitalize()}.", field="secret", hint=ASK_AGAIN)
+            raise command_refused(Refused(Error.INVITE_INVALID))
         answer = await authority.certify_node(body)
     account = None
     if body.account is not None:

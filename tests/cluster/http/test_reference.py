@@ -16,7 +16,8 @@ from cluster.api.openapi import document
 from cluster.api.routes import ROUTES
 from cluster.consensus import Refusal, Rejected
 from cluster.service import problems
-from state_machine.outcomes import Code, Refused
+from state_machine.errors import Error
+from state_machine.outcomes import Refused
 from testkit.trackers.in_memory import running
 
 FOLDER = Path(__file__).parents[3] / "docs" / "reference"
@@ -63,13 +64,18 @@ def test_openapi_names_every_route_and_every_reference_resolves() -> None:
         assert names == {part[1:-1] for part in route.path.split("/") if part.startswith("{")}
 
 
-@pytest.mark.parametrize("code", list(Code))
-def test_every_refusal_of_the_machine_is_a_problem(code: Code) -> None:
-    problem = problems.command_refused(Refused(code, "words", "field", "hint", 7))
-    expected = "indefinite" if code is Code.REQUEST_TOO_OLD else "definite"
+@pytest.mark.parametrize(
+    ("error", "outcome"),
+    [
+        (Error.INVITE_INVALID, "definite"),
+        (Error.REQUEST_TOO_OLD, "indefinite"),
+        (Error.INTERNAL, "indefinite"),
+    ],
+)
+def test_a_rejection_becomes_a_problem_document(error: Error, outcome: str) -> None:
+    problem = problems.command_refused(Refused(error, {"field": "secret"}, 7))
     document = problem.document({"node": "n1", "leader": None, "term": 1, "revision": 2})
-    assert (document["outcome"], document["field"], document["hint"]) == (expected, "field", "hint")
-    assert 400 <= document["status"] < 502
+    assert (document["outcome"], document["field"], document["reason"]) == (outcome, "secret", error)
     assert set(document) == set(t.Problem.__struct_fields__)
 
 

@@ -163,7 +163,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     assert not (tmp_path / "x").exists()
     folder = trackers.folder / "n4"
     await init_join(invite, folder, flags, {})
-    with pytest.raises(ApiProblem, match="used before"):
+    with pytest.raises(ApiProblem, match="already used"):
         await init_join(invite, tmp_path / "thief", flags, {})
     assert not (tmp_path / "thief").exists()
 

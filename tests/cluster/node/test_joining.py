@@ -137,7 +137,7 @@ async def test_an_invite_admits_one_of_two_keys_that_come_at_once(inviter: Invit
         *(inviter.client.join_node(join_body(invite)) for _ in range(2)), return_exceptions=True
     )
     (refused,) = [answer for answer in answers if not isinstance(answer, t.JoinAnswer)]
-    assert "used before" in str(refused)
+    assert "already used" in str(refused)
 
 
 @pytest.mark.parametrize("end", ["time", "revocation", "operator", "node", "CA"])

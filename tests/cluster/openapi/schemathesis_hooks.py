@@ -70,7 +70,7 @@ def filter_failure(
             or "Expected 'int', got 'float'" in problem["detail"]
             # These limits depend on other fields: a size on the pieces, and a quota on its name.
             or "bytes cannot hold" in problem["detail"]
-            or "this quota is a number" in problem["detail"]
+            or (problem["reason"], problem["field"]) == ("out_of_range", "value")
         )
     if isinstance(failure, AcceptedNegativeData):
         return not (

@@ -66,7 +66,11 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
     ("change", "code", "says"),
     [
         (lambda link: str(link)[:-5], 2, "That is not a whole link."),
-        (lambda link: str(link._replace(secret=new_secret())), 4, "That link does not count any more."),
+        (
+            lambda link: str(link._replace(secret=new_secret())),
+            4,
+            "That link has expired, was revoked or was already used.",
+        ),
         (lambda link: str(link._replace(pin=new_secret())), 4, "Another cluster answers at"),
         (lambda link: str(link._replace(tracker="https://127.0.0.1:9")), 6, "does not answer"),
     ],

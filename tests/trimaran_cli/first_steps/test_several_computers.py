@@ -90,7 +90,7 @@ def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
     link = laptop.answer("invite", "--device")["link"]
     assert desktop.answer("join", link) == {"user": "ben", "computer": "desktop", "groups": ["crew"]}
     assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
-    assert third.refusal("join", link) == (DENIED, "That link does not count any more.")
+    assert third.refusal("join", link) == (DENIED, "That link has expired, was revoked or was already used.")
     assert {file.name for file in third.home.iterdir()} <= {"peer.log"}
     assert re.search(r"desktop .* running .*\nlaptop .* this computer", laptop.run("peer", "list").stdout)
 

@@ -1,0 +1,47 @@
+"""Rejections are error codes with parameters, and every one of them can be described."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+import msgspec
+import pytest
+from state_worlds import request_hash, request_id, run
+
+from state_machine import commands as c
+from state_machine.errors import Error, describe
+from state_machine.machine import StateMachine
+
+PACKAGE = Path(__file__).parents[2] / "state_machine"
+SOURCES = [path.read_text() for path in PACKAGE.rglob("*.py") if path.name != "errors.py"]
+RAISED = [
+    node
+    for source in SOURCES
+    for node in ast.walk(ast.parse(source))
+    if isinstance(node, ast.Call) and ast.unparse(node.func) == "RuleError"
+]
+
+
+def test_every_raised_error_has_the_parameters_that_its_description_needs() -> None:
+    assert len(RAISED) > 80
+    for call in RAISED:
+        error = Error[ast.unparse(call.args[0]).removeprefix("Error.")]
+        description = describe(error, {str(keyword.arg): "a/\n" for keyword in call.keywords})
+        assert description.message, error
+
+
+def test_every_error_is_used() -> None:
+    assert [error for error in Error if not any(f"Error.{error.name}" in source for source in SOURCES)] == []
+
+
+@pytest.mark.parametrize("name", ["a/🩷", "a/" + "x" * 100_000])
+def test_the_idempotency_cache_holds_only_a_code_and_bounded_parameters(name: str) -> None:
+    """`repr` of U+1FA77 differs between Python 3.11 and 3.13, so a stored message would differ between nodes."""
+    machine = StateMachine()
+    run(machine, c.RegisterUser("ann", "h", 1))
+    command = c.LeaveGroup(name, "ann", 1, 1)
+    run(machine, command, caller="ann", request_id=request_id(1), request_hash=request_hash(""))
+    [cached] = machine.state.requests
+    stored = msgspec.msgpack.decode(cached.answer[32:])
+    assert stored == ["refused", "not_a_member", {"group": name[:256], "user": "ann"}, 1, False]
