@@ -150,7 +150,7 @@ class Source(Enum):
 
 def source_of(text: str) -> Source:
     """The kind of an argument of `get`. `DIR/x.torrent` is a file in a group, `./DIR/x.torrent` is not."""
-    if "/join#" in text or text.lstrip(" <\"'").startswith("trimaran-join:"):
+    if text.lstrip(" <\"'").startswith("trimaran-join:"):
         raise usage_error(
             "That is a link to a group, not to a file.",
             f"To get its files, first enter the group: {command_line('join')}",

@@ -113,8 +113,6 @@ def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, 
 
 def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
     """Return the parameters of the route's query, each with its name, schema and description."""
-    if route.name == "put_peer":
-        return [("name", {"type": "string"}, "The name of the computer, for a peer that has none yet")]
     if route.name == "watch":
         return [
             (

@@ -17,7 +17,7 @@ _SECRET: Final = re.compile(
     | (?P<before>
           /s/ | /announce/                                  # a guest link
         | Bearer[ ]                                         # the page's token
-        | /\w{0,16}\#                                       # the page's code, a link of an earlier build
+        | /\#                                               # the web UI's sign-in code
         | trimaran-\w{1,16}:                                # a link to a group, for a tracker or for a computer
         | trimaran:[^\s/]{0,1024}/                          # a file link
       ) [^\s'"]{16,}

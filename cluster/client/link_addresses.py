@@ -26,7 +26,7 @@ def is_only_here(url: str) -> bool:
 async def addresses_for_link(trackers: TrackerClient) -> list[str]:
     """Return the URLs of running nodes, the best one first. Raises `TrackerError`.
 
-    Trackers with fixed addresses need only one, so that earlier builds can read the link.
+    A link to trackers with fixed addresses names only one of them, which keeps it short.
     """
     status = await trackers.status()
     running = {node.id: node.address for node in status.nodes if node.reachable}

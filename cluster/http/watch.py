@@ -106,7 +106,7 @@ async def watch(service: Service, request: Request) -> web.StreamResponse:
 
 
 def _heartbeat_rounds(service: Service, request: Request) -> int:
-    """Return in one of how many rounds the caller gets a heartbeat. Peers of earlier builds need one in each."""
+    """Return in one of how many rounds the caller gets a heartbeat. The default is every round."""
     seconds = min((request.query_int("heartbeat_ms") or 0) / 1000, _HEARTBEAT_SECONDS_MAX)
     return max(1, int(seconds / service.settings.heartbeat_seconds))
 

@@ -86,7 +86,7 @@ class Moves:
             self.config = config = _at_host(config, hosts[0])
             self._authority.http = config.http
             await asyncio.to_thread(self._save_host, hosts[0])
-        # Browsers, curl and earlier builds look for the host in the certificate.
+        # Browsers and curl look for the host in the certificate.
         await self._renewal.follow(
             replace(config, names=(*config.names, *(http_address(url).host for url in urls)))
         )

@@ -172,12 +172,11 @@ class ControlRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class ControlAnswer(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=17):
-    """The answer to `ControlRequest`. `outcome` is `done`, `refused` or `unknown`."""
+    """The answer to `ControlRequest`. `outcome` is `done`, `refused`, `busy` (try again shortly) or `unknown`."""
 
     request: int
     outcome: str
     message: str
-    is_busy: bool = False  # refused only for a moment; earlier builds would take a new outcome for `done`
 
 
 class Removed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=18):
@@ -199,7 +198,7 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1
     wall_ms: int = 0
     """The sender's wall clock, in Unix epoch ms."""
     last_index: int = -1
-    """The end of the sender's log; -1 from a version that does not tell it."""
+    """The end of the sender's log."""
     mark: int = 0
     """A random number of the sender's process."""
     runs_twice: bool = False

@@ -38,7 +38,7 @@ class RunningProcesses:
     def heard(self, node_id: str, mark: int, *, runs_twice: bool) -> bool:
         """Note an introduction. `runs_twice` is what the other node says about this one's name.
 
-        Return whether the other node's process is a new one. Processes of earlier versions have the mark 0.
+        Return whether the other node's process is a new one.
         """
         now = self._runtime.now()
         if runs_twice:
@@ -48,7 +48,7 @@ class RunningProcesses:
                 )
             self._told_at = now
         marks = self._marks.setdefault(node_id, [])
-        if not mark or marks[-1:] == [mark]:
+        if marks[-1:] == [mark]:
             return False
         is_new = mark not in marks
         if not is_new:

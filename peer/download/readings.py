@@ -111,7 +111,7 @@ class Readings:
     def _name_of(self, key: SwarmKey, entry: Entry) -> str | None:
         """Return the present name of an entry's file, if the version is known to be listed under it."""
         for name, file_id in cached.names.items() if (cached := self._cached.get(key)) else ():
-            if file_id == entry.file_id and (file_id or name == entry.name):
+            if file_id == entry.file_id:
                 return name
         return None
 
@@ -177,9 +177,7 @@ class Readings:
         try:
             if (found := await version_of(name)) is None:
                 files = (await client.list_files(group)).files
-                same = (
-                    f for f in files if (f.file_id == file_id if file_id else f.manifest_id == manifest_id)
-                )
+                same = (f for f in files if f.file_id == file_id)
                 found = await version_of(renamed.name) if (renamed := next(same, None)) else None
         except TrackerError as error:
             if is_refusal(error):
@@ -248,7 +246,7 @@ class Readings:
             with suppress(NotFoundError):
                 if (file := await self._find_version(key, name, file_id)) is None:
                     return
-                if file_id in (0, file.file_id):  # else it was removed, and shared again
+                if file_id == file.file_id:  # else it was removed, and shared again
                     new_name = file.name
             if (cached := self._cached.get(key)) is None or cached.names.get(name) != file_id:
                 return  # an event has come meanwhile

@@ -237,8 +237,10 @@ class Announcer:
             part = keys[start : start + size]
             until = swarm_key(*part[-1]) if is_list and start + size < len(keys) else ""
             facts = [_fact(key, self._offered.get(key)) for key in part]
-            body = t.AnnounceBody(addresses=self.addresses, facts=facts, whole=is_list and start == 0)
-            answer = await self._client.announce(self._peer_id, body, self.machine, after=after, until=until)
+            body = t.AnnounceBody(
+                addresses=self.addresses, facts=facts, whole=is_list and start == 0, machine=self.machine
+            )
+            answer = await self._client.announce(self._peer_id, body, after=after, until=until)
             after = until
             for dropped in answer.dropped:
                 key = ShareKey(dropped.group, dropped.name, dropped.manifest_id)

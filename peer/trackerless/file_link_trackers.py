@@ -90,7 +90,7 @@ class FileLinkTrackers:
         return t.Done()
 
     async def announce(
-        self, peer_id: str, body: t.AnnounceBody, machine: str = "", *, after: str = "", until: str = ""
+        self, peer_id: str, body: t.AnnounceBody, *, after: str = "", until: str = ""
     ) -> t.AnnounceAnswer:
         self._search.own_addresses = body.addresses
         if not body.leaving:

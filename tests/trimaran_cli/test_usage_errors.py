@@ -20,7 +20,7 @@ from trimaran_cli.cli import main as front
         ("get",),
         ("get", "no-slash"),
         ("get", "g/n", "--down", "fast"),
-        ("get", "https://tracker:7000/join#1.crew.secret.pin"),
+        ("get", "trimaran-join:crew"),
         ("get", "trimaran-join:crew/where/secret/pin"),
         ("get", "g/n", "--nonsense"),
         ("files",),

@@ -355,7 +355,7 @@ def versions(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None
         listed = client.files.versions(shared)
     rows = [
         (
-            each.version or "-",
+            each.version,
             each.shared_by,
             format_time(each.shared_at),
             format_size(each.size_bytes),

@@ -115,7 +115,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
             each.id,
             format_time(each.trashed_at),
             each.reason,
-            each.version or "-",
+            each.version,
             format_size(each.size_bytes),
             each.path,
         )

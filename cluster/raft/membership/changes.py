@@ -110,7 +110,7 @@ class MembershipChanges:
         return self._reason_to_wait()
 
     def _reason_to_wait(self) -> str | None:
-        """Return a refusal that ends by itself within a second, or None. Earlier builds know it by its last words."""
+        """Return a refusal that ends by itself within a second, or None."""
         if self._state.is_leader and not self._state.has_committed_in_term:
             return "The leader was only just elected; try again in a moment."
         if self._transfer.is_running:

@@ -59,10 +59,7 @@ class OperatorRequests:
         state = self._state
 
         def answer(outcome: str, message: str) -> None:
-            is_busy = outcome == "busy"
-            state.host.send(
-                node_id, ControlAnswer(m.request, "refused" if is_busy else outcome, message, is_busy)
-            )
+            state.host.send(node_id, ControlAnswer(m.request, outcome, message))
 
         if not state.is_leader:
             answer("refused", "This node is not the leader any more. Nothing happened; try again.")
@@ -74,7 +71,7 @@ class OperatorRequests:
 
     def on_answer(self, _node_id: str, m: ControlAnswer) -> None:
         """Pass on the leader's answer to a forwarded request."""
-        self._end(m.request, "busy" if m.is_busy else m.outcome, m.message)
+        self._end(m.request, m.outcome, m.message)
 
     def tick(self, now: float) -> None:
         for number in [number for number, (due, _) in self._forwarded.items() if due <= now]:

@@ -17,7 +17,7 @@ def frame(revision: int, events: Iterable[Event]) -> bytes:
 
 
 def _ahead_frame(events: Iterable[Event]) -> bytes:
-    """It has no id and the revision 0, so that the caller's place in the stream stays. Earlier builds skip it."""
+    """It has no id and the revision 0, so that the caller's place in the stream stays."""
     return b"event: ahead\ndata: %b\n\n" % orjson.dumps(
         {"revision": 0, "events": [], "ahead": _documents(events)}
     )

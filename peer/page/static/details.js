@@ -40,8 +40,8 @@ export function Details({ group, file, entry, row, me, onClose }) {
       ${!old && html`<${Copies} file=${file} row=${row}/><${Rollout} file=${file}/>`}
     </dl>
     ${!old && !isGone && html`<${Here} group=${group} file=${file} entry=${path && entry} row=${row} onClose=${onClose}/>`}
-    ${file.version > 0 && html`<${Versions} file=${file} path=${path} me=${me} old=${old}
-      onLook=${(entry || file).kind === "file" && setOld}/>`}
+    <${Versions} file=${file} path=${path} me=${me} old=${old}
+      onLook=${(entry || file).kind === "file" && setOld}/>
   <//>`;
 }
 

@@ -40,4 +40,4 @@ export const sharedOf = ({ group, name }) => `${group}/${name}`;
 export const exactly = (file) => `${sharedOf(file)}${/.@[1-9][0-9]{0,17}@*$/.test(file.name) ? "@" : ""}`;
 /** GROUP/NAME@@N/PATH, which stays at the version of `file`. */
 export const pinned = (file, path = "") =>
-  `${file.version ? `${sharedOf(file)}@@${file.version}` : exactly(file)}${path && `/${path}`}`;
+  `${sharedOf(file)}@@${file.version}${path && `/${path}`}`;

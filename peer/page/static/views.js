@@ -97,7 +97,7 @@ export function NewGroup({ isFirst, me, onDone }) {
   const send = (action, hints = {}) => async (event) => {
     event.preventDefault();
     const group = event.target.group.value.trim();
-    const isLink = /#|trimaran-\w+:/i.test(group);
+    const isLink = /trimaran-\w+:/i.test(group);
     const done = await run(() => isLink ? join(group, me) : act(action, { group }).catch(hinting(hints)));
     if (done) onDone(isLink ? done.group ?? done.groups[0] : group, done.home);
   };

@@ -27,16 +27,12 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
         yield running
 
 
-def test_the_first_node_is_lost_before_the_cluster_could_list_operators(tmp_path: Path) -> None:
+def test_an_operator_is_added_although_the_first_node_never_ran(tmp_path: Path) -> None:
     nodes = Nodes.create(tmp_path / "trackers")
     try:
         nodes.start("n2", "n3")
         nodes.wait_for_quorum("n2")
         nodes.ok("tracker", "operator", "new", "--data-dir", str(nodes.folder("n2")), "--name", "ana")
-        elsewhere = nodes.run(
-            "tracker", "operator", "new", "--data-dir", str(nodes.folder("n2")), "-o", str(tmp_path / "bea")
-        )
-        assert "n1" in elsewhere.error["hint"], "no node would ever list that operator"
         nodes.ok("cluster", "remove", "n1")
         listed = wait_for(lambda: nodes.ok("cluster", "operators")["operators"], "the list")
         assert [each["name"] for each in listed] == ["ana"]

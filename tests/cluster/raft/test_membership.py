@@ -1,8 +1,6 @@
 """A node that comes back under its old name with another key is a new one: what its predecessor had is not its own."""
 
-import msgspec
 from lone_node import LoneNode, entry, info
-from msgspec import msgpack
 
 from cluster.consensus import NodeInfo
 from cluster.raft.entries import Configuration, encode_configuration
@@ -35,12 +33,11 @@ def change(node: LoneNode, verb: str, member: NodeInfo) -> list[tuple[str, str]]
 
 
 def test_a_leader_that_was_just_elected_says_that_it_is_busy() -> None:
-    """To other nodes it stays a refusal, because earlier builds take an outcome that they do not know for `done`."""
     leader = LoneNode()
     leader.lead()
     leader.hear("n2", ControlRequest(1, "remove", b"n3", 5.0))
     (answer,) = leader.of(ControlAnswer)
-    assert (answer.outcome, answer.is_busy) == ("refused", True)
+    assert answer.outcome == "busy"
 
     follower = LoneNode()
     follower.append([entry(2, 1)])
@@ -48,17 +45,6 @@ def test_a_leader_that_was_just_elected_says_that_it_is_busy() -> None:
     follower.core.control("remove", b"n3", follower.runtime.now() + 5, lambda end, _: outcomes.append(end))
     follower.hear("n2", answer)
     assert outcomes == ["busy"]
-
-
-def test_nodes_of_earlier_builds_exchange_the_answers_for_operators() -> None:
-    class Earlier(msgspec.Struct, array_like=True, tag=17):
-        request: int
-        outcome: str
-        message: str
-
-    earlier, present = Earlier(1, "refused", "No."), ControlAnswer(1, "refused", "No.")
-    assert msgpack.decode(msgpack.encode(earlier), type=ControlAnswer) == present
-    assert msgpack.decode(msgpack.encode(ControlAnswer(1, "refused", "No.", True)), type=Earlier) == earlier
 
 
 def test_a_late_word_of_its_predecessor_makes_no_node_a_voter() -> None:

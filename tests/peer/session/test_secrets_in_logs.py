@@ -60,7 +60,6 @@ async def test_malformed_requests_leave_nothing_in_the_log(
     [
         "http://host:1/s/{}/film",
         "http://host:1/announce/{}",
-        "https://host:7000/join#{}",
         "http://127.0.0.1:7080/#{}",
         "trimaran:film/{}",
         "trimaran-join:crew/where/{}/pin",

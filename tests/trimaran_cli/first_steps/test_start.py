@@ -194,7 +194,7 @@ def test_a_link_with_a_new_address_reaches_the_running_peer(
     before = fay.answer("start")["pid"]
     link = parse_link(ana.answer("invite", "nomads")["link"])
     address = re.sub(r"//[^:]+", "//localhost", link.tracker)
-    fay.answer("join", f"{address}/join#1.nomads.{link.secret}.{link.pin}")  # as earlier builds made it
+    fay.answer("join", str(link._replace(tracker=address, others=())))
     after = fay.answer("start")
     assert not after["started"]
     assert after["pid"] != before

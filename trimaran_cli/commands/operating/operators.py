@@ -137,7 +137,7 @@ async def show_log(
 ) -> None:
     """Show what operators did: when, who, from which address, and how it ended. The latest act is first.
 
-    The cluster keeps 10,000 acts. The outcome is unknown if the node failed meanwhile, or some nodes ran an older version.
+    The cluster keeps 10,000 acts. The outcome is unknown if the node failed meanwhile.
     """
     async with operator_client(common, operator) as client:
         answer = await client.operators_log(limit=max(1, limit))
