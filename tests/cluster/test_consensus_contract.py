@@ -14,6 +14,7 @@ from cluster.raft.node import open_node
 from cluster.raft.settings import RaftSettings
 from state_machine import codec, outcomes
 from state_machine.commands import CreateGroup, RegisterUser
+from state_machine.errors import Code
 from state_machine.machine import StateMachine
 from testkit.ports import free_ports
 from testkit.state_digest import state_digest
@@ -94,13 +95,13 @@ async def test_what_is_applied_comes_with_the_machines_answer(cluster: Cluster) 
 
 async def test_a_refusal_is_an_answer_and_so_is_nonsense(cluster: Cluster) -> None:
     for command, code in (
-        (codec.encode(CreateGroup("g", "nobody", 0)), outcomes.Code.DENIED),
-        (b"\xc1 nonsense", outcomes.Code.MALFORMED),
+        (codec.encode(CreateGroup("g", "nobody", 0)), Code.DENIED),
+        (b"\xc1 nonsense", Code.MALFORMED),
     ):
         end = await cluster.nodes[0].propose(command, deadline_seconds=DEADLINE)
         assert isinstance(end, Applied)
         assert isinstance(end.result, outcomes.Refused)
-        assert end.result.code is code
+        assert end.result.describe().code is code
 
 
 async def test_many_at_once_each_get_their_own_answer(cluster: Cluster) -> None:
