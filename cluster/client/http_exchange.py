@@ -200,7 +200,8 @@ def _end_of(request: Request, status: int, content_type: str, body: bytes) -> En
         problem.detail or problem.title,
         is_indefinite=problem.outcome == "indefinite",
         retry_after_seconds=problem.retry_after_seconds,
-        is_permanent=status == 501,
+        # A command that hits a bug would hit it again, so each tracker is asked only once.
+        is_permanent=status == 501 or problem.reason == "internal",
         code=problem.code,
         hint=problem.hint,
         problem=problem,
