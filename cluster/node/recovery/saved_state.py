@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -21,20 +22,38 @@ from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.raft.recovery.stopped_folder import read_folder
 from cluster.raft.storage.journal_format import Identity
 from state_machine import codec
+from state_machine.commands import Command, Entry
 from state_machine.machine import StateMachine
 from trimaran.hints import command_line
 
 
-class _DatedMachine(StateMachine):
-    """A state machine that notes the time of the latest command."""
+class _RecoveringMachine(StateMachine):
+    """A state machine that notes the time of the latest command, and skips the commands that cannot be applied."""
 
-    changed_at_ms = 0
+    def __init__(self) -> None:
+        super().__init__()
+        self.changed_at_ms = 0
+        self.skipped: Counter[str] = Counter()  # by the type of the command
+        self.on_internal_error = self._note_skipped
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:
         for data in commands:
-            at_ms = getattr(getattr(codec.decode(data), "command", None), "at_ms", 0)
-            self.changed_at_ms = max(self.changed_at_ms, at_ms)
-        return super().apply(commands)
+            entry = codec.decode(data)
+            if not isinstance(entry, Entry):
+                continue
+            self.changed_at_ms = max(self.changed_at_ms, getattr(entry.command, "at_ms", 0))
+            try:
+                super().apply([data])
+            except MemoryError as error:  # it stops a running node at every start, and was rolled back
+                self._note_skipped(entry.command, error)
+        return []
+
+    def _note_skipped(self, command: Command, _error: Exception) -> None:
+        self.skipped[type(command).__name__] += 1
+
+    def describe_skipped(self) -> str:
+        counts = ", ".join(f"{name} ({count})" for name, count in sorted(self.skipped.items()))
+        return f"These commands could not be applied, and were skipped: {counts}." if counts else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +78,7 @@ def read_node(data_dir: Path) -> SavedState:
     cluster = ClusterIdentity.load(folder)
     node_id = load_config(folder.path, environment={}).node_id
     kept = interrupted_recovery(folder, cluster.cluster_id)
-    machine = _DatedMachine()
+    machine = _RecoveringMachine()
     with _no_running_node(folder):
         try:
             content = read_folder(
@@ -76,7 +95,7 @@ def read_node(data_dir: Path) -> SavedState:
         content.last_index,
         content.last_term,
         content.members or tuple(cluster.members),
-        content.damage,
+        f"{content.damage} {machine.describe_skipped()}".strip(),
     )
 
 

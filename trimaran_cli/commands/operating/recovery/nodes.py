@@ -162,7 +162,7 @@ def _report(common: CommonOptions, cluster: NewCluster) -> None:
     since = format_time(rfc3339(state.changed_at_ms)) if state.changed_at_ms else "this node last ran"
     out.note(f"What was changed after {since} is lost.")
     if state.damage:
-        out.note(f"The folder was damaged, and what could not be read is lost too. {state.damage}")
+        out.note(f"What could not be read or applied is lost too. {state.damage}")
     if _is_of_home(common, config.data_dir):
         out.note(f"To start it: {command_line('start')}")
         out.note(f"Then add trackers with: {command_line('invite', tracker=True)}")
