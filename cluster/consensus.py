@@ -28,6 +28,7 @@ class Refusal(StrEnum):
     STOPPING = "stopping"
     TOO_LARGE = "too_large"
     NOT_A_MEMBER = "not_a_member"
+    DIVERGED = "diverged"
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +106,7 @@ class ConsensusStatus:
     disk_full: bool = False
     nodes: Sequence[NodeStatus] = field(default_factory=tuple)
     runs_twice: bool = False  # another process runs with this node's data, or with a copy of it
+    is_diverged: bool = False  # its state differs from the majority's, and it waits for a snapshot
 
 
 class FrozenState(Protocol):
@@ -137,6 +139,13 @@ class Replica(Protocol):
     @property
     def log_level_max(self) -> int:
         """The highest level that this build understands."""
+
+    @property
+    def internal_errors(self) -> tuple[int, int]:
+        """The count and checksum of the commands that failed unexpectedly and were rolled back; (0, 0) for none.
+
+        Snapshots must contain it. Nodes compare it to detect that their states have diverged.
+        """
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:
         """Apply the commands of one entry in order. Return one result for each; a refusal is a result, too.
@@ -189,6 +198,9 @@ class Consensus(Protocol):
 
     def on_fatal(self, callback: Callable[[str], None]) -> None:
         """Call `callback` with the reason when the node must stop, such as a failed disk or a corrupt state."""
+
+    def on_diverged(self, callback: Callable[[], None]) -> None:
+        """Call `callback` when this node finds that its state differs from the majority's. Call before `start`."""
 
     def on_log_written(self, callback: Callable[[float], None]) -> None:
         """Call `callback` with the seconds that each write to the log took until it was synced. Call before `start`."""

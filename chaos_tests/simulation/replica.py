@@ -51,6 +51,7 @@ class SimulatedReplica:
         self._refuses_by_value = refuses_by_value
 
     log_level = log_level_max = 1
+    internal_errors = (0, 0)
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:
         return [self._apply(command) for command in commands]

@@ -22,7 +22,8 @@ import orjson
 from yarl import URL
 
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.types import WatchMessage
+from cluster.api.problems import HISTORY_GONE
+from cluster.api.types import Problem, WatchMessage
 from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
 from cluster.client.errors import ApiProblem, HistoryGone
 from cluster.client.http_exchange import (
@@ -38,6 +39,16 @@ _log = logging.getLogger("trimaran.trackers")
 # The client asks for two heartbeats in this time. One more second is left to reach another tracker (decision 411).
 SILENCE_SECONDS = 2.0
 EVENT_BYTES_MAX = 16 << 20
+# The revisions of a diverged node do not match those of the other nodes, so its stream cannot be resumed there.
+_DIVERGED = Problem(
+    type=HISTORY_GONE.type,
+    title=HISTORY_GONE.title,
+    status=HISTORY_GONE.status,
+    detail="The state of the tracker that sent the events has diverged.",
+    outcome="definite",
+    hint=HISTORY_GONE.advice,
+    code=HISTORY_GONE.code,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +220,8 @@ class WatchStream:
                     yield Heartbeat(url, now, self._revision)
                 elif event.data is not None:
                     message = _message(event.data)
+                    if message.reason == "diverged":
+                        raise HistoryGone(_DIVERGED)
                     if message.revision > self._revision:
                         self._revision = message.revision
                         # On a slow line, the heartbeat waits behind the events.

@@ -12,6 +12,7 @@ with a simulated clock, disk and network.
 | `reads.py` | read barriers |
 | `membership/` | the members, changes of them, leadership transfer |
 | `snapshots/` | creating, sending and installing snapshots |
+| `divergence.py` | detecting and repairing a state that differs from the majority's |
 | `storage/`, `transport/` | files; connections to the other nodes |
 """
 
@@ -25,13 +26,14 @@ from cluster.consensus import ConsensusStatus, ProposalEnd, Replica
 from cluster.raft import messages
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.disk import Disk
+from cluster.raft.divergence import DivergenceCheck
 from cluster.raft.entries import COMMANDS, Configuration, decode_batches
 from cluster.raft.membership.changes import MembershipChanges
 from cluster.raft.membership.leadership_transfer import LeadershipTransfer, OnOutcome
 from cluster.raft.membership.membership import Membership
 from cluster.raft.membership.operator_requests import OperatorRequests
 from cluster.raft.messages import Message
-from cluster.raft.proposals.outcomes import NOT_A_MEMBER, STOPPING
+from cluster.raft.proposals.outcomes import DIVERGED, NOT_A_MEMBER, STOPPING
 from cluster.raft.proposals.proposals import Proposals
 from cluster.raft.reads import ReadBarriers
 from cluster.raft.recovery.startup import recover
@@ -45,6 +47,7 @@ from cluster.raft.status import cluster_status
 from cluster.raft.storage.journal import Journal
 from cluster.raft.transport.interface import ConnectionEvents, Connections
 from cluster.raft.wall_clocks import WallClocks
+from trimaran.hints import command_line
 
 log = logging.getLogger("cluster.raft")
 
@@ -109,6 +112,9 @@ class RaftCore:
         self.snapshot_installation = SnapshotInstallation(
             self.raft, self.store, replica, self.snapshot_creation, self._on_snapshot_installed
         )
+        self.divergence = DivergenceCheck(
+            self.raft, replica, self.store, self.snapshot_creation, self.snapshot_sending, self.transfer
+        )
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             messages.AppendEntries: self.raft.receive,
             messages.Ack: self.raft.receive,
@@ -129,6 +135,7 @@ class RaftCore:
             messages.ControlAnswer: self.operator_requests.on_answer,
             messages.Removed: self.membership.on_removed,
             messages.Introduction: self._on_introduction,
+            messages.ErrorReport: self.divergence.on_report,
         }
         self.membership.recover()
 
@@ -195,6 +202,7 @@ class RaftCore:
         self.reads.tick(now)
         self.transfer.tick(now)
         self.changes.tick(now)
+        self.divergence.tick(now)
         self.snapshot_installation.tick()
         self.snapshot_sending.tick(now)
         self.snapshot_creation.tick()
@@ -208,11 +216,14 @@ class RaftCore:
 
     def submit(self, command: bytes, due: float, on_outcome: Callable[[ProposalEnd], None]) -> None:
         """Propose a command; see `Proposals.submit`."""
-        self.proposals.submit(command, due, on_outcome)
+        if self.state.is_diverged:
+            self.runtime.call_soon(lambda: on_outcome(DIVERGED))
+        else:
+            self.proposals.submit(command, due, on_outcome)
 
     def barrier(self, due: float, done: Callable[[bool], None]) -> None:
         """Wait until it is safe to read on this node; see `ReadBarriers.barrier`."""
-        if self.state.stopped:
+        if self.state.stopped or self.state.is_diverged:
             self.runtime.call_soon(lambda: done(False))
         else:
             self.reads.barrier(due, done)
@@ -279,6 +290,7 @@ class RaftCore:
     def on_disconnected(self, node_id: str) -> None:
         self._connected.pop(node_id, None)
         self.wall_clocks.forget(node_id)
+        self.divergence.on_disconnected(node_id)
         self._compatible.discard(node_id)
         if not self.state.stopped:
             self.raft.on_disconnected(node_id)
@@ -325,10 +337,14 @@ class RaftCore:
                 self.fatal(f"Entry {index} of the log could not be applied. {error}")
                 return
             except Exception as error:
-                # A refused command returns a value. An exception means that the state cannot be trusted any more.
+                # The replica rolls back a command that fails. What it still raises is local, such as a MemoryError.
                 self.state.stopped = True
-                self.fail(f"entry {index} could not be applied: {type(error).__name__}: {error}")
+                self.fatal(
+                    f"Entry {index} of the log could not be applied: {error!r}. Free memory and start the node again. "
+                    f"If every node stops at this entry, skip it: {command_line('tracker recover', data_dir='DIR')}"
+                )
                 return
+            self.divergence.on_applied(index)
             start = 0
             for origin, sequence, commands in batches:
                 end = start + len(commands)
@@ -387,8 +403,10 @@ class RaftCore:
 
     # -- events of the other parts
 
-    def _on_snapshot_installed(self, index: int, term: int, configuration: Configuration) -> None:
-        self.membership.on_snapshot_installed(index, configuration)
+    def _on_snapshot_installed(self, index: int, term: int, configuration: Configuration | None) -> None:
+        if configuration is not None:
+            self.membership.on_snapshot_installed(index, configuration)
+        self.divergence.on_snapshot_installed(index)
         self.proposals.on_snapshot_installed(term)
         self.answer_applied()
 

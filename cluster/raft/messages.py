@@ -205,6 +205,18 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1
     """Whether two processes run with the receiver's name."""
 
 
+class ErrorReport(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=20):
+    """The sender's `Replica.internal_errors`, which was the same after each entry from `first_index` to `last_index`.
+
+    With `is_diverged`, the sender has stopped at `last_index`, and needs a snapshot that covers that entry.
+    """
+
+    errors: tuple[int, int]
+    first_index: int
+    last_index: int
+    is_diverged: bool
+
+
 Message: TypeAlias = (
     AppendEntries
     | Ack
@@ -225,4 +237,5 @@ Message: TypeAlias = (
     | ControlAnswer
     | Removed
     | Introduction
+    | ErrorReport
 )

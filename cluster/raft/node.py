@@ -67,6 +67,7 @@ class RaftNode:
         self._core: RaftCore | None = None
         self._on_fatal: list[Callable[[str], None]] = []
         self._on_leadership: list[Callable[[bool], None]] = []
+        self._on_diverged: Callable[[], None] | None = None
         self._on_log_written: Callable[[float], None] | None = None
 
     @property
@@ -94,6 +95,7 @@ class RaftNode:
             raise
         core.on_fatal(self._fatal)
         core.on_leadership(self._leadership)
+        core.divergence.on_diverged = self._on_diverged
         core.state.journal.writer.on_written = self._on_log_written
         self._environment, self._core = environment, core
         try:
@@ -167,6 +169,9 @@ class RaftNode:
 
     def on_fatal(self, callback: Callable[[str], None]) -> None:
         self._on_fatal.append(callback)
+
+    def on_diverged(self, callback: Callable[[], None]) -> None:
+        self._on_diverged = callback
 
     def on_log_written(self, callback: Callable[[float], None]) -> None:
         self._on_log_written = callback

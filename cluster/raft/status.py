@@ -27,6 +27,7 @@ def cluster_status(
         applied=state.applied_index,
         disk_full=state.disk_full,
         runs_twice=runs_twice,
+        is_diverged=state.is_diverged,
         nodes=tuple(
             replace(node, log_level=log_levels.get(node.info.node_id, 0) if node.reachable else 0)
             for node in (*voters, *learners)

@@ -40,6 +40,11 @@ class Metrics:
             "Commands that failed with an internal error on this node, and were rolled back",
             registry=self._registry,
         )
+        self._divergences = Counter(
+            "trimaran_state_divergences",
+            "Times that this node's state differed from the majority's, so that it had to load a snapshot",
+            registry=self._registry,
+        )
         # `labels` checks its arguments under a lock, which takes longer than the counting.
         self._requests = cache(requests.labels)
         self._seconds = cache(seconds.labels)
@@ -61,6 +66,9 @@ class Metrics:
 
     def internal_error(self) -> None:
         self._internal_errors.inc()
+
+    def diverged(self) -> None:
+        self._divergences.inc()
 
     def log_written(self, seconds: float) -> None:
         self._log_writes.observe(seconds)

@@ -76,6 +76,7 @@ _BY_REFUSAL: dict[consensus.Refusal, Kind] = {
     consensus.Refusal.STOPPING: kinds.UNAVAILABLE,
     consensus.Refusal.TOO_LARGE: kinds.TOO_LARGE,
     consensus.Refusal.NOT_A_MEMBER: kinds.UNAVAILABLE,
+    consensus.Refusal.DIVERGED: kinds.UNAVAILABLE,
 }
 assert _BY_REFUSAL.keys() == set(consensus.Refusal), "every refused proposal has a kind of problem"
 
@@ -86,6 +87,7 @@ _REFUSAL_DETAIL: dict[consensus.Refusal, str] = {
     consensus.Refusal.STOPPING: "This node is stopping; nothing was done.",
     consensus.Refusal.TOO_LARGE: "The change is too large for an entry of the log; nothing was done.",
     consensus.Refusal.NOT_A_MEMBER: "This node is not (or no longer) a member of the cluster; nothing was done.",
+    consensus.Refusal.DIVERGED: "This node is reloading its state from the leader; nothing was done.",
 }
 
 

@@ -100,6 +100,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The nodes do not hold the same data. See trimaran cluster status.
+      - alert: TrimaranApplyErrors
+        expr: increase(trimaran_apply_errors_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A command failed with an internal error at {{ $labels.instance }} and was rolled back. See the node's log.
+      - alert: TrimaranStateDiverged
+        expr: increase(trimaran_state_divergences_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The node at {{ $labels.instance }} diverged from the majority and reloaded its state.
       - alert: TrimaranVersionsDiffer
         expr: count by (job) (count by (job, version) (trimaran_build_info)) > 1
         for: 1d

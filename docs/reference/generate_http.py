@@ -61,7 +61,7 @@ the events of that revision that the caller may see. While the node has a quorum
 `heartbeat_ms` apart if the caller gives that: the comment
 `: hb` and an id line with the present revision. To resume at any node, send the latest id as `since` or `Last-Event-ID`. When
 the node no longer keeps all events after that revision, it answers 410: list the resources again, then watch from the revision
-of that answer. A node that ends a stream first sends an event named `end`, with a `reason` (slow, session-ended, history-lost
+of that answer. A node that ends a stream first sends an event named `end`, with a `reason` (slow, session-ended, history-lost, diverged
 or stopping) and a `hint`.
 """
 

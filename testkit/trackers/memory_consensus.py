@@ -211,6 +211,9 @@ class MemoryConsensus:
     def on_fatal(self, callback: Callable[[str], None]) -> None:
         self._fatal.append(callback)
 
+    def on_diverged(self, callback: Callable[[], None]) -> None:
+        pass
+
     def on_log_written(self, callback: Callable[[float], None]) -> None:
         """There is no disk."""
 

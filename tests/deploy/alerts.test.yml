@@ -169,6 +169,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
             exp_annotations: {summary: The nodes do not hold the same data. See trimaran cluster status.}
+  - name: one internal error or divergence is enough
+    interval: 1m
+    input_series:
+      - {series: 'trimaran_apply_errors_total{job="trimaran",instance="n1"}', values: '0x10 1x90'}
+      - {series: 'trimaran_state_divergences_total{job="trimaran",instance="n1"}', values: '0x10 1x90'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: TrimaranApplyErrors, exp_alerts: []}
+      - eval_time: 15m
+        alertname: TrimaranApplyErrors
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trimaran, instance: n1}
+            exp_annotations: {summary: A command failed with an internal error at n1 and was rolled back. See the node's log.}
+      - eval_time: 15m
+        alertname: TrimaranStateDiverged
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trimaran, instance: n1}
+            exp_annotations: {summary: The node at n1 diverged from the majority and reloaded its state.}
+      - {eval_time: 90m, alertname: TrimaranApplyErrors, exp_alerts: []}
   - name: a new file may be at risk for a while, and a keeper may sleep
     interval: 1m
     input_series:

@@ -78,7 +78,7 @@ class Raft:
     def apply_committed(self) -> None:
         """Apply committed entries. After `apply_slice_seconds` let the event loop run, and continue then."""
         state = self.state
-        if self._applying or state.stopped:
+        if self._applying or state.stopped or state.is_diverged:
             return
         until = state.runtime.now() + state.settings.apply_slice_seconds
         self._applying = True
@@ -106,10 +106,14 @@ class Raft:
         self.state.set_commit_index(max(self.state.commit_index, index))
 
     def install(self, index: int, term: int) -> None:
-        """Continue after the leader's snapshot, which is on the disk and loaded. Only now may the commit index move."""
+        """Continue after the leader's snapshot, which is on the disk and loaded. Only now may the commit index move.
+
+        A log that has the snapshot's last entry stays, because later entries may have been acknowledged (Raft paper, 7).
+        """
         state = self.state
-        state.journal.reset_to(index, term)
-        state.journal.flush()
+        if not state.has_entry(index, term):
+            state.journal.reset_to(index, term)
+            state.journal.flush()
         state.applied_index = index
         state.set_commit_index(max(state.commit_index, index))
 

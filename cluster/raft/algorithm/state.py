@@ -67,6 +67,7 @@ class RaftState(SyncObjAdapter):
         self.applied_index = self.first_index
         self.stopped = False
         self.disk_full = False
+        self.is_diverged = False  # the replica differs from the majority's, so no entries are applied to it
         self.is_voter = False
         self.other_voters: tuple[str, ...] = ()  # sorted
         self.others: tuple[str, ...] = ()  # voters and learners, sorted

@@ -15,6 +15,7 @@ DISK_FULL = Rejected(
 MAJORITY_FULL = Rejected(
     Refusal.DISK_FULL, "No room left on the disks of a majority. Nothing happened; make room there."
 )
+DIVERGED = Rejected(Refusal.DIVERGED, "This node is reloading its state. Nothing happened; ask another node.")
 NOT_A_MEMBER = Rejected(
     Refusal.NOT_A_MEMBER, "This node was removed from the cluster. Nothing happened; ask another."
 )

@@ -47,6 +47,10 @@ class SnapshotCreation:
         self._log_bytes_before = state.journal.size_bytes
         self.written = 0
 
+    @property
+    def is_writing(self) -> bool:
+        return self._writing is not None
+
     def tick(self) -> None:
         """Begin a snapshot if the log has grown by more than its limit and the size of the latest snapshot."""
         limit = self._settings.log_bytes_before_snapshot
@@ -66,6 +70,7 @@ class SnapshotCreation:
             or self._is_suspended
             or state.stopped
             or state.disk_full
+            or state.is_diverged
             or self._sending.is_progressing()  # a new snapshot would make the receivers start over
             or index <= state.first_index
             or (latest is not None and index <= latest.index)

@@ -1,4 +1,4 @@
-"""Installing the leader's snapshot on a follower whose log ends too early (Raft paper, 7).
+"""Installing the leader's snapshot on a follower whose log ends too early (Raft paper, 7), or whose state has diverged.
 
 `RaftCore` (`cluster/raft/core.py`) passes it the chunks that arrive. The chunks are written to a file. When the
 snapshot is complete and on the disk, it is loaded in slices of a few milliseconds, between which the event loop runs.
@@ -26,9 +26,12 @@ class SnapshotInstallation:
         store: SnapshotStore,
         replica: Replica,
         creation: SnapshotCreation,
-        on_installed: Callable[[int, int, Configuration], None],
+        on_installed: Callable[[int, int, Configuration | None], None],
     ) -> None:
-        """`on_installed(index, term, configuration)` is called when this node's state is the snapshot's."""
+        """`on_installed(index, term, configuration)` is called when this node's state is the snapshot's.
+
+        `configuration` is None if the log was kept, and so still determines the members.
+        """
         self._raft = raft
         self._state = raft.state
         self._runtime = raft.state.runtime
@@ -54,7 +57,9 @@ class SnapshotInstallation:
             return
         if state.disk_full:
             return
-        if m.index <= state.commit_index:
+        if state.is_diverged and self._creation.is_writing:
+            return  # this node's own snapshot could replace the leader's, which may have the same index
+        if not self._is_needed(m.index):
             # This node has all entries of the snapshot, and needs the ones after them.
             follower.request_from_commit(node_id, m.sent_at)
             return
@@ -81,15 +86,17 @@ class SnapshotInstallation:
             self._latest_chunk = node_id, m.sent_at
             receiver.finish(self._on_received)
 
+    def _is_needed(self, index: int) -> bool:
+        state = self._state
+        return index >= state.applied_index if state.is_diverged else index > state.commit_index
+
     def _acknowledge(self, node_id: str, m: SnapshotChunk, offset: int) -> None:
         self._state.host.send(node_id, SnapshotAck(self._state.term, m.index, offset, False, m.sent_at))
 
     def tick(self) -> None:
         """Stop receiving a snapshot that is not needed any more, or when the log needs the room on the disk."""
         receiver = self._receiver
-        if receiver is not None and (
-            receiver.meta.index <= self._state.commit_index or self._state.disk_full
-        ):
+        if receiver is not None and (not self._is_needed(receiver.meta.index) or self._state.disk_full):
             self._give_up_receiving()
 
     def _give_up_receiving(self) -> None:
@@ -135,13 +142,16 @@ class SnapshotInstallation:
 
     def _install(self, meta: SnapshotMeta, loader: StateLoader) -> None:
         self._end()
-        if meta.index <= self._state.applied_index:
+        if meta.index <= self._state.applied_index and not self._is_needed(meta.index):
             return  # meanwhile the missing entries arrived
         loader.finish()
         self.installed += 1
+        keeps_log = self._state.has_entry(meta.index, meta.term)
         self._raft.install(meta.index, meta.term)
         self._creation.measure_log()
-        self._on_installed(meta.index, meta.term, decode_snapshot_configuration(meta.config))
+        self._on_installed(
+            meta.index, meta.term, None if keeps_log else decode_snapshot_configuration(meta.config)
+        )
         assert self._latest_chunk is not None
         leader_id, sent_at = self._latest_chunk
         self._raft.follower.acknowledge(leader_id, meta.index, sent_at)

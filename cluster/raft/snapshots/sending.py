@@ -37,6 +37,7 @@ class SnapshotSending:
         self._settings = state.settings
         self._store = store
         self._transfers: dict[str, _Transfer] = {}  # by the follower's id
+        self._repairs: set[str] = set()  # followers that need the snapshot although their logs are complete
         self.sent = 0
 
     def is_progressing(self) -> bool:
@@ -59,6 +60,14 @@ class SnapshotSending:
             self._transfers[node_id] = transfer
             self.sent += 1
             self._send_chunks(node_id, transfer)
+
+    def repair(self, node_ids: set[str]) -> None:
+        """Send the latest snapshot to these diverged followers, and stop sending it to those that were repaired."""
+        for node_id in self._repairs - node_ids:
+            self._transfers.pop(node_id, None)
+        self._repairs = node_ids
+        for node_id in sorted(node_ids):
+            self.send_to(node_id)
 
     def _send_chunks(self, node_id: str, transfer: _Transfer) -> None:
         """Send the next chunks, up to the limit in flight."""
@@ -135,6 +144,8 @@ class SnapshotSending:
 
     def on_log_acknowledged(self, node_id: str) -> None:
         """End the transfer once the follower can continue from the log."""
+        if node_id in self._repairs:
+            return
         if node_id in self._transfers and self._state.match_index(node_id) >= self._state.first_index:
             del self._transfers[node_id]
 

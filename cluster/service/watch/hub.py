@@ -43,7 +43,7 @@ from state_machine.machine import StateMachine
 
 log = logging.getLogger("cluster.service")
 
-Cut = Literal["slow", "session-ended", "history-lost", "stopping"]
+Cut = Literal["slow", "session-ended", "history-lost", "diverged", "stopping"]
 
 _HINTS: Final[dict[Cut, str]] = {
     "slow": "This stream was read too slowly. Watch again from the last revision. If the answer is 410, list the "
@@ -51,6 +51,7 @@ _HINTS: Final[dict[Cut, str]] = {
     "session-ended": "The session has ended. Sign in again.",
     "history-lost": "This node loaded a snapshot, and does not know the events before it. List the resources again, "
     "then watch.",
+    "diverged": "This node's state was wrong, and so were its recent revisions. List the resources again, then watch.",
     "stopping": "This node is stopping. Watch from the last revision at another node.",
 }
 CATCH_UP_SECONDS: Final = 0.2  # between two calls of `catch_up` while it has nothing to do
@@ -165,6 +166,11 @@ class WatchHub:
         """End all streams, because a snapshot has replaced the state, and the events in between are not known."""
         self._forget_history()
         self._on_revision()
+
+    def invalidate(self) -> None:
+        """End all streams, because this node's state has diverged. No other node can continue them."""
+        for watcher in list(self._watchers):
+            self.cut(watcher, "diverged")
 
     def _forget_history(self) -> None:
         self._history = WatchHistory(self._settings, self._machine.revision)

@@ -186,3 +186,16 @@ def test_an_endless_event_is_refused() -> None:
     with pytest.raises(EventStreamError):
         for _ in range(20):
             list(parser.feed(b"data: " + b"x" * (EVENT_BYTES_MAX // 16) + b"\n"))
+
+
+async def test_the_stream_of_a_diverged_tracker_is_not_resumed_elsewhere(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    async def diverge(request: web.Request, body: bytes) -> web.StreamResponse:
+        end = b'event: end\ndata: {"revision": 1, "events": [], "reason": "diverged"}\n\n'
+        return web.Response(body=event(1) + end, content_type="text/event-stream")
+
+    trackers = client(await tracker(diverge), await tracker(stream(range(1, 3), then="beat")))
+    with pytest.raises(HistoryGone):
+        async for item in trackers.watch(["/groups/g"], 0):
+            assert not isinstance(item, WatchMessage) or item.revision == 1

@@ -28,6 +28,7 @@ class Commands:
         self.commands: list[bytes] = []
 
     log_level = log_level_max = 1
+    internal_errors = (0, 0)
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:
         self.commands += commands

@@ -1,0 +1,190 @@
+"""Detection and repair of a state that differs from the majority's because of an internal error.
+
+Raft assumes that applying a command has the same effect on every node. A bug can break that: a command may fail with an
+exception on one node only, or succeed when an upgraded node replays it. The replica rolls a failed command back and
+records it in `Replica.internal_errors`, so nodes that have the same record at the same log index have the same state.
+
+Nodes exchange these records in `ErrorReport` messages. Nothing is sent while no command has ever failed. A node whose
+record is outvoted has *diverged*: it stops applying entries and serving requests, gives up leadership, and loads a
+snapshot from the leader. Its log is intact, so it goes on voting and acknowledging entries meanwhile.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from cluster.consensus import Replica
+from cluster.raft.algorithm.raft import Raft
+from cluster.raft.membership.leadership_transfer import LeadershipTransfer
+from cluster.raft.messages import ErrorReport
+from cluster.raft.snapshots.creation import SnapshotCreation
+from cluster.raft.snapshots.sending import SnapshotSending
+from cluster.raft.storage.snapshot_store import SnapshotStore
+
+log = logging.getLogger("cluster.raft")
+
+_NO_ERRORS: Final = (0, 0)
+# A client can repeat a failing command at will, so the snapshots that errors cause are rate-limited.
+_SNAPSHOT_INTERVAL_SECONDS_MIN: Final = 1.0
+_SNAPSHOT_BYTES_PER_SECOND: Final = 1 << 20
+
+
+class DivergenceCheck:
+    def __init__(
+        self,
+        raft: Raft,
+        replica: Replica,
+        store: SnapshotStore,
+        creation: SnapshotCreation,
+        sending: SnapshotSending,
+        transfer: LeadershipTransfer,
+    ) -> None:
+        self._raft = raft
+        self._state = raft.state
+        self._replica = replica
+        self._store = store
+        self._creation = creation
+        self._sending = sending
+        self._transfer = transfer
+        self.on_diverged: Callable[[], None] | None = None
+        self._errors = replica.internal_errors
+        self._first_index = self._state.applied_index  # from which `_errors` is known to be unchanged
+        self._received: dict[str, ErrorReport] = {}  # the latest report on each open connection
+        self._sent: dict[str, tuple[tuple[int, int], bool]] = {}  # the errors and `is_diverged` in each
+        self._report_at = 0.0
+        self._snapshot_at = 0.0
+
+    # -- events
+
+    def on_applied(self, index: int) -> None:
+        if self._replica.internal_errors != self._errors:
+            self._errors, self._first_index = self._replica.internal_errors, index
+
+    def on_snapshot_installed(self, index: int) -> None:
+        if self._state.is_diverged:
+            log.warning("loaded the leader's snapshot up to entry %d; this node serves requests again", index)
+        self._state.is_diverged = False
+        self._errors, self._first_index = self._replica.internal_errors, index
+
+    def on_report(self, node_id: str, report: ErrorReport) -> None:
+        self._received[node_id] = report
+
+    def on_disconnected(self, node_id: str) -> None:
+        self._received.pop(node_id, None)
+        self._sent.pop(node_id, None)
+
+    def tick(self, now: float) -> None:
+        state = self._state
+        if not state.is_diverged and self._is_outvoted():
+            log.error(
+                "an internal error has made this node's state differ from the majority's at entry %d; "
+                "it serves no requests until it has loaded a snapshot from the leader",
+                state.applied_index,
+            )
+            state.is_diverged = True
+            if self.on_diverged is not None:
+                self.on_diverged()
+        self._send_reports(now)
+        if state.is_diverged:
+            self._give_up_leadership(now)
+        else:
+            self._snapshot_after_error(now)
+        self._repair_followers()
+
+    # -- detection
+
+    def _own_report(self) -> ErrorReport:
+        state = self._state
+        return ErrorReport(self._errors, self._first_index, state.applied_index, state.is_diverged)
+
+    def _send_reports(self, now: float) -> None:
+        """Report each change at once. During a conflict, also repeat the report, because its last index grows."""
+        state = self._state
+        has_conflict = any(report.errors != self._errors for report in self._received.values())
+        is_due = has_conflict and now >= self._report_at
+        if is_due:
+            self._report_at = now + state.settings.heartbeat_seconds
+        summary = (self._errors, state.is_diverged)
+        for node_id in state.others:
+            is_new = self._sent.get(node_id, (_NO_ERRORS, False)) != summary
+            should_send = (is_due or is_new) and state.host.is_connected(node_id)
+            if should_send and state.host.send(node_id, self._own_report()):
+                self._sent[node_id] = summary
+
+    def _is_outvoted(self) -> bool:
+        """Whether another record of errors wins the vote against this node's record.
+
+        A majority of the voters always wins. Without one, the vote waits for all connected voters, which must be a
+        quorum. Ties then go to the record with fewer errors, because a client may have been told that those commands
+        succeeded.
+        """
+        state, own = self._state, self._own_report()
+        votes = Counter({own.errors: int(state.is_voter)})
+        is_complete = True
+        for node_id in state.other_voters:
+            report = self._received.get(node_id)
+            if report is not None and report.is_diverged:
+                continue
+            if report is not None and _are_comparable(report, own):
+                votes[report.errors] += 1
+            elif state.host.is_connected(node_id):
+                is_complete = False
+        majority = (len(state.other_voters) + int(state.is_voter)) // 2 + 1
+        winner = min(votes, key=lambda errors: (-votes[errors], errors))
+        is_decided = votes[winner] >= majority or (is_complete and votes.total() >= majority)
+        return is_decided and winner != own.errors
+
+    # -- repair
+
+    def _give_up_leadership(self, now: float) -> None:
+        """Hand over to a node that has not diverged, because only the leader sends snapshots."""
+        state = self._state
+        if not state.is_leader or self._transfer.is_running:
+            return
+        connected = [node_id for node_id in state.other_voters if state.host.is_connected(node_id)]
+        if not all(node_id in self._received for node_id in connected):
+            return
+        healthy = [node_id for node_id in connected if not self._received[node_id].is_diverged]
+        if healthy:
+            successor = max(healthy, key=lambda node_id: (state.match_index(node_id), node_id))
+            self._transfer.start(successor, now + state.settings.transfer_seconds_max, lambda *_: None)
+        elif connected:
+            log.error("all reachable nodes have diverged; the cluster continues with this leader's state")
+            state.is_diverged = False
+            self._raft.apply_committed()
+
+    def _repair_followers(self) -> None:
+        """Send each diverged follower a snapshot that covers all entries that it has applied."""
+        state = self._state
+        can_repair = state.is_leader and not state.is_diverged
+        ready = set()
+        for node_id, report in self._received.items():
+            if not (can_repair and report.is_diverged and node_id in state.others):
+                continue
+            if self._snapshot_index() >= report.last_index:
+                ready.add(node_id)
+            elif state.applied_index >= report.last_index:
+                self._creation.begin()
+        self._sending.repair(ready)
+
+    def _snapshot_after_error(self, now: float) -> None:
+        """Keep a failed command from being replayed, because it might succeed in a build that fixes the bug."""
+        is_uncovered = self._errors != _NO_ERRORS and self._snapshot_index() < self._first_index
+        if is_uncovered and now >= self._snapshot_at:
+            latest = self._store.latest()
+            size_bytes = 0 if latest is None else latest.size_bytes
+            self._snapshot_at = now + _SNAPSHOT_INTERVAL_SECONDS_MIN + size_bytes / _SNAPSHOT_BYTES_PER_SECOND
+            self._creation.begin()
+
+    def _snapshot_index(self) -> int:
+        latest = self._store.latest()
+        return 0 if latest is None else latest.index
+
+
+def _are_comparable(first: ErrorReport, second: ErrorReport) -> bool:
+    """Whether two reports agree, or disagree about the same log index. Otherwise one node may merely be behind."""
+    overlap = max(first.first_index, second.first_index) <= min(first.last_index, second.last_index)
+    return overlap or first.errors == second.errors
