@@ -125,7 +125,7 @@ class DownloadManager:
         self, group: str, name: str, folder: Path, wish: Wish, on_progress: OnProgress
     ) -> GetReport:
         """Bring the copy in a folder to a version; see `Client.get`. Raises TrimaranError, and OSError on a full home."""
-        target, started_at = self._target(group, name, folder), asyncio.get_running_loop().time()
+        target, started_at = self.target(group, name, folder), asyncio.get_running_loop().time()
         Selector(wish.selection)  # raises TrimaranError for a bad pattern
         while True:
             with contextlib.suppress(NewerVersionError):
@@ -143,7 +143,7 @@ class DownloadManager:
                 seconds = asyncio.get_running_loop().time() - started_at
                 return await get_report(download, seconds, checksum=wish.checksum)
 
-    def _target(self, group: str, name: str, folder: Path) -> Path:
+    def target(self, group: str, name: str, folder: Path) -> Path:
         """Return the path of a download into a folder. A copy that was shared under another name is named by its own path.
         Raises TrimaranError."""
         target = _target_path(folder, name)
@@ -365,7 +365,7 @@ class DownloadManager:
     async def interrupt(self, group: str, name: str, folder: Path) -> None:
         """Pause the download into a folder, unless another command waits for it."""
         for download in self.find(group, name):
-            if is_same_path(Path(download.copy.path), self._target(group, name, folder)):
+            if is_same_path(Path(download.copy.path), self.target(group, name, folder)):
                 await download.pause_if_unwanted()
 
     async def cancel(self, group: str, name: str) -> None:

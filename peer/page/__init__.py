@@ -13,6 +13,7 @@ The peer's process serves it on 127.0.0.1. The verb `open_page` returns its addr
               actions.py           does what the user asked for, with the same verbs as the commands
               previews.py          sends the bytes of a group's file, as a picture, sound, video or plain bytes
               local_files.py       the actions for the trash, conflicts, and "Show in folder" (file_manager.py)
+              write_locations.py   decides where these actions may write
 
 While no browser shows the page, nothing is read for it.
 """

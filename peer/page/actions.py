@@ -19,12 +19,15 @@ from peer.page.clusters import ClusterDocuments
 from peer.page.downloads import Agree, Downloads, Get
 from peer.page.local_files import LocalFiles
 from peer.page.previews import Previews
-from peer.verbs import files, first_steps, own_copies
+from peer.page.write_locations import check_directory, check_share_path
+from peer.verbs import conflicts, files, first_steps, own_copies
 from peer.verbs.errors import user_error
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
+from peer.verbs.saved_copies import DOWNLOADS_FOLDER
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.protocol import Lifetime
+from trimaran.values import parse_shared_name
 from trimaran.verbs.verb import VERBS
 
 S = TypeVar("S")
@@ -134,7 +137,31 @@ class Actions:
             )
         if name in ("client.follow", "client.unfollow"):
             await self._refuse_command_and_mirror(arguments)
+        arguments = await self._check_destination(name, arguments)
         return await perform(self._host, name, arguments, lambda callback, value: None)
+
+    async def _check_destination(self, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Check where a verb will write, and return its arguments with that path resolved. Raises TrimaranError."""
+        match name:
+            case "client.follow":
+                if arguments.get("to") is not None:
+                    directory = _converted(arguments["to"], str)
+                else:
+                    group = _converted(arguments.get("group"), str)
+                    followed = await conflicts.followed(self._host, group)
+                    directory = followed.folder if followed else f"~/{DOWNLOADS_FOLDER}/{group}"
+                return arguments | {"to": str(await check_directory(directory))}
+            case "client.keep" if arguments.get("folder") is not None:
+                return arguments | {
+                    "folder": str(await check_directory(_converted(arguments["folder"], str)))
+                }
+            case "files.revert":  # A revert also updates the watched working copies.
+                group, typed = parse_shared_name(_converted(arguments.get("shared"), str))
+                share_name, _ = await files.resolve(self._host, group, typed)
+                for copy in (await self._host.engine()).catalog.find(group, share_name):
+                    if copy.is_watched:
+                        await check_share_path(Path(copy.path))
+        return arguments
 
     async def _refuse_command_and_mirror(self, arguments: dict[str, Any]) -> None:
         """The page cannot set them. So it does not take them away either: it could not put them back. Raises TrimaranError."""

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from cluster.api.tasks import cancel_and_wait
 from peer.errors import ConsentError
 from peer.page.board import Board
+from peer.page.write_locations import check_share_path
 from peer.verbs import conflicts, files, own_copies
 from peer.verbs.errors import user_error
 from peer.verbs.host import Host
@@ -135,6 +136,7 @@ class Downloads:
             await asyncio.sleep(LOOK_SECONDS)
         known = job.followed or await own_copies.earlier_copy(self._host, group, name)
         to = await asyncio.to_thread(group_folder, group) if known is None else known
+        await check_share_path((await self._host.engine()).downloads.target(group, name, to))
         report = await files.get_asking(self._host, group, name, to, job.only, job.consent, put_start)
         if job.followed:
             await conflicts.look_again(self._host, group, name)

@@ -14,6 +14,7 @@ from typing import Any, Final, Literal
 from msgspec import Struct
 
 from peer.page import file_manager
+from peer.page.write_locations import check_share_path
 from peer.verbs import conflicts, files, own_copies, versions
 from peer.verbs.host import Host
 from trimaran.errors import NotFoundError
@@ -62,6 +63,8 @@ class LocalFiles:
         }
 
     async def _settle(self, asked: SettleArguments) -> None:
+        if (followed := await conflicts.followed(self._host, asked.group)) is not None:
+            await check_share_path(Path(followed.folder, asked.path.partition("/")[0]))
         await conflicts.settle(self._host, asked.group, asked.name, asked.path, asked.keep)
 
     async def folder_to_replace_in(self, shared: str) -> Path:
@@ -86,7 +89,9 @@ class LocalFiles:
 
     async def _restore(self, asked: TrashedArguments) -> Trashed:
         row = await self._trashed(asked.id)
-        to = Path(row.stored_at).parents[2] / f"restored-{row.id}" if asked.beside else None
+        folder = Path(row.stored_at).parents[2]
+        to = folder / f"restored-{row.id}" if asked.beside else None
+        await check_share_path(to or folder / Path(row.path).relative_to(folder).parts[0])
         return (await versions.restore(self._host, Path(row.id), to))[0]
 
     async def _show_trashed(self, asked: TrashedArguments) -> file_manager.Shown:

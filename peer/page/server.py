@@ -42,8 +42,9 @@ from peer.page.site import (
     token_of,
 )
 from peer.page.transfers import keep_reading_followed, keep_reading_transfers
+from peer.page.write_locations import check_directory
 from peer.verbs.host import Host
-from peer.verbs.saved_copies import save_copy
+from peer.verbs.saved_copies import group_folder, save_copy
 from trimaran.errors import ConflictError
 from trimaran.hints import command_line
 
@@ -139,6 +140,7 @@ class PageServer:
 
     async def _save_copy(self, request: web.Request) -> web.Response:
         group, name = request.match_info["group"], request.match_info["name"]
+        await check_directory(await asyncio.to_thread(group_folder, group))
         path = await save_copy(group, name, request.content_length, request.content.iter_chunked(1 << 20))
         self._actions.copies.add(str(path))
         return json_answer({"result": {"path": str(path)}})
