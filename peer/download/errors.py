@@ -120,6 +120,19 @@ def disk_almost_full() -> TrimaranError:
     return NoSpaceError("the disk is almost full", code="no-space")
 
 
+def home_almost_full() -> TrimaranError:
+    """The message is the reason for which the follower or the replica skips the file."""
+    return NoSpaceError("the disk with this peer's home is almost full", code="no-space")
+
+
+def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
+    """The message is the reason for which the follower or the replica skips the file."""
+    return NoSpaceError(
+        f"the manifests of {publisher}'s shares would exceed their quota of {format_size(quota_bytes)}; raise it with --room",
+        code="no-room",
+    )
+
+
 def no_room(copy: Copy, trash_bytes: int) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     trash = (

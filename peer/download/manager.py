@@ -24,6 +24,7 @@ from cluster.client.errors import TrackerError
 from peer.download import errors
 from peer.download.completion_wait import ALONE_SECONDS, NewerVersionError, wait_for_completion
 from peer.download.download import Download, DownloadContext
+from peer.download.manifest_quota import ManifestQuota
 from peer.download.runner import DownloadRunner
 from peer.download.status import get_report, is_in_ps, row_of_copy, row_of_download, state_when_stopped
 from peer.errors import in_quarantine, is_unanswered, path_as_utf8, translate_tracker_error
@@ -64,7 +65,8 @@ class DownloadManager:
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
         self.unfinished: dict[int, Download] = {}  # by the id of the copy
-        self._runner = DownloadRunner(context)
+        self.manifest_quota = ManifestQuota(context)
+        self._runner = DownloadRunner(context, self.manifest_quota)
         # Called when a download that no follower has asked for begins or ends.
         self.on_get: Callable[[Copy], None] = lambda _: None
 
@@ -185,6 +187,7 @@ class DownloadManager:
                 answered,
                 is_pinned=update.is_pinned,
                 advice=share_again(str(target)) if is_taken and is_unknown else "",
+                saves=not wish.mode.is_automatic,
             )
         if wish.selection.only and file.kind == "file" and not wish.selection.has_name:
             raise errors.nothing_selected(file)
@@ -323,6 +326,7 @@ class DownloadManager:
         is_pinned: bool = True,
         slow_seconds_max: float = 0.0,
         advice: str = "",
+        saves: bool = True,
     ) -> Manifest:
         """Raises TrimaranError; and NewerVersionError instead of waiting for a replaced version that is not pinned."""
         context = self._context
@@ -338,7 +342,7 @@ class DownloadManager:
             key, file.name, file.manifest_id, on_waiting, patience_seconds, slow_seconds_max, advice
         )
         try:
-            manifest = await Fetcher(context, asked, answered).manifest()
+            manifest = await Fetcher(context, asked, answered).manifest(saves=saves)
             if (manifest.kind, manifest.size_bytes, manifest.pieces) != (
                 file.kind,
                 file.size_bytes,

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import shutil
 import sys
+from collections.abc import Iterable
 from typing import Final
 
+from peer.chunks import list_bytes_max
 from peer.download import errors
 from peer.download.download import DownloadContext
 from peer.home.records import Copy
+from peer.manifest import FileEntry
 from peer.storage.index import Reason, TrashRow, disk_bytes
 from peer.storage.plan import Plan
 from peer.storage.trash import may_go_early
@@ -21,6 +24,7 @@ from peer.storage.trash import may_go_early
 FREE_BYTES: Final = (
     5 << 30
 )  # of each disk, or a twentieth of a smaller one, stays free of what arrives by itself
+_NEGLIGIBLE_LISTS_BYTES: Final = 64 << 10
 
 
 def _trash_of(context: DownloadContext, copy: Copy) -> list[TrashRow]:
@@ -63,6 +67,18 @@ def free_disk_bytes(disk: tuple[int, int, int], *, keeps_reserve: bool) -> int:
     if not total:  # some file systems do not report their size
         return sys.maxsize
     return free - (min(FREE_BYTES, total // 20) if keeps_reserve else 0)
+
+
+def fit_lists_into_home(context: DownloadContext, files: Iterable[FileEntry]) -> None:
+    """Raise TrimaranError if the chunk lists of these files could use up the free space reserve of the home's disk.
+
+    The home may be on a much smaller disk than the files, and sparse files have chunk lists but take no space.
+    """
+    lists_bytes = sum(list_bytes_max(file.size_bytes) for file in files)
+    if lists_bytes > _NEGLIGIBLE_LISTS_BYTES:
+        disk = shutil.disk_usage(context.home.folder)
+        if lists_bytes > free_disk_bytes(disk, keeps_reserve=True):
+            raise errors.home_almost_full()
 
 
 def fit_onto_disk(context: DownloadContext, copy: Copy, needed_bytes: int, *, keeps_reserve: bool) -> None:

@@ -27,13 +27,14 @@ from typing import Final, NamedTuple, TypeVar
 
 from cluster.api.tasks import finish_even_if_cancelled
 from peer.bitfield import without
-from peer.chunks import ChunkListError
+from peer.chunks import SMALL_BYTES_MAX, ChunkListError
 from peer.download import errors
 from peer.download.activity import STALLED_SECONDS, Activity
 from peer.download.consent import NAMED_MAX, require_consent
 from peer.download.download import Download, DownloadContext
 from peer.download.driver import DownloadDriver
-from peer.download.room import fit_into_room, fit_onto_disk
+from peer.download.manifest_quota import ManifestQuota
+from peer.download.room import fit_into_room, fit_lists_into_home, fit_onto_disk
 from peer.download.status import progress_of
 from peer.home.records import Mode, Selection
 from peer.manifest import Manifest, ManifestError
@@ -81,8 +82,9 @@ class _Work(NamedTuple):
 class DownloadRunner:
     """Runs all downloads of this peer, a few at a time."""
 
-    def __init__(self, context: DownloadContext) -> None:
+    def __init__(self, context: DownloadContext, manifest_quota: ManifestQuota) -> None:
         self._context = context
+        self._manifest_quota = manifest_quota
         self._slots = asyncio.Semaphore(RUNNING_MAX)
         self._waiting_count = 0  # of downloads, for a slot
         self._queued: list[SwarmKey] = []  # of downloads that wait for another download of their version
@@ -123,6 +125,7 @@ class DownloadRunner:
                 failure = errors.unexpected(download.copy, error, self._context.home.folder / "peer.log")
             finally:
                 self._claims.pop(download, None)
+                self._context.store.pinned_lists.pop(download.copy.id, None)
             await finish_even_if_cancelled(download.fail(failure))
             return
 
@@ -181,8 +184,12 @@ class DownloadRunner:
         if copy.is_removed:
             raise errors.withdrawn(copy, "it was taken off the group")
         await context.catalog.save(copy)
-        manifest = download.manifest = download.manifest or await self._fetcher(download).manifest()
+        if download.manifest is None:
+            download.manifest = await self._fetcher(download).manifest(saves=not update.mode.is_automatic)
+        manifest = download.manifest
         expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, copy.top)
+        if update.mode.is_automatic:
+            await self._manifest_quota.store(copy, manifest, update.version.shared_by, update.room_bytes)
         if _is_by_same_author(download):
             await context.catalog.list_again(copy.group, copy.name, manifest, copy)
         await context.catalog.offer(copy.group, copy.name, manifest)
@@ -350,7 +357,7 @@ class DownloadRunner:
             is_automatic and not download.update.is_begun
         ):  # before the chunk lists, which a member could make endless
             await asyncio.to_thread(fit_onto_disk, context, copy, work.plan.new_bytes, keeps_reserve=True)
-        await self._fetcher(download).lists(manifest, work.needed)
+        await self._fetch_lists(download, manifest, work.needed)
 
         def prepare(on_read: Callable[[int], None]) -> None:
             staging.want(manifest, work.needed, on_read)
@@ -382,6 +389,17 @@ class DownloadRunner:
                     return True
             if download.may_place_some and _has_something_to_place(work.plan, staging):
                 return False
+
+    async def _fetch_lists(self, download: Download, manifest: Manifest, needed: list[int]) -> None:
+        """Fetch the chunk lists of the needed files, and pin them until the run ends."""
+        context = self._context
+        large = [
+            manifest.files[number] for number in needed if manifest.files[number].size_bytes > SMALL_BYTES_MAX
+        ]
+        if large and download.update.mode.is_automatic:
+            await asyncio.to_thread(fit_lists_into_home, context, large)
+        context.store.pinned_lists[download.copy.id] = frozenset(file.file_hash for file in large)
+        await self._fetcher(download).lists(manifest, needed, is_pinned=True)
 
     async def _wait_for_turn(self, download: Download, key: SwarmKey, turn: asyncio.Lock) -> None:
         download.set_state(State.WAITING, "another download of this version comes first")

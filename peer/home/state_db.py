@@ -47,6 +47,8 @@ CREATE TABLE IF NOT EXISTS lists (
     id INTEGER PRIMARY KEY AUTOINCREMENT, group_key TEXT, file_hash BLOB, used_at REAL, body BLOB,
     UNIQUE (group_key, file_hash));
 CREATE TABLE IF NOT EXISTS chunks (short_hash INT, list INT, offset INT, PRIMARY KEY (short_hash, list)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS manifest_charges (
+    account TEXT, manifest_id TEXT, size INT, PRIMARY KEY (account, manifest_id)) WITHOUT ROWID;
 """
 _FULL = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
 

@@ -546,7 +546,10 @@ class Keeper:
     ) -> None:
         mode = Mode.KEEP if is_current and _key(file) not in self._unplaceable else Mode.HISTORY
         try:
-            manifest = await self._downloads.fetch_manifest(file, STALLED_SECONDS, activity.note)
+            manifest = await self._downloads.fetch_manifest(file, STALLED_SECONDS, activity.note, saves=False)
+            await self._downloads.manifest_quota.store(
+                copy, manifest, file.shared_by, self.keeping.room_bytes
+            )
             self.holder.note(copy, file, answer)
             await self._context.catalog.save(copy)
             await self._downloads.keep(copy, file, manifest, mode, self.keeping.room_bytes, activity.note)

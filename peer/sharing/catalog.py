@@ -54,6 +54,13 @@ EARLIER_GROUP: Final = (
 RETRY_SECONDS: Final = 10.0  # before files are read again that could not be opened
 
 
+class Cleaner(Protocol):
+    """Deletes unused manifests and chunk lists. `SourceWatch` implements it."""
+
+    async def clean(self) -> None: ...
+    async def note_fetched_lists(self, size_bytes: int) -> None: ...
+
+
 class SharingContext(Protocol):
     """The parts of the running peer that sharing uses. `Engine` implements it."""
 
@@ -76,6 +83,8 @@ class SharingContext(Protocol):
     file_threads: ThreadPoolExecutor
     piece_threads: ThreadPoolExecutor
 
+    @property
+    def source_watch(self) -> Cleaner: ...
     def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
 
 
@@ -507,6 +516,20 @@ class Catalog:
                 ):
                     await self.list_again(group, name, manifest)
                     await self.offer(group, name, manifest)
+
+    async def unlist_old_versions(self, group: GroupKey, manifest_ids: Container[str]) -> None:
+        """Stop offering those of these versions that no copy uses, so that their manifests can be deleted.
+
+        The history of a replica and of a file that was shared from here stays.
+        """
+        for name in {
+            offer.name for offer in self.all_offers(group.name) if offer.manifest_id in manifest_ids
+        }:
+            if not any(copy.kept or copy.is_source for copy in self._in_group(group, name)):
+                unused = (
+                    offer.manifest_id for offer in self.offers(group, name) if not self._is_in_use(offer)
+                )
+                await self.unlist(group, name, {old for old in unused if old in manifest_ids})
 
     async def end_offers(self, offers: Iterable[Offer]) -> None:
         offers = [offer for offer in offers if self._is_current(offer)]

@@ -104,8 +104,11 @@ class Fetcher:
         self._was_round_cut = False
         self.answered = answered or Answered()
 
-    async def manifest(self) -> Manifest:
-        """Return the manifest, and save it in the home. Raises ManifestError if it cannot be used."""
+    async def manifest(self, *, saves: bool = True) -> Manifest:
+        """Return the manifest, and save it in the home. Raises ManifestError if it cannot be used.
+
+        Automatic downloads pass `saves=False`, and save it through `ManifestQuota` instead.
+        """
         context, (group, name, manifest_id, *_) = self._context, self._asked
         # The home has the manifests of all groups, so a saved one counts only if it has come from this group.
         key = group, manifest_id
@@ -117,10 +120,8 @@ class Fetcher:
                 for copy in context.catalog.find(group.name, name)
             )
         )
-        if (
-            is_known
-            and (saved := await asyncio.to_thread(context.store.keep_manifest, manifest_id)) is not None
-        ):
+        load = context.store.keep_manifest if saves else context.store.manifest
+        if is_known and (saved := await asyncio.to_thread(load, manifest_id)) is not None:
             if key not in context.store.fetched:  # a read may outlast the offer
                 context.store.fetched.append(key)
             return saved
@@ -132,12 +133,18 @@ class Fetcher:
                 return None
 
         manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
-        await asyncio.to_thread(context.store.save_manifest, manifest)
-        context.store.fetched.append(key)
+        if saves:
+            await asyncio.to_thread(context.store.save_manifest, manifest)
+        if key not in context.store.fetched:
+            context.store.fetched.append(key)
         return manifest
 
-    async def lists(self, manifest: Manifest, numbers: Sequence[int]) -> None:
-        """Save the chunk lists of these files in the index. Raises ChunkListError for a list that cannot be used."""
+    async def lists(self, manifest: Manifest, numbers: Sequence[int], *, is_pinned: bool = False) -> None:
+        """Save the chunk lists of these files in the index.
+
+        `is_pinned` means that the caller has put them in `Store.pinned_lists`. Raises ChunkListError for a list that
+        cannot be used.
+        """
         index, group = self._context.store.index, self._asked.group
         large = {
             manifest.files[n].file_hash: n for n in numbers if manifest.files[n].size_bytes > SMALL_BYTES_MAX
@@ -161,7 +168,10 @@ class Fetcher:
             longest = max(list_bytes_max(manifest.files[number].size_bytes) for number in batch)
             body = msgspec.msgpack.encode(ListsBody(batch))
             found = await self._from_any_peer("lists", body, LISTS_BYTES + longest + 8 * LISTS_MAX, decode)
-            await asyncio.to_thread(index.put_lists, group, found.values())
+            await asyncio.to_thread(index.put_lists, group, found.values(), is_pinned=is_pinned)
+            await self._context.source_watch.note_fetched_lists(
+                sum(len(chunks.encoded) for chunks in found.values())
+            )
             left = [number for number in left if number not in found]
 
     async def _from_any_peer(

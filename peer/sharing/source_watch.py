@@ -19,12 +19,14 @@ PAUSE_SECONDS_MIN: Final = 30.0
 PAUSE_FACTOR: Final = 50  # a pause is at least so many times as long as the round before it
 COPIES_PER_JOB: Final = 100  # looked at in one call to a thread, because each call costs more than one look
 CLEAN_SECONDS: Final = 3600.0
+CLEAN_AFTER_LIST_BYTES: Final = 16 << 20
 
 
 class SourceWatch:
     def __init__(self, context: SharingContext, trash: Trash) -> None:
         self._context = context
         self._trash = trash
+        self._fetched_list_bytes = 0  # since they last triggered a cleanup
 
     async def run(self) -> None:
         """Look for changed files until cancelled. The longer a round takes, the longer is the pause after it."""
@@ -54,6 +56,13 @@ class SourceWatch:
         found = ((copy, inspect(copy, self._context.store, (), {}, None)) for copy in copies)
         return [copy for copy, each in found if each.rows or each.has_unread or each.state is not copy.state]
 
+    async def note_fetched_lists(self, size_bytes: int) -> None:
+        """Clean early after many chunk lists, because a publisher can make downloads fetch lists and then abandon them."""
+        self._fetched_list_bytes += size_bytes
+        if self._fetched_list_bytes >= CLEAN_AFTER_LIST_BYTES:
+            self._fetched_list_bytes = 0
+            await self.clean()
+
     async def clean(self, trackers_seconds: float | None = None) -> None:
         """Delete the manifests and chunk lists that nothing needs; with the trackers' time also the expired trash."""
         cached = [(each.manifest_id, each.cached.file_hashes) for each in self._context.swarms if each.cached]
@@ -74,7 +83,10 @@ class SourceWatch:
             needed |= {copy.update.version.manifest_id for copy in copies if copy.update}
             needed.update(*(copy.kept.versions for copy in copies if copy.kept))
             context.home.delete_unused_manifests(needed | read_manifest_ids)
-            if not any(copy.update for copy in copies):
-                context.store.index.delete_unused_lists(read_file_hashes)
+            index = context.store.index
+            index.refund_deleted_manifests(
+                lambda manifest_id: context.home.manifest_file(manifest_id).exists()
+            )
+            index.delete_unused_lists(lambda: read_file_hashes | context.store.lists_of_downloads())
         except (OSError, sqlite3.Error) as error:
             log.warning("the home or a trash could not be cleaned: %s", error)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
 from pathlib import Path
 from typing import Any, Final
@@ -351,11 +351,13 @@ class Index:
         sql = "SELECT file_hash FROM lists WHERE group_key=?1 AND file_hash IN ({})"
         return {row[0] for row in self._in_batches(sql, group, file_hashes)}
 
-    def put_lists(self, group: GroupKey, lists: Iterable[ChunkList]) -> None:
+    def put_lists(self, group: GroupKey, lists: Iterable[ChunkList], *, is_pinned: bool = False) -> None:
+        """Save chunk lists. Unused ones stay for a day, unless the caller has pinned them for as long as it needs them."""
         with self._database.transaction() as sql:
             for chunks in lists:
-                key = (time.time(), str(group), chunks.file_hash)
-                if sql.execute("UPDATE lists SET used_at=? WHERE group_key=? AND file_hash=?", key).rowcount:
+                key = (0 if is_pinned else time.time(), str(group), chunks.file_hash)
+                touch = "UPDATE lists SET used_at=max(used_at, ?) WHERE group_key=? AND file_hash=?"
+                if sql.execute(touch, key).rowcount:
                     continue
                 list_id = sql.execute(
                     "INSERT INTO lists (used_at, group_key, file_hash, body) VALUES (?, ?, ?, ?)",
@@ -377,9 +379,13 @@ class Index:
         for short, file_hash, offset in self._in_batches(sql, group, by_short):
             yield by_short[short], file_hash, offset
 
-    def delete_unused_lists(self, needed: Container[bytes]) -> None:
-        """Call this only while no download is unfinished: the index does not know which lists those need."""
+    def delete_unused_lists(self, find_needed: Callable[[], Container[bytes]]) -> None:
+        """Delete the chunk lists of files that are in no copy or trash, except those that `find_needed` returns.
+
+        It is called within the transaction, so a download that pins a list and then finds it here can rely on it.
+        """
         with self._database.transaction() as sql:
+            needed = find_needed()
             unused = sql.execute(
                 "SELECT id, file_hash FROM lists WHERE used_at<? AND file_hash NOT IN (SELECT content FROM files) "
                 "AND file_hash NOT IN (SELECT content FROM trash)",
@@ -388,6 +394,33 @@ class Index:
             if ids := [(list_id,) for list_id, file_hash in unused if file_hash not in needed]:
                 sql.executemany("DELETE FROM lists WHERE id=?", ids)
                 sql.execute("DELETE FROM chunks WHERE list NOT IN (SELECT id FROM lists)")
+
+    # --- the manifest quota (`ManifestQuota`) ----------------------------------------------------
+
+    def charge_manifest(self, account: str, manifest_id: str, size_bytes: int) -> None:
+        sql = "INSERT OR REPLACE INTO manifest_charges VALUES (?, ?, ?)"
+        self._database.write(sql, (account, manifest_id, size_bytes))
+
+    def is_manifest_charged(self, account: str, manifest_id: str) -> bool:
+        sql = "SELECT 1 FROM manifest_charges WHERE account=? AND manifest_id=?"
+        return bool(self._database.read(sql, (account, manifest_id)))
+
+    def charged_bytes(self, account: str) -> int:
+        sql = "SELECT total(size) FROM manifest_charges WHERE account=?"
+        return int(self._database.read(sql, (account,))[0][0])
+
+    def charged_manifests(self, account: str) -> set[str]:
+        sql = "SELECT manifest_id FROM manifest_charges WHERE account=?"
+        return {manifest_id for (manifest_id,) in self._database.read(sql, (account,))}
+
+    def refund_deleted_manifests(self, is_stored: Callable[[str], bool]) -> None:
+        """Remove the charges of the manifests that are no longer in the home."""
+        with self._database.transaction() as sql:
+            charges = sql.execute("SELECT account, manifest_id FROM manifest_charges").fetchall()
+            deleted = [
+                (account, manifest_id) for account, manifest_id in charges if not is_stored(manifest_id)
+            ]
+            sql.executemany("DELETE FROM manifest_charges WHERE account=? AND manifest_id=?", deleted)
 
     # --- the trash ------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 import threading
 from collections import OrderedDict, deque
@@ -31,6 +32,7 @@ FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
 # In a staging folder: where a new folder is put together, so that it appears complete.
 NEW_TREE: Final = "tree"
+_STAGED_NAME: Final = re.compile("[0-9a-f]{64}")
 _SOURCES_MAX: Final = 4  # other files that are tried for one chunk
 
 _READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC  # O_NONBLOCK: the file may have become a pipe
@@ -74,6 +76,8 @@ class Store:
         self._copies = copies
         self._on_doubt = on_doubt
         self.stagings: dict[str, GroupKey] = {}  # the folders of unfinished downloads
+        # By copy id: the file hashes whose chunk lists a running download needs. The sets are never modified.
+        self.pinned_lists: dict[int, frozenset[bytes]] = {}
         self.doubted_parts: set[str] = set()  # files in those folders that lacked a chunk when it was read
         self._manifests: _Cache[Manifest] = _Cache(
             MANIFEST_BYTES_CACHED, lambda manifest: manifest.memory_bytes + 3000
@@ -96,6 +100,15 @@ class Store:
         if (manifest := self.manifest(manifest_id)) is not None:
             self._home.keep_manifest(manifest)
         return manifest
+
+    def lists_of_downloads(self) -> set[bytes]:
+        """Return the file hashes whose chunk lists unfinished downloads need: those pinned, and those of staged files."""
+        needed: set[bytes] = set().union(*list(self.pinned_lists.values()))
+        for folder in list(self.stagings):
+            with suppress(OSError):  # If the disk is away, the download fetches its lists again.
+                names = os.listdir(folder)  # noqa: PTH208
+                needed.update(bytes.fromhex(name) for name in names if _STAGED_NAME.fullmatch(name))
+        return needed
 
     def chunks(self, group: GroupKey, file_hash: bytes, size_bytes: int) -> ChunkList | None:
         """Return the chunks of a file; None if its list is not here. Raises ChunkListError if it has another size."""

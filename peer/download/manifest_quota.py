@@ -1,0 +1,72 @@
+"""The quota for the manifests that automatic downloads store in the home.
+
+A share with almost no content can have a manifest of many megabytes, so the quota of a followed or kept folder does not
+limit manifests. Each publisher in a group has a separate allowance, so one member cannot use up that of another. A
+manifest is charged until it is deleted from the home, even if its download has failed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import Final
+
+from peer.download import errors
+from peer.download.download import DownloadContext
+from peer.home.records import Copy
+from peer.manifest import Manifest
+from peer.storage.index import disk_bytes
+
+# A publisher's allowance is as large as the folder's quota, and at least the minimum.
+QUOTA_BYTES_MIN: Final = 8 << 20
+QUOTA_BYTES_DEFAULT: Final = 2 << 30  # for a folder without a quota
+RECLAIM_SECONDS: Final = 30.0  # Reclaiming reads all records, so a publisher can trigger it only this often.
+
+
+class ManifestQuota:
+    """For the event loop only."""
+
+    def __init__(self, context: DownloadContext) -> None:
+        self._context = context
+        self._reclaimed_at: dict[str, float] = {}  # by account
+
+    async def store(self, copy: Copy, manifest: Manifest, publisher: str, room_bytes: int) -> None:
+        """Save a manifest in the home and charge its publisher. `room_bytes` is the folder's quota; 0 is unlimited.
+
+        Raises NoSpaceError with the code `no-room` if the manifest does not fit, and OSError if the disk is full.
+        """
+        # A replica stores the whole history, which must not count against a followed folder of the same group.
+        account = f"{copy.group}/{'sync' if copy.kept is None else 'replica'}/{publisher}"
+        quota_bytes = max(room_bytes or QUOTA_BYTES_DEFAULT, QUOTA_BYTES_MIN)
+        async with self._context.catalog.lock(("manifest quota", account)):
+            if await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
+                return
+            await self._reclaim(copy, account)
+            if not await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
+                raise errors.manifest_quota_exceeded(publisher, quota_bytes)
+
+    def _store_if_it_fits(self, account: str, manifest: Manifest, quota_bytes: int) -> bool:
+        """Blocks."""
+        home, store = self._context.home, self._context.store
+        if store.index.is_manifest_charged(account, manifest.id):
+            home.keep_manifest(manifest)
+            return True
+        size_bytes = disk_bytes(len(manifest.encode()))
+        if store.index.charged_bytes(account) + size_bytes > quota_bytes:
+            return False
+        # The file comes first, because cleanup removes the charges of manifests that have no file.
+        store.save_manifest(manifest)
+        store.index.charge_manifest(account, manifest.id, size_bytes)
+        return True
+
+    async def _reclaim(self, copy: Copy, account: str) -> None:
+        """Delete unused manifests. A follower first stops offering the publisher's old versions."""
+        context = self._context
+        if time.monotonic() < self._reclaimed_at.get(account, -math.inf) + RECLAIM_SECONDS:
+            return
+        if copy.kept is None:
+            charged = await asyncio.to_thread(context.store.index.charged_manifests, account)
+            await context.catalog.unlist_old_versions(copy.group, charged)
+        await context.source_watch.clean()
+        self._reclaimed_at[account] = time.monotonic()
