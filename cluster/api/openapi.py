@@ -26,7 +26,6 @@ _MEDIA_TYPES = {
     "download_snapshot": "application/octet-stream",
     "show_ca": "application/x-pem-file",
 }
-_WHOLE_NUMBER = {"type": "integer", "minimum": 0, "maximum": 10**18 - 1}
 
 _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
     Access.OPEN: [],
@@ -113,47 +112,14 @@ def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, 
 
 def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
     """Return the parameters of the route's query, each with its name, schema and description."""
-    if route.name == "watch":
-        return [
-            (
-                "prefix",
-                {"type": "string", "default": "/"},
-                "A resource path without /v1; can be given several times",
-            ),
-            (
-                "since",
-                _WHOLE_NUMBER,
-                "Send the events after this revision; default: the present one",
-            ),
-            ("heartbeat_ms", _WHOLE_NUMBER, "Heartbeats may be so far apart, up to 10 seconds"),
-        ]
-    parameters: list[tuple[str, dict[str, Any], str]] = []
-    if route.method == "GET" and route.access is Access.SESSION:
-        parameters += [
-            (
-                "consistency",
-                {"type": "string", "enum": ["linearizable", "stale"], "default": "linearizable"},
-                "The contents of a group are always read linearizably",
-            ),
-            (
-                "min_revision",
-                _WHOLE_NUMBER,
-                "Answer only when the node has reached this revision",
-            ),
-        ]
-    if route.name in ("list_groups", "list_all_groups", "list_users"):
-        parameters.append(("after", {"type": "string"}, "Begin after this name"))
-    if route.name == "list_groups":
-        parameters.append(("own", {"type": "string"}, "With `true`, only the caller's groups"))
-    if route.name == "operators_log":
-        parameters.append(("limit", _WHOLE_NUMBER, "Only so many acts, the latest first"))
-    if route.name == "show_swarm":
+    _, components = msgspec.json.schema_components([route.query_type])
+    parameters = []
+    for name, schema in components[route.query_type.__name__]["properties"].items():
+        about = schema.pop("description")
+        # A query cannot say null, so an optional parameter has the schema of its value.
         parameters.append(
-            ("manifest_id", {"type": "string"}, "The version of the file; default: the current one")
+            (name, schema["anyOf"][0] if "anyOf" in schema else {"type": "string"} | schema, about)
         )
-        parameters.append(("stuck", {"type": "string"}, "With `true`, a sample has the sharer and keepers"))
-    if route.name == "show_file":
-        parameters.append(("version", _WHOLE_NUMBER, "The number of a version; default: the current one"))
     return parameters
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from cluster.api import parameters as p
 from cluster.api import types as t
 from state_machine import limits
 
@@ -36,6 +37,19 @@ class Route:
     writes: bool = False  # needs an Idempotency-Key
     in_group: bool = False  # the resource belongs to a group, and is always read linearizably
     body_bytes_max: int = BODY_BYTES_MAX
+    query: type[p.Query] | None = None  # None: see `query_type`
+    is_idempotent: bool = False  # repeating it does no harm, even without an Idempotency-Key
+
+    @property
+    def query_type(self) -> type[p.Query]:
+        if self.query is not None:
+            return self.query
+        return p.ReadQuery if self.method == "GET" and self.access is Access.SESSION else p.Query
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether a client may send the request again when it does not know the outcome."""
+        return self.method == "GET" or self.writes or self.is_idempotent
 
 
 OPEN, SESSION, OPERATOR, INVITE = Access.OPEN, Access.SESSION, Access.OPERATOR, Access.INVITE
@@ -63,33 +77,34 @@ ROUTES: tuple[Route, ...] = (
     Route("revoke_tracker_link", "DELETE", "/v1/cluster/links/{link_id}", OPERATOR,
           "End a tracker link or an invite, or with `all` every one", answer=t.LinksEndedAnswer, writes=True),
     Route("join_node", "POST", "/v1/cluster/joins", INVITE,
-          "Join the cluster with an invite", body=t.JoinBody, answer=t.JoinAnswer),
+          "Join the cluster with an invite", body=t.JoinBody, answer=t.JoinAnswer, is_idempotent=True),
     Route("transfer_leadership", "POST", "/v1/cluster/leader", OPERATOR,
           "Make another node the leader", body=t.TransferBody, answer=t.Done),
     Route("create_operator", "POST", "/v1/cluster/operators", OPERATOR,
           "Certify and list an operator, or renew a certificate; member nodes may do this, too",
-          body=t.OperatorBody, answer=t.OperatorAnswer),
+          body=t.OperatorBody, answer=t.OperatorAnswer, is_idempotent=True),
     Route("list_operators", "GET", "/v1/cluster/operators", OPERATOR,
           "List the operators", answer=t.OperatorsAnswer),
     Route("revoke_operator", "DELETE", "/v1/cluster/operators/{key}", OPERATOR,
-          "Revoke an operator", answer=t.Done),
+          "Revoke an operator", answer=t.Done, is_idempotent=True),
     Route("operators_log", "GET", "/v1/cluster/log", OPERATOR,
-          "Show the last 10,000 acts of operators", answer=t.OperatorsLogAnswer),
+          "Show the last 10,000 acts of operators", answer=t.OperatorsLogAnswer, query=p.OperatorsLogQuery),
     Route("download_snapshot", "GET", "/v1/cluster/snapshot", OPERATOR,
           "Send the replicated state as a snapshot file"),
     Route("confirm_snapshot", "POST", "/v1/cluster/snapshot", OPERATOR,
-          "Note that a snapshot is checked and on the disk", answer=t.Done),
+          "Note that a snapshot is checked and on the disk", answer=t.Done, is_idempotent=True),
     Route("next_ca", "POST", "/v1/cluster/ca", OPERATOR,
-          "Make the next CA, and let this node use it", answer=t.CaKeyAnswer),
+          "Make the next CA, and let this node use it", answer=t.CaKeyAnswer, is_idempotent=True),
     Route("use_ca", "PUT", "/v1/cluster/ca", OPERATOR,
-          "Let this node use the next CA", body=t.CaKeyBody, answer=t.Done, body_bytes_max=128 << 10),
+          "Let this node use the next CA", body=t.CaKeyBody, answer=t.Done, body_bytes_max=128 << 10,
+          is_idempotent=True),
     # users
     Route("show_quotas", "GET", "/v1/cluster/quotas", OPERATOR,
           "Show the quotas", answer=t.QuotasAnswer),
     Route("set_quota", "PUT", "/v1/cluster/quotas", OPERATOR,
           "Set one quota", body=t.QuotaBody, answer=t.Done, writes=True),
     Route("set_policy", "PUT", "/v1/policy", OPERATOR,
-          "Set whether registration needs an invitation", body=t.PolicyBody, answer=t.Done),
+          "Set whether registration needs an invitation", body=t.PolicyBody, answer=t.Done, is_idempotent=True),
     Route("create_invitation", "POST", "/v1/invitations", OPERATOR,
           "Create an invitation for a new user", body=t.InvitationBody, answer=t.InvitationAnswer),
     Route("reset_password", "PUT", "/v1/cluster/users/{user}/password", OPERATOR,
@@ -98,7 +113,8 @@ ROUTES: tuple[Route, ...] = (
           "End all passwords and sessions of a user, and create a device link in their place",
           body=t.RecoveryBody, answer=t.DeviceLinkAnswer, writes=True),
     Route("list_users", "GET", "/v1/cluster/users", OPERATOR,
-          "List the next 1,000 users after the name in the query `after`", answer=t.UsersAnswer),
+          "List the next 1,000 users after the name in the query `after`", answer=t.UsersAnswer,
+          query=p.AfterQuery),
     Route("show_user", "GET", "/v1/cluster/users/{user}", OPERATOR,
           "Show a user with groups and peers", answer=t.UserAnswer),
     Route("export_user", "GET", "/v1/cluster/users/{user}/export", OPERATOR,
@@ -113,7 +129,7 @@ ROUTES: tuple[Route, ...] = (
     Route("register", "POST", "/v1/users", OPEN,
           "Register", body=t.RegisterBody, answer=t.RegisterAnswer, writes=True),
     Route("login", "POST", "/v1/sessions", OPEN,
-          "Sign in", body=t.SessionBody, answer=t.SessionAnswer),
+          "Sign in", body=t.SessionBody, answer=t.SessionAnswer, is_idempotent=True),
     Route("logout", "DELETE", "/v1/sessions/current", SESSION,
           "Sign out", answer=t.Done, writes=True),
     Route("whoami", "GET", "/v1/sessions/current", SESSION,
@@ -122,11 +138,13 @@ ROUTES: tuple[Route, ...] = (
           "Change the password", body=t.PasswordBody, answer=t.Done, writes=True),
     # groups
     Route("list_all_groups", "GET", "/v1/cluster/groups", OPERATOR,
-          "List the next 1,000 groups after the name in the query `after`", answer=t.GroupsAnswer),
+          "List the next 1,000 groups after the name in the query `after`", answer=t.GroupsAnswer,
+          query=p.AfterQuery),
     Route("assign_group", "PUT", "/v1/cluster/groups/{g}/owner", OPERATOR,
           "Make a member the owner of a group", body=t.OwnerBody, answer=t.Done, writes=True),
     Route("list_groups", "GET", "/v1/groups", SESSION,
-          "List all groups, in pages; with `?own=true` the caller's", answer=t.GroupsAnswer),
+          "List all groups, in pages; with `?own=true` the caller's", answer=t.GroupsAnswer,
+          query=p.GroupsQuery),
     Route("create_group", "POST", "/v1/groups", SESSION,
           "Create a group", body=t.GroupBody, answer=t.Done, writes=True),
     Route("show_group", "GET", "/v1/groups/{g}", SESSION,
@@ -180,12 +198,12 @@ ROUTES: tuple[Route, ...] = (
           "End an access key, with its sessions and tokens", answer=t.Done, writes=True, in_group=True),
     Route("login_with_key", "POST", "/v1/groups/{g}/sessions", OPEN,
           "Sign in with an access key, bind a peer to it, and issue the peer's certificate",
-          body=t.KeySessionBody, answer=t.KeySessionAnswer),
+          body=t.KeySessionBody, answer=t.KeySessionAnswer, is_idempotent=True),
     # files
     Route("list_files", "GET", "/v1/groups/{g}/files", SESSION,
-          "List the files of a group", answer=t.FilesAnswer, in_group=True),
+          "List the files of a group", answer=t.FilesAnswer, in_group=True, query=p.FilesQuery),
     Route("show_file", "GET", "/v1/groups/{g}/files/{name}", SESSION,
-          "Show a file", answer=t.FileAnswer, in_group=True),
+          "Show a file", answer=t.FileAnswer, in_group=True, query=p.VersionQuery),
     Route("publish_file", "PUT", "/v1/groups/{g}/files/{name}", SESSION,
           "Share a file, or replace it", body=t.FileBody, answer=t.FileAnswer, writes=True, in_group=True),
     Route("remove_file", "DELETE", "/v1/groups/{g}/files/{name}", SESSION,
@@ -193,7 +211,7 @@ ROUTES: tuple[Route, ...] = (
     Route("rename_file", "POST", "/v1/groups/{g}/files/{name}/rename", SESSION,
           "Rename a file", body=t.RenameBody, answer=t.FileAnswer, writes=True, in_group=True),
     Route("list_versions", "GET", "/v1/groups/{g}/files/{name}/versions", SESSION,
-          "List the versions of a file", answer=t.VersionsAnswer, in_group=True),
+          "List the versions of a file", answer=t.VersionsAnswer, in_group=True, query=p.FilesQuery),
     Route("revert_file", "POST", "/v1/groups/{g}/files/{name}/versions", SESSION,
           "Publish the content of an earlier version as a new version",
           body=t.RevertBody, answer=t.FileAnswer, writes=True, in_group=True),
@@ -202,16 +220,19 @@ ROUTES: tuple[Route, ...] = (
     # followers
     Route("put_follower", "PUT", "/v1/groups/{g}/followers/{peer_id}", SESSION,
           "Report how far a follower is with the files of a group", body=t.FollowerBody, answer=t.FollowerAnswer, in_group=True,
-          body_bytes_max=64 << 10),
+          body_bytes_max=64 << 10, is_idempotent=True),
     Route("show_rollout", "GET", "/v1/groups/{g}/files/{name}/rollout", SESSION,
-          "Show how far the followers are with a file; the query `version` chooses an earlier one, and `key` the computers of one access key", answer=t.RolloutAnswer, in_group=True),
+          "Show how far the followers are with a file", answer=t.RolloutAnswer, in_group=True,
+          query=p.RolloutQuery),
     # keepers and copies
     Route("list_copies", "GET", "/v1/groups/{g}/files/{name}/copies", SESSION,
-          "List the computers that have a file, or the `version` in the query", answer=t.CopiesAnswer, in_group=True),
+          "List the computers that have a version of a file", answer=t.CopiesAnswer, in_group=True,
+          query=p.VersionQuery),
     Route("show_risk", "GET", "/v1/groups/{g}/copies", SESSION,
           "Count the files that one lost computer could cost", answer=t.RiskAnswer, in_group=True),
     Route("count_last_copies", "GET", "/v1/groups/{g}/last-copies", SESSION,
-          "Count what would be lost with some computers", answer=t.LastCopiesAnswer, in_group=True),
+          "Count what would be lost with some computers", answer=t.LastCopiesAnswer, in_group=True,
+          query=p.LastCopiesQuery),
     Route("set_copies", "PUT", "/v1/groups/{g}/copies", SESSION,
           "Set how many keepers should hold each version",
           body=t.CopiesBody, answer=t.Done, writes=True, in_group=True),
@@ -225,19 +246,21 @@ ROUTES: tuple[Route, ...] = (
           "End a keeper. Its files stay on its disk", answer=t.Done, writes=True, in_group=True),
     Route("list_duties", "POST", "/v1/groups/{g}/keepers/{peer_id}/duties", SESSION,
           "Show a keeper which of some files need it", body=t.DutiesBody, answer=t.DutiesAnswer, in_group=True,
-          body_bytes_max=128 << 10),
+          body_bytes_max=128 << 10, is_idempotent=True),
     Route("change_claims", "POST", "/v1/groups/{g}/keepers/{peer_id}/claims", SESSION,
           "Claim and release files, as a keeper", body=t.ClaimsBody, answer=t.ClaimsAnswer, in_group=True,
-          body_bytes_max=256 << 10),
+          body_bytes_max=256 << 10, is_idempotent=True),
     Route("list_removed", "GET", "/v1/groups/{g}/removed", SESSION,
           "List the removed files that keepers hold", answer=t.RemovedAnswer, in_group=True),
     Route("restore_file", "POST", "/v1/groups/{g}/removed/{name}", SESSION,
           "Bring a removed file back", body=t.RestoreBody, answer=t.FileAnswer, writes=True, in_group=True),
     Route("purge_file", "DELETE", "/v1/groups/{g}/removed/{name}", SESSION,
-          "Let the keepers delete a removed file; the query `file_id` chooses among several", answer=t.Done, writes=True, in_group=True),
+          "Let the keepers delete a removed file", answer=t.Done, writes=True, in_group=True,
+          query=p.PurgeQuery),
     # peers
     Route("show_swarm", "GET", "/v1/groups/{g}/files/{name}/swarm", SESSION,
-          "Show up to 30 peers that have pieces of a file", answer=t.SwarmAnswer, in_group=True),
+          "Show up to 30 peers that have pieces of a file", answer=t.SwarmAnswer, in_group=True,
+          query=p.SwarmQuery),
     Route("report_peer", "POST", "/v1/groups/{g}/reports", SESSION,
           "Report a peer that sent a wrong piece or is unreachable",
           body=t.ReportBody, answer=t.Done, writes=True, in_group=True),
@@ -248,13 +271,13 @@ ROUTES: tuple[Route, ...] = (
     # tokens
     Route("issue_token", "POST", "/v1/groups/{g}/tokens", SESSION,
           "Issue a token for fetching pieces of the group's files",
-          body=t.TokenBody, answer=t.TokenAnswer, in_group=True),
+          body=t.TokenBody, answer=t.TokenAnswer, in_group=True, is_idempotent=True),
     Route("list_revocations", "GET", "/v1/groups/{g}/revocations", SESSION,
           "List the revocations of the group's tokens", answer=t.RevocationsAnswer, in_group=True),
     Route("list_unaware_peers", "GET", "/v1/groups/{g}/members/{user}/unaware-peers", SESSION,
           "List the peers that have not confirmed the user's removal", answer=t.UnawareAnswer, in_group=True),
     Route("note_heard", "PUT", "/v1/peers/{peer_id}/heard", SESSION,
-          "Confirm that a peer has saved the revocations", body=t.HeardBody, answer=t.Done),
+          "Confirm that a peer has saved the revocations", body=t.HeardBody, answer=t.Done, is_idempotent=True),
     Route("list_signing_keys", "GET", "/v1/keys", SESSION,
           "List the public keys that verify sessions and tokens", answer=t.KeysAnswer),
     # peers
@@ -275,17 +298,20 @@ ROUTES: tuple[Route, ...] = (
           "Note which process has the peer's key, so that a copied home is found",
           body=t.RunBody, answer=t.RunAnswer, writes=True),
     Route("put_peer", "PUT", "/v1/peers/{peer_id}", SESSION,
-          "Bind a peer to the user, and issue its certificate", body=t.PeerBody, answer=t.PeerAnswer),
+          "Bind a peer to the user, and issue its certificate", body=t.PeerBody, answer=t.PeerAnswer,
+          is_idempotent=True),
     Route("announce", "POST", "/v1/peers/{peer_id}/announce", SESSION,
           "Announce a peer's addresses and files", body=t.AnnounceBody, answer=t.AnnounceAnswer,
-          body_bytes_max=limits.FACTS_PER_ANNOUNCE_MAX * _FACT_BYTES_MAX),
+          body_bytes_max=limits.FACTS_PER_ANNOUNCE_MAX * _FACT_BYTES_MAX, query=p.AnnounceQuery,
+          is_idempotent=True),
     Route("check_peer", "POST", "/v1/peers/{peer_id}/check", SESSION,
           "Try to reach the calling peer at its addresses", body=t.PeerCheckBody, answer=t.PeerCheckAnswer),
     Route("relay_peer", "POST", "/v1/peers/{peer_id}/relay", SESSION,
-          "Pass connections on to the calling peer, which others cannot reach; answers a line for each"),
+          "Pass connections on to the calling peer, which others cannot reach; answers a line for each",
+          is_idempotent=True),
     # events, health and metrics
     Route("watch", "GET", "/v1/watch", SESSION,
-          "Stream the changes as they happen"),
+          "Stream the changes as they happen", query=p.WatchQuery),
     Route("health", "GET", "/healthz", OPEN,
           "Show that the process runs"),
     Route("ready", "GET", "/readyz", OPEN,

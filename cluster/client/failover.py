@@ -59,7 +59,9 @@ class _Call:
         """Whether no further attempt can or may be made."""
         if self.refusal is not None:
             return True
-        return (self.is_indefinite and not self.request.is_repeatable) or self.has_only_permanent_failures
+        return (
+            self.is_indefinite and not self.request.route.is_repeatable
+        ) or self.has_only_permanent_failures
 
     @property
     def has_only_permanent_failures(self) -> bool:
@@ -118,7 +120,7 @@ class Failover:
                         for silent in running.values():
                             self._candidates.failed(silent, self._clock())
                         return answer
-                if call.is_indefinite and not call.request.is_repeatable:
+                if call.is_indefinite and not call.request.route.is_repeatable:
                     break
                 if call.refusal is not None:
                     waiting.clear()
@@ -135,7 +137,7 @@ class Failover:
             url,
             call.request,
             connect_seconds=self._candidates.patience_seconds(call.rounds),
-            total_seconds=min(ATTEMPT_SECONDS, remaining) if call.request.is_repeatable else remaining,
+            total_seconds=min(ATTEMPT_SECONDS, remaining) if call.request.route.is_repeatable else remaining,
         )
         self._candidates.attempt_took(self._clock() - started_at)
         return end
@@ -144,7 +146,7 @@ class Failover:
         """Return how long to wait for the running attempts before the next tracker is asked as well."""
         remaining = max(0.0, call.ends_at - self._clock())
         hedge_seconds = self._candidates.patience_seconds() + ANSWER_SECONDS
-        return min(remaining, hedge_seconds) if has_next and call.request.is_repeatable else remaining
+        return min(remaining, hedge_seconds) if has_next and call.request.route.is_repeatable else remaining
 
     def _handle_end(self, call: _Call, url: str, end: End) -> Answered | None:
         """Return the answer of an attempt, or None if it has none. Raises a refusal that holds for all attempts."""

@@ -12,7 +12,7 @@ import math
 import os
 from dataclasses import dataclass
 from typing import Any, BinaryIO
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import aiohttp
 import msgspec
@@ -20,6 +20,7 @@ import orjson
 from yarl import URL
 
 from cluster.api.certificates import DATE_ERRORS
+from cluster.api.parameters import Query
 from cluster.api.routes import Access, Route
 from cluster.api.types import Problem
 from cluster.client.idempotency import compare_clock
@@ -39,7 +40,6 @@ class Request:
     body: bytes | None = None
     session: str | None = None
     idempotency_key: str = ""
-    is_repeatable: bool = True  # a second attempt has no further effect
 
     @property
     def is_read(self) -> bool:
@@ -230,11 +230,14 @@ def parse_problem(status: int, content_type: str, body: bytes) -> Problem | None
     return msgspec.structs.replace(problem, status=status, code=code)
 
 
-def fill_path(route: Route, arguments: dict[str, str], query: list[tuple[str, str]]) -> str:
+def fill_path(route: Route, arguments: dict[str, str], query: Query | None) -> str:
     """Return the route's path with `arguments` in place of its `{...}`, percent-encoded, and with the query."""
     path = route.path
     for name, value in arguments.items():
         path = path.replace("{" + name + "}", quote(value, safe=""))
-    if query:
-        path += "?" + "&".join(f"{quote(name, safe='')}={quote(value, safe='')}" for name, value in query)
-    return path
+    assert query is None or isinstance(query, route.query_type), (
+        f"{route.name} takes {route.query_type.__name__}"
+    )
+    values = msgspec.to_builtins(query) or {}
+    values = {name: "true" if value is True else value for name, value in values.items()}
+    return f"{path}?{urlencode(values, doseq=True, quote_via=quote)}" if values else path

@@ -12,8 +12,8 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import ClaimRun, CreateDeviceLink, EndDeviceLinks, RecoverUser, UseDeviceLink
-from state_machine.timestamps import rfc3339
 
+from .group_links import stored_expiry
 from .swarms import own_peer_id_of, problem_of_authority
 from .users import check_password, last_session_expiry_ms, registration_caller
 
@@ -37,7 +37,8 @@ async def create_device_link(service: Service, request: Request) -> t.DeviceLink
         peer_id, body.secret_hash, expires_ms, body.is_for_copy, keeps_account_password, user, now_ms
     )
     outcome = await service.write(request, command, request_hash=request.request_hash({"kept_password": ""}))
-    return t.DeviceLinkAnswer(expires_at=rfc3339(expires_ms), revision=outcome.revision)
+    link = service.machine.state.device_links.get(user, body.secret_hash)
+    return t.DeviceLinkAnswer(expires_at=stored_expiry(service, link), revision=outcome.revision)
 
 
 async def revoke_device_links(service: Service, request: Request) -> t.LinksEndedAnswer:
@@ -53,7 +54,8 @@ async def recover_user(service: Service, request: Request) -> t.DeviceLinkAnswer
         request.params["user"], body.secret_hash, expires_ms, now_ms, service.token_expiry_ms()
     )
     outcome = await service.write(request, command)
-    return t.DeviceLinkAnswer(expires_at=rfc3339(expires_ms), revision=outcome.revision)
+    link = service.machine.state.device_links.get(request.params["user"], body.secret_hash)
+    return t.DeviceLinkAnswer(expires_at=stored_expiry(service, link), revision=outcome.revision)
 
 
 async def use_device_link(service: Service, request: Request) -> t.Done:

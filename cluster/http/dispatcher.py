@@ -1,7 +1,7 @@
 """The dispatcher: from an HTTP request to its handler, and from the handler's result to a response.
 
 `server.py` passes it every request. The dispatcher finds the route and checks, in this order: the session or the
-operator's certificate, the Idempotency-Key, and the body. Then it calls the handler, a function of this folder with the
+operator's certificate, the Idempotency-Key, the query and the body. Then it calls the handler, a function of this folder with the
 route's name. The handler gets the service and a `Request`, checks the caller's membership, and returns an answer of the
 route's type or raises `ProblemError`. Any other exception becomes the problem `internal`, without details for the
 caller.
@@ -24,6 +24,7 @@ from aiohttp import web
 from aiohttp.web_exceptions import HTTPException
 
 from cluster.api import problems as kinds
+from cluster.api.parameters import Query
 from cluster.api.routes import BODY_BYTES_MAX, BY_NAME, KEY_ROUTES, ROUTES, Access, Route
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Answer
@@ -164,6 +165,7 @@ class Dispatcher:
             route_name = route.name
             request = Request(http_request, route, params)
             await self._check_caller(request)
+            request.query = _decode_query(http_request, route)
             with self._admit_body(request):
                 await self._read_body(request)
                 response = await self._run(request)
@@ -401,6 +403,21 @@ async def _send_short(request: Request, body: bytes) -> web.StreamResponse:
     return response
 
 
+def _decode_query(http_request: web.BaseRequest, route: Route) -> Query:
+    """Convert the query string to the route's type. Raises a `ProblemError` that names the wrong parameter."""
+    values: dict[str, Any] = dict(http_request.query)
+    if "prefix" in values:  # the only parameter that can be repeated
+        values["prefix"] = http_request.query.getall("prefix")
+    try:
+        query = msgspec.convert(values, route.query_type, strict=False)
+    except msgspec.ValidationError as error:
+        raise _invalid(error) from None
+    for name in query.__struct_fields__:
+        if name in values and getattr(query, name) is None:  # msgspec reads "null" as None
+            raise ProblemError(kinds.INVALID, f"{name}: leave it out instead of sending null.", field=name)
+    return query
+
+
 def decode_body(data: bytes, body: type) -> Any:
     """Decode JSON as the type of a route's body. Raises a `ProblemError` that names the wrong field.
 
@@ -409,19 +426,23 @@ def decode_body(data: bytes, body: type) -> Any:
     try:
         return msgspec.json.decode(data, type=body)
     except msgspec.ValidationError as error:
-        message = str(error)[:_ERROR_CHARS_MAX]
-        path = _FIELD_PATH.search(message)
-        name = _FIELD_NAME.search(message)
-        field = ".".join(part for part in (path and path[1], name and name[1]) if part)
-        fault = message.partition(" - at `$")[0].replace("`", "'")
-        if length := _LENGTH.fullmatch(fault):
-            comparison, count = length.groups()
-            bound = "at most" if comparison == "<=" else "at least"
-            fault = f"{bound} {format_count(int(count), 'character')}"
-        detail = f"{field}: {fault}." if field else f"The body is not what this route takes: {fault}."
-        raise ProblemError(kinds.INVALID, detail, field=field or "body") from None
+        raise _invalid(error) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise ProblemError(kinds.INVALID, f"The body is not JSON: {error}.", field="body") from None
+
+
+def _invalid(error: msgspec.ValidationError) -> ProblemError:
+    message = str(error)[:_ERROR_CHARS_MAX]
+    path = _FIELD_PATH.search(message)
+    name = _FIELD_NAME.search(message)
+    field = ".".join(part for part in (path and path[1], name and name[1]) if part)
+    fault = message.partition(" - at `$")[0].replace("`", "'")
+    if length := _LENGTH.fullmatch(fault):
+        comparison, count = length.groups()
+        bound = "at most" if comparison == "<=" else "at least"
+        fault = f"{bound} {format_count(int(count), 'character')}"
+    detail = f"{field}: {fault}." if field else f"The body is not what this route takes: {fault}."
+    return ProblemError(kinds.INVALID, detail, field=field or "body")
 
 
 def _problem_of_aiohttp(error: HTTPException) -> ProblemError:

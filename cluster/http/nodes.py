@@ -143,7 +143,6 @@ async def transfer_leadership(service: Service, request: Request) -> t.Done:
 
 async def download_snapshot(service: Service, request: Request) -> web.StreamResponse:
     """Send the state with all changes that were confirmed before the request, while newer ones are applied."""
-    await service.barrier()
     machine = service.machine
     about = SnapshotDescription(
         cluster_id=service.settings.cluster_id,

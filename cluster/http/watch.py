@@ -107,7 +107,7 @@ async def watch(service: Service, request: Request) -> web.StreamResponse:
 
 def _heartbeat_rounds(service: Service, request: Request) -> int:
     """Return in one of how many rounds the caller gets a heartbeat. The default is every round."""
-    seconds = min((request.query_int("heartbeat_ms") or 0) / 1000, _HEARTBEAT_SECONDS_MAX)
+    seconds = min(request.query.heartbeat_ms / 1000, _HEARTBEAT_SECONDS_MAX)
     return max(1, int(seconds / service.settings.heartbeat_seconds))
 
 
@@ -127,7 +127,7 @@ async def _stream(request: Request, sink: StreamSink) -> web.StreamResponse:
 
 
 def _prefixes(request: Request) -> tuple[str, ...]:
-    asked = request.http_request.query.getall("prefix", ["/"])
+    asked = request.query.prefix or ["/"]
     if len(asked) > PREFIXES_MAX:
         raise ProblemError(kinds.INVALID, f"At most {PREFIXES_MAX} prefixes can be watched.", field="prefix")
     prefixes = []
@@ -148,7 +148,8 @@ def _since(request: Request) -> int | None:
     last = request.http_request.headers.get("Last-Event-ID", "")
     if last.isascii() and last.isdigit() and len(last) <= 18:
         return int(last)
-    return request.query_int("since")
+    since: int | None = request.query.since
+    return since
 
 
 async def _wait_for_revision(service: Service, since: int) -> None:

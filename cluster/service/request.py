@@ -30,7 +30,7 @@ NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expi
 class Request:
     """`params` are the parameters in the path.
 
-    `body` has the type that the route names.
+    `query` and `body` have the types that the route names.
     """
 
     http_request: web.BaseRequest
@@ -42,6 +42,7 @@ class Request:
     operator: Operator = NO_OPERATOR
     is_of_key: bool = False  # the session is that of an access key
     request_id: str = ""
+    query: Any = None
     body: Any = None
 
     @property
@@ -79,13 +80,6 @@ class Request:
             digest.update(b"\0" + self.params[name].encode("utf-8", "surrogatepass"))
         digest.update(b"\0\0" + orjson.dumps(body, option=orjson.OPT_SORT_KEYS))
         return digest.digest()
-
-    def query(self, name: str, default: str = "") -> str:
-        return self.http_request.query.get(name, default)
-
-    def query_int(self, name: str) -> int | None:
-        text = self.http_request.query.get(name)
-        return None if text is None else whole_number(text, name)
 
 
 def whole_number(text: str, name: str) -> int:

@@ -13,7 +13,7 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.group_links import hash_of, new_secret, pin_of
 from cluster.api.network.acceptor import plain_address
-from cluster.http.group_links import ALL
+from cluster.http.group_links import ALL, stored_expiry
 from cluster.http.swarms import problem_of_authority
 from cluster.service.authority import Authority, AuthorityError
 from cluster.service.problems import ProblemError, command_refused
@@ -47,7 +47,9 @@ async def create_tracker_link(service: Service, request: Request) -> t.TrackerLi
         request, await _creation(service, request, body.secret_hash, expires_ms, None)
     )
     return t.TrackerLinkAnswer(
-        link_id=group_link_id(body.secret_hash), expires_at=rfc3339(expires_ms), revision=outcome.revision
+        link_id=group_link_id(body.secret_hash),
+        expires_at=stored_expiry(service, service.machine.state.node_invites.get(body.secret_hash)),
+        revision=outcome.revision,
     )
 
 
@@ -63,7 +65,6 @@ async def _creation(
 
 
 async def list_tracker_links(service: Service, request: Request) -> t.TrackerLinksAnswer:
-    await service.barrier()
     links = [
         t.TrackerLinkView(
             link_id=group_link_id(hashed),

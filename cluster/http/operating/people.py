@@ -37,10 +37,7 @@ async def reset_password(service: Service, request: Request) -> t.Done:
 
 
 async def list_users(service: Service, request: Request) -> t.UsersAnswer:
-    await service.barrier()
-    users = queries.list_users(
-        service.machine.state, after=request.query("after") or "", count_max=_USERS_PER_PAGE
-    )
+    users = queries.list_users(service.machine.state, after=request.query.after, count_max=_USERS_PER_PAGE)
     return t.UsersAnswer(
         users=as_view(users, list[t.UserView]),
         next_after=users[-1].user if len(users) == _USERS_PER_PAGE else "",
@@ -48,12 +45,10 @@ async def list_users(service: Service, request: Request) -> t.UsersAnswer:
 
 
 async def show_user(service: Service, request: Request) -> t.UserAnswer:
-    await service.barrier()
     return t.UserAnswer(user=_user(service, request.params["user"]))
 
 
 async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
-    await service.barrier()
     state, name = service.machine.state, request.params["user"]
     user = _user(service, name)
     return t.UserExportAnswer(
@@ -114,7 +109,6 @@ async def assign_group(service: Service, request: Request) -> t.Done:
 
 
 async def show_quotas(service: Service, request: Request) -> t.QuotasAnswer:
-    await service.barrier()
     return t.QuotasAnswer(quotas={name: service.machine.state.quota(name) for name in get_args(Quota)})
 
 

@@ -368,3 +368,12 @@ async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
     with pytest.raises(UnknownOutcome, match="No leader") as caught:
         await client(await tracker(refuse), await tracker(drop)).remove_node("n3")
     assert "nothing was done" not in caught.value.message
+
+
+async def test_an_invite_whose_answer_was_lost_is_not_created_again(
+    tracker: StartTracker, client: MakeClient
+) -> None:
+    first, second = await tracker(drop), await tracker(drop)
+    with pytest.raises(UnknownOutcome):
+        await client(first, second).within(1).invite_node("n9", "host:1")
+    assert len(first.seen) + len(second.seen) == 1

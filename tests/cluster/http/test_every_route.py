@@ -479,3 +479,30 @@ async def test_reads_without_a_quorum_are_refused_and_writes_are_definitely_not_
         "GET", "/v1/groups/boats/files?consistency=stale", session=trackers.anna, node=1
     )
     assert inside.status == 503, "membership decides about access, so it is never read stale"
+
+
+async def test_a_node_without_a_quorum_answers_no_read_of_the_replicated_state(tmp_path: Path) -> None:
+    about_the_node = {"status", "show_ca", "list_nodes", "health", "ready", "metrics", "openapi"}
+    reads = [route for route in ROUTES if route.method == "GET" and route.name not in about_the_node]
+    async with running(tmp_path) as trackers:  # without certificates, this process is an operator
+        anna = await trackers.user("anna")
+        await trackers.group("boats", anna)
+        trackers[0].consensus.cut_off = True
+        codes = {route.name: (await _try(trackers, route, anna)).code for route in reads}
+    assert codes == dict.fromkeys(codes, "unavailable")
+
+
+async def test_every_documented_query_parameter_is_validated(trackers: Trackers) -> None:
+    """The dispatcher and the OpenAPI document use the same declaration, and handlers see only what it declares."""
+    document = (await trackers.call("GET", "/openapi.json")).json
+    checked = set()
+    for route in (route for route in ROUTES if route.access is Access.SESSION):
+        for parameter in document["paths"][route.path][route.method.lower()]["parameters"]:
+            schema, name = parameter["schema"], parameter["name"]
+            if parameter["in"] == "query" and schema["type"] in ("integer", "boolean"):
+                sample = SAMPLES[route.name]
+                path = f"{sample.path.partition('?')[0]}?{name}=nonsense"
+                reply = await trackers.call(route.method, path, body=sample.body, session=trackers.anna)
+                assert (reply.status, reply.json["field"]) == (400, name), route.name
+                checked.add(name)
+    assert {"copies", "stuck", "file_id", "version", "min_revision"} <= checked

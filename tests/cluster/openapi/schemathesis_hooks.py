@@ -67,7 +67,7 @@ def filter_failure(
             or "Unicode normal form C" in problem["detail"]
             or re.search(r"file name has \d+ bytes", problem["detail"])
             # JSON Schema counts 1.0 as an integer. The tracker does not, and the document says so.
-            or "Expected 'int', got 'float'" in problem["detail"]
+            or re.search(r"Expected 'int( \| null)?', got 'float'", problem["detail"])
             # These limits depend on other fields: a size on the pieces, and a quota on its name.
             or "bytes cannot hold" in problem["detail"]
             or (problem["reason"], problem["field"]) == ("out_of_range", "value")
