@@ -188,11 +188,13 @@ class DownloadRunner:
             download.manifest = await self._fetcher(download).manifest(saves=not update.mode.is_automatic)
         manifest = download.manifest
         expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, copy.top)
+        # Local files may belong to a withdrawn version, and must not be reused before the trackers were asked.
+        await context.authorizer.wait_while_held(copy.group.name)
         if update.mode.is_automatic:
             await self._manifest_quota.store(copy, manifest, update.version.shared_by, update.room_bytes)
         if _is_by_same_author(download):
             await context.catalog.list_again(copy.group, copy.name, manifest, copy)
-        await context.catalog.offer(copy.group, copy.name, manifest)
+        await context.catalog.offer(copy.group, copy.name, manifest, update.version.shared_at)
         if not update.mode.is_automatic or expanded_bytes < LARGE_MANIFEST_BYTES:
             await self._bring_to(download, manifest)
             return
@@ -531,7 +533,7 @@ class DownloadRunner:
             copy.is_pinned, copy.is_mixed = update.is_pinned, False
         if copy.state is not State.COMPLETE:
             await context.catalog.inspect(copy, reads=False)
-        await context.catalog.offer(copy.group, copy.name, manifest)
+        await context.catalog.offer(copy.group, copy.name, manifest, update.version.shared_at)
         if has_ended:
             if update.room_bytes:
                 await self._claim_room(download, Plan())

@@ -61,6 +61,7 @@ class Version(Struct, frozen=True, kw_only=True):
     kind: Literal["file", "folder"]
     size_bytes: int
     shared_by: str
+    shared_at: str = ""  # RFC 3339; see `Offer.publications`
 
 
 class Selection(Struct, frozen=True):
@@ -197,6 +198,10 @@ class Offer(Struct, kw_only=True, eq=False):
     is_whole: bool = False  # this peer has all of its files
     is_kept: bool = False  # and has them all in the copy of its keeper, or in the history of that
     is_old: bool = False  # no copy had this version when it was last looked at
+    # The `shared_at` of each version with this manifest that this peer has seen in the history. If none of them is listed any
+    # more, the content was withdrawn, even if somebody has published its manifest again. Version numbers cannot tell that,
+    # because a rename may change them.
+    publications: frozenset[str] = frozenset()
 
     @property
     def key(self) -> ShareKey:

@@ -12,7 +12,7 @@ import contextlib
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -154,7 +154,7 @@ class Holder:
             # It was withdrawn. If its manifest is listed again, that gives no right to the files that it had.
             if version.number not in numbers and not is_forgotten(version, current, answer):
                 version.was_whole = False
-        whole = await self._offer(copy, listed.keys() & kept.versions.keys())
+        whole = await self._offer(copy, listed)
         for manifest_id in (whole | kept.versions.keys()) & listed.keys():
             version = self.note(copy, listed[manifest_id], answer)
             version.was_whole |= manifest_id in whole
@@ -183,20 +183,20 @@ class Holder:
             has_forgotten=bool(forgotten_versions(copy)),
         )
 
-    async def _offer(self, copy: Copy, manifest_ids: set[str]) -> set[str]:
-        """Look again at those of these versions that are not offered as kept: the file may have been restored, or its disk
+    async def _offer(self, copy: Copy, listed: Mapping[str, t.FileView]) -> set[str]:
+        """Look again at the listed versions that are not offered as kept: the file may have been restored, or its disk
         may be back. Return all versions that are kept whole."""
         offers = self._catalog.offers(self.group, copy.name)
         offered = {each.manifest_id for each in offers if self._catalog.holding(each) is not Holding.REFUSED}
         versions = kept_of(copy).versions
         lost = {each.manifest_id for each in offers if not each.is_kept}
-        for manifest_id in manifest_ids:
+        for manifest_id in listed.keys() & versions.keys():
             if manifest_id not in offered or (manifest_id in lost and versions[manifest_id].was_whole):
                 manifest = await asyncio.to_thread(self._context.store.manifest, manifest_id)
                 if manifest is not None:
                     if versions[manifest_id].was_whole:
                         await self._catalog.list_again(self.group, copy.name, manifest)
-                    await self._catalog.offer(self.group, copy.name, manifest)
+                    await self._catalog.offer(self.group, copy.name, manifest, listed[manifest_id].shared_at)
         return {each.manifest_id for each in self._catalog.offers(self.group, copy.name) if each.is_kept}
 
     def note(self, copy: Copy, file: t.FileView, answer: t.DutiesAnswer) -> KeptVersion:

@@ -359,6 +359,7 @@ class Keeper:
         while True:
             asked = names[: limits.CLAIMS_PER_REQUEST_MAX]
             answer = await self._client.list_duties(self._name, self._context.peer_id, asked)
+            await self._context.authorizer.wait_while_held(self._name)  # Withdrawn versions end first.
             await self._context.changes.settled()
             self._look_seconds = min(LOOK_SECONDS, answer.patience_seconds / 2)
             for name in asked[: answer.answered]:

@@ -129,7 +129,9 @@ class Engine:
         self.waiting_shares = WaitingShares(self, self.publisher)
         self.source_watch = SourceWatch(self, self.trash)
         self.folder_watch = FolderWatch(self, self.publisher)
-        self.changes = GroupChanges(self, lambda *names: self.follower.file_renamed(*names))
+        self.changes = GroupChanges(
+            self, lambda *names: self.follower.file_renamed(*names), self.versions_unlisted
+        )
         self._trial_fetch = TrialFetch(self, tls)
         self.drivers = Drivers(self)
         self.downloads = DownloadManager(self)
@@ -393,6 +395,7 @@ class Engine:
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
         self.readings.look_again(group)
         self.changes.files_listed(group, listed)
+        self.changes.check_offers(group, listed)
         self.downloads.stop_removed(group)
         self.follower.files_listed(group, listed)
         self._find_sources(group)  # events may have been missed

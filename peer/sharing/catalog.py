@@ -416,7 +416,7 @@ class Catalog:
 
         await asyncio.to_thread(list_again)
 
-    async def offer(self, group: GroupKey, name: str, manifest: Manifest) -> None:
+    async def offer(self, group: GroupKey, name: str, manifest: Manifest, shared_at: str) -> None:
         """Offer a version that the trackers list under this name, for what this peer has of it. Its manifest is saved."""
         offer = self._offers.get((group, name), {}).get(manifest.id)
         if offer is None:
@@ -426,10 +426,24 @@ class Catalog:
                 name=name,
                 manifest_id=manifest.id,
                 pieces=manifest.pieces,
+                publications=frozenset({shared_at}),
             )
             self._add_offer(offer)
         self.refusals.pop(offer.key, None)
         await self._measure(offer)
+        await self.add_publications(group, name, manifest.id, {shared_at})
+
+    async def add_publications(self, group: GroupKey, name: str, manifest_id: str, times: set[str]) -> None:
+        """Record further versions with the manifest of an offer, if there is one. See `Offer.publications`."""
+        offer = self._offers.get((group, name), {}).get(manifest_id)
+        if offer is not None and not times <= offer.publications:
+            offer.publications |= times
+            await asyncio.to_thread(self._save_offer, offer)
+
+    def _save_offer(self, offer: Offer) -> None:
+        with self._context.database.transaction():
+            if self._is_current(offer):
+                self._context.database.put_offer(offer)
 
     async def refresh(self, group: GroupKey, name: str, *, but: str = "", is_thorough: bool = False) -> None:
         """Find out again what this peer has of the versions of a file, `but` one.
@@ -473,11 +487,6 @@ class Catalog:
             have, is_whole = context.store.holding(offer.group, manifest, copies)
             return to_wire(have, offer.pieces), is_whole, False
 
-        def save() -> None:
-            with context.database.transaction():
-                if self._is_current(offer):
-                    context.database.put_offer(offer)
-
         async with self.lock(offer.key):
             before = offer.have, offer.is_whole, offer.is_kept
             offer.have, offer.is_whole, offer.is_kept = now = await asyncio.to_thread(measure)
@@ -485,7 +494,7 @@ class Catalog:
             if before[2] and not offer.is_kept:
                 self.on_kept_changed(offer.group.name, offer.name)
             if before != now or not offer.is_whole:
-                await asyncio.to_thread(save)
+                await asyncio.to_thread(self._save_offer, offer)
 
     async def unlist(self, group: GroupKey, name: str, manifest_ids: Container[str]) -> None:
         """End the offers of versions that have left the history. Their files are not served or reused any more, unless
@@ -515,7 +524,7 @@ class Catalog:
                     manifest := await asyncio.to_thread(store.manifest, offer.manifest_id)
                 ):
                     await self.list_again(group, name, manifest)
-                    await self.offer(group, name, manifest)
+                    await self._measure(offer)
 
     async def unlist_old_versions(self, group: GroupKey, manifest_ids: Container[str]) -> None:
         """Stop offering those of these versions that no copy uses, so that their manifests can be deleted.
@@ -708,6 +717,7 @@ def version_of(file: t.FileView) -> Version:
         kind=file.kind,
         size_bytes=file.size_bytes,
         shared_by=file.shared_by,
+        shared_at=file.shared_at,
     )
 
 

@@ -1,19 +1,21 @@
 """What the trackers say of a group, applied to the catalog: removed and renamed files, unlisted versions, lost rights.
 
 The engine calls it for the events of `TrackerEvents`. Serving stops at once; saving follows in the background. A peer that
-was off finds out the same from the list of the files, and from the announcements that the trackers drop.
+was offline finds out the same from the list of the files, and by comparing its offers with their histories.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine
-from contextlib import suppress
-from typing import Any
+import random
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from typing import Any, Final
 
 from cluster.api import types as t
+from cluster.api.network.backoff import backoff_seconds
 from cluster.client.errors import TrackerError
+from peer.errors import is_unanswered
 from peer.home.records import Copy, ShareKey
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import SavedChoices
@@ -23,15 +25,33 @@ from trimaran.hints import command_line
 log = logging.getLogger("trimaran.peer.sharing")
 
 TAKEN_OFF = "it was taken off the group"
+HISTORY_REQUESTS_MAX: Final = 8  # at the same time
+RETRY_SECONDS: Final = 0.5
+RETRY_SECONDS_MAX: Final = 10.0
+
+Publications = Mapping[str, frozenset[str]]  # `Offer.publications` by manifest id
+
+_random = random.Random()  # noqa: S311 - jitter
 
 
 class GroupChanges:
-    """`on_renamed(group, old name, new name)` is called when the catalog has the new name."""
+    """`on_renamed(group, old name, new name)` is called when the catalog has the new name.
 
-    def __init__(self, context: SharingContext, on_renamed: Callable[[str, str, str], None]) -> None:
+    `on_unlisted(group, name, manifest ids)` is called for a withdrawal whose event was missed. It must call
+    `versions_unlisted`.
+    """
+
+    def __init__(
+        self,
+        context: SharingContext,
+        on_renamed: Callable[[str, str, str], None],
+        on_unlisted: Callable[[str, str, Collection[str]], None],
+    ) -> None:
         self._context = context
         self._catalog = context.catalog
         self._on_renamed = on_renamed
+        self._on_unlisted = on_unlisted
+        self._history_slots = asyncio.Semaphore(HISTORY_REQUESTS_MAX)
         self._in_order = asyncio.Lock()
         self._to_ask: set[tuple[str, str]] = set()  # files whose history is being asked for
 
@@ -98,6 +118,7 @@ class GroupChanges:
     def file_published(self, file: t.FileView) -> None:
         for copy in self._catalog.find(file.group, file.name):
             self._compare(copy, file)
+        self._later(self._add_publications(file.group, file.name, file.manifest_id, {file.shared_at}))
 
     def _compare(self, copy: Copy, file: t.FileView) -> None:
         """Any member can publish the name and the hash of a removed file. That brings its bytes back only if they had
@@ -118,7 +139,7 @@ class GroupChanges:
             copy.is_removed, copy.file_id, copy.version = False, file.file_id, version_of(file)
             await self._catalog.save(copy)
             await self._catalog.list_again(copy.group, copy.name, manifest)
-            await self._catalog.offer(copy.group, copy.name, manifest)
+            await self._catalog.offer(copy.group, copy.name, manifest, file.shared_at)
 
     def file_removed(self, group: str, name: str) -> None:
         for copy in self._catalog.find(group, name):
@@ -158,16 +179,91 @@ class GroupChanges:
             self._later(self._catalog.unlist(key, name, manifest_ids))
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
-        """The trackers have dropped an announcement. Their history says whether that is for good."""
+        """The trackers have dropped an announcement. Their history says whether that is permanent."""
         self._catalog.refuse(key, reason)
+
+        async def check() -> None:
+            await asyncio.sleep(0)  # for the other versions of the same announcement
+            self._to_ask.discard(key[:2])
+            known = self._known_publications(key.group, key.name)
+            await self._check_history(key.group, key.name, known, on_outage=lambda: None)
+
         if key[:2] not in self._to_ask:
             self._to_ask.add(key[:2])
-            self._context.run_in_background(self._ask_for_history(key.group, key.name))
+            self._context.run_in_background(check())
 
-    async def _ask_for_history(self, group: str, name: str) -> None:
-        await asyncio.sleep(0)  # for the other versions of the same announcement
-        self._to_ask.discard((group, name))
-        refused = {key.manifest_id for key in self._catalog.refusals if key[:2] == (group, name)}
-        with suppress(TrackerError):  # a removal or a new name shows in the list of the files
-            listed = (await self._context.client.list_versions(group, name)).versions
-            self.versions_unlisted(group, name, refused - {version.manifest_id for version in listed})
+    def check_offers(self, group: str, listed: t.FilesAnswer) -> None:
+        """Find the offers that were withdrawn while this peer missed events. Call this after `files_listed`.
+
+        Until that is done, or no tracker responds, the group's content is neither served nor reused. It costs one request
+        for each file of which this peer offers a version other than the current one.
+        """
+        done = asyncio.Event()
+        doubted: dict[str, Publications] = {}  # by name
+
+        async def collect() -> None:
+            for file in listed.files:
+                known = self._known_publications(group, file.name)
+                if any(
+                    key != file.manifest_id or file.shared_at not in times for key, times in known.items()
+                ):
+                    doubted[file.name] = known
+
+        async def work() -> None:
+            while doubted:
+                await self._check_history(group, *doubted.popitem(), on_outage=done.set)
+
+        async def check() -> None:
+            await self.settled()
+            await asyncio.gather(*(work() for _ in range(HISTORY_REQUESTS_MAX)))
+            await self.settled()
+
+        # This runs after the renames that the list implies, and before a later event can add a publication.
+        self._later(collect())
+        self._context.authorizer.hold_until(group, done)
+        self._context.run_in_background(check()).add_done_callback(lambda _: done.set())
+
+    async def _check_history(
+        self, group: str, name: str, known: Publications, *, on_outage: Callable[[], None]
+    ) -> None:
+        """End the offers of a file whose known publications have all left its history."""
+        history = await self._fetch_history(group, name, on_outage)
+        if history is None:
+            return
+        withdrawn = set()
+        for manifest_id, times in known.items():
+            listed = {version.shared_at for version in history if version.manifest_id == manifest_id}
+            if not listed & times:
+                withdrawn.add(manifest_id)
+            elif listed - times:
+                self._later(self._add_publications(group, name, manifest_id, listed))
+        if withdrawn:
+            self._on_unlisted(group, name, withdrawn)
+
+    async def _fetch_history(
+        self, group: str, name: str, on_outage: Callable[[], None]
+    ) -> list[t.FileView] | None:
+        """Retry until a tracker responds. Return None if the file or the membership is gone, which other events report."""
+        failures = 0
+        while True:
+            try:
+                return (await self._context.client.list_versions(group, name)).versions
+            except TrackerError as error:
+                if is_unanswered(error):
+                    on_outage()
+                elif error.code != "rate-limited":
+                    return None
+            failures += 1
+            await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
+
+    def _known_publications(self, group: str, name: str) -> Publications:
+        """Return the publications of this peer's offers of a file, in the group that has this name now."""
+        is_earlier = self._context.agent.credentials.is_earlier_group
+        keys = {copy.group for copy in self._catalog.find(group, name) if not is_earlier(*copy.group)}
+        return {
+            offer.manifest_id: offer.publications for key in keys for offer in self._catalog.offers(key, name)
+        }
+
+    async def _add_publications(self, group: str, name: str, manifest_id: str, times: set[str]) -> None:
+        for key in {copy.group for copy in self._catalog.find(group, name)}:
+            await self._catalog.add_publications(key, name, manifest_id, times)

@@ -244,6 +244,8 @@ class Publisher:
     ) -> t.FileView:
         """Add a version to the group on the trackers, in place of the one that it `replaces`."""
         context, group, name = self._context, copy.group.name, copy.name
+        # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it again.
+        await context.authorizer.wait_while_held(group)
         await asyncio.to_thread(context.store.save_manifest, manifest)
         copy.publishing = manifest.id
         await self._catalog.save(copy)
@@ -293,7 +295,7 @@ class Publisher:
             copy.is_source, copy.state, copy.reason = True, State.COMPLETE, ""
             await asyncio.to_thread(save)
         catalog.notes.pop(copy.id, None)
-        await catalog.offer(copy.group, copy.name, manifest)
+        await catalog.offer(copy.group, copy.name, manifest, file.shared_at)
         self._context.run_in_background(catalog.refresh(copy.group, copy.name, but=manifest.id))
 
     async def flush_announcements(self) -> None:

@@ -39,6 +39,7 @@ class Authorizer:
         self._wall_ms = wall_ms
         self._known: OrderedDict[str, Claims] = OrderedDict()  # by token
         self._held: dict[str, asyncio.Event] = {}  # by group
+        self._held_until: dict[str, asyncio.Event] = {}  # by group; see `hold_until`
 
     def hold(self, group: str) -> None:
         """Let the requests of a group wait: rights may have ended while this peer did not watch it."""
@@ -53,9 +54,14 @@ class Authorizer:
         for group in list(self._held):
             self.release(group)
 
+    def hold_until(self, group: str, done: asyncio.Event) -> None:
+        """Let the requests of a group wait for `done` as well, also after `release`."""
+        self._held_until[group] = done
+
     async def wait_while_held(self, group: str) -> None:
-        if (held := self._held.get(group)) is not None:
-            await held.wait()
+        for holds in (self._held, self._held_until):
+            if (held := holds.get(group)) is not None:
+                await held.wait()
 
     def set_keys(self, keys: Iterable[VerifyingKey]) -> None:
         """Replace the keys, and forget which tokens were valid."""

@@ -165,7 +165,7 @@ async def test_a_download_may_begin_while_the_one_before_is_cleared_away(
     (copy,) = catalog.find("boats", "hull")
     manifest = (await ada.start_engine()).store.manifest(shared.manifest_id)
     assert manifest is not None
-    await catalog.offer(copy.group, "hull", manifest)  # as a refused download leaves it
+    await catalog.offer(copy.group, "hull", manifest, "")  # as a refused download leaves it
     offer = catalog.offers(copy.group, "hull")[-1]
     async with catalog.lock(offer.key):
         clearing = asyncio.create_task(catalog.refresh(copy.group, "hull"))

@@ -104,7 +104,7 @@ async def test_the_manifest_of_a_withdrawn_version_brings_none_of_it_back(
     await eves.client.publish_file("boats", "model", body)
     eves.store.save_manifest(manifest)
     group = next(eves.catalog.all_offers()).group
-    await eves.catalog.offer(group, "model", manifest)
+    await eves.catalog.offer(group, "model", manifest, "")
     (offer,) = (each for each in eves.catalog.all_offers() if each.manifest_id == manifest.id)
     offer.is_whole = True  # a lie
     eves.catalog.show_group("boats")
