@@ -16,6 +16,9 @@ Number = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
 OptionalVersion = Annotated[
     Number | None, Meta(description="The number of a version; default: the current one")
 ]
+Cursor = Annotated[
+    str, Meta(pattern=r"^(-?[0-9]{1,18}\.|$)", description="The field `next` of the previous page")
+]
 
 
 class Query(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -34,22 +37,31 @@ class ReadQuery(Query, frozen=True, kw_only=True):
     ] = 0
 
 
-class AfterQuery(Query, frozen=True, kw_only=True):
-    after: Annotated[str, Meta(description="Begin after this name")] = ""
+class PageQuery(ReadQuery, frozen=True, kw_only=True):
+    cursor: Cursor = ""
 
 
-class GroupsQuery(ReadQuery, frozen=True, kw_only=True):
-    after: Annotated[str, Meta(description="Begin after this name")] = ""
+class OperatorPageQuery(Query, frozen=True, kw_only=True):
+    """The reads of operators are always linearizable."""
+
+    cursor: Cursor = ""
+
+
+class GroupsQuery(PageQuery, frozen=True, kw_only=True):
     own: Annotated[
         bool, Meta(description="Only the groups in which the caller is a member or asks to join")
     ] = False
 
 
-class FilesQuery(ReadQuery, frozen=True, kw_only=True):
+class FilesQuery(PageQuery, frozen=True, kw_only=True):
     copies: Annotated[bool, Meta(description="Count the copies of each version")] = False
 
 
 class VersionQuery(ReadQuery, frozen=True, kw_only=True):
+    version: OptionalVersion = None
+
+
+class CopiesQuery(PageQuery, frozen=True, kw_only=True):
     version: OptionalVersion = None
 
 
@@ -78,7 +90,7 @@ class AnnounceQuery(Query, frozen=True, kw_only=True):
     until: Annotated[str, Meta(description="The facts are complete up to this swarm key")] = ""
 
 
-class OperatorsLogQuery(Query, frozen=True, kw_only=True):
+class OperatorsLogQuery(OperatorPageQuery, frozen=True, kw_only=True):
     limit: Annotated[Number | None, Meta(description="Only so many entries, the latest first")] = None
 
 

@@ -44,6 +44,8 @@ class Route:
     def query_type(self) -> type[p.Query]:
         if self.query is not None:
             return self.query
+        if self.answer is not None and issubclass(self.answer, t.Page):
+            return p.PageQuery if self.access is Access.SESSION else p.OperatorPageQuery
         return p.ReadQuery if self.method == "GET" and self.access is Access.SESSION else p.Query
 
     @property
@@ -113,8 +115,7 @@ ROUTES: tuple[Route, ...] = (
           "End all passwords and sessions of a user, and create a device link in their place",
           body=t.RecoveryBody, answer=t.DeviceLinkAnswer, writes=True),
     Route("list_users", "GET", "/v1/cluster/users", OPERATOR,
-          "List the next 1,000 users after the name in the query `after`", answer=t.UsersAnswer,
-          query=p.AfterQuery),
+          "List the users", answer=t.UsersAnswer),
     Route("show_user", "GET", "/v1/cluster/users/{user}", OPERATOR,
           "Show a user with groups and peers", answer=t.UserAnswer),
     Route("export_user", "GET", "/v1/cluster/users/{user}/export", OPERATOR,
@@ -138,12 +139,11 @@ ROUTES: tuple[Route, ...] = (
           "Change the password", body=t.PasswordBody, answer=t.Done, writes=True),
     # groups
     Route("list_all_groups", "GET", "/v1/cluster/groups", OPERATOR,
-          "List the next 1,000 groups after the name in the query `after`", answer=t.GroupsAnswer,
-          query=p.AfterQuery),
+          "List all groups", answer=t.GroupsAnswer),
     Route("assign_group", "PUT", "/v1/cluster/groups/{g}/owner", OPERATOR,
           "Make a member the owner of a group", body=t.OwnerBody, answer=t.Done, writes=True),
     Route("list_groups", "GET", "/v1/groups", SESSION,
-          "List all groups, in pages; with `?own=true` the caller's", answer=t.GroupsAnswer,
+          "List the groups that the caller may see", answer=t.GroupsAnswer,
           query=p.GroupsQuery),
     Route("create_group", "POST", "/v1/groups", SESSION,
           "Create a group", body=t.GroupBody, answer=t.Done, writes=True),
@@ -227,7 +227,7 @@ ROUTES: tuple[Route, ...] = (
     # keepers and copies
     Route("list_copies", "GET", "/v1/groups/{g}/files/{name}/copies", SESSION,
           "List the computers that have a version of a file", answer=t.CopiesAnswer, in_group=True,
-          query=p.VersionQuery),
+          query=p.CopiesQuery),
     Route("show_risk", "GET", "/v1/groups/{g}/copies", SESSION,
           "Count the files that one lost computer could cost", answer=t.RiskAnswer, in_group=True),
     Route("count_last_copies", "GET", "/v1/groups/{g}/last-copies", SESSION,

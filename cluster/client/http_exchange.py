@@ -25,7 +25,7 @@ from cluster.api.routes import Access, Route
 from cluster.api.types import Problem
 from cluster.client.idempotency import compare_clock
 
-ANSWER_BYTES_MAX = 64 << 20
+ANSWER_BYTES_MAX = 64 << 20  # far above any answer, because lists come in pages
 CONNECT_SECONDS = 5.0  # for a download
 SILENCE_SECONDS = 30.0  # within a download
 WRONG_DATES_HINT = "look at this computer's date and time: one of the two clocks is wrong"

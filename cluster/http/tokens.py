@@ -7,6 +7,7 @@ from base64 import urlsafe_b64encode
 from cluster.api import types as t
 from cluster.api.tokens import Claims
 from cluster.http.groups import require_admin, require_member
+from cluster.http.pagination import paginate
 from cluster.http.swarms import not_your_peer, own_peer_id_of
 from cluster.http.users import require_signing, within_key
 from cluster.service.request import Request
@@ -57,12 +58,20 @@ async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
 
 async def list_revocations(service: Service, request: Request) -> t.RevocationsAnswer:
     await require_member(service, request)
-    revocations = [
-        t.RevocationView(group=request.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch)
-        for row in queries.revocations(service.machine.state, request.group)
-    ]
+    # A revocation that is renewed gets a higher epoch, so it moves to a later page and is never missed.
+    revocations, cursor = paginate(
+        service,
+        request,
+        queries.revocations(service.machine.state, request.group),
+        key=lambda row: (row.epoch, f"{row.user}/{row.manifest_id}"),
+        view=lambda row: t.RevocationView(
+            group=request.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
+        ),
+        is_urgent=True,  # a member who inflates other lists must not use up the quota that this one needs
+    )
     return t.RevocationsAnswer(
         revocations=revocations,
+        next=cursor,
         editors=queries.editors(service.machine.state, request.group),
         guest_links=queries.allows_guest_links(service.machine.state, request.group),
         offline_seconds=_token_seconds(service, request.group),

@@ -53,6 +53,10 @@ request twice.
 **Reads** accept `consistency=linearizable` (the default) or `stale`, and `min_revision`. The contents of a group are always
 read linearizably, because the caller's membership must be up to date.
 
+**Lists** that can grow come in pages of at most 2,000 rows and about 1 MiB ([Page](#page)). While `next` is not empty, send it as
+`cursor` to any node. The pages are not a snapshot, but they contain every row that existed throughout. To keep a list up to date,
+watch from the revision of its first page.
+
 **Problems** are documents in the form of RFC 9457 (`application/problem+json`). `outcome` is `definite` when the request had no
 effect, and `indefinite` when it may have had one. `hint` says what to do next. Each `type` has a page: {pages}.
 

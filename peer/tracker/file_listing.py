@@ -33,7 +33,8 @@ class FileListing:
     def result(self, stream_revision: int) -> t.FilesAnswer | None:
         """Return the files, given that all events up to `stream_revision` were recorded. None while it is too early."""
         response = self.response
-        if response is None:
+        # Pages are read at different revisions. They agree with each other once the events between them are merged.
+        if response is None or stream_revision < response.last_revision:
             return None
         files: dict[str, t.FileView | None] = {file.name: file for file in response.files}
         for name, (revision, file) in self.changes.items():

@@ -346,6 +346,8 @@ class GroupWatch:
                         elif event.type.startswith(("file.", "version.", "swarm", "keepers.")):
                             self._handle(event, message.revision, continued & watched)
                 self._followed_revision = max(self._followed_revision, message.revision)
+                for group in list(self._listings):
+                    self._finish_listing(group)
 
     def _revoke_ahead(self, event: t.WatchEvent, groups: frozenset[str], listed: int) -> None:
         """Only end the right. The event comes again in its order, and then all else follows."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final, get_args
+from typing import get_args
+
+from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.http.files import file_view
-from cluster.http.groups import as_view, carry_out, groups_page, log_view
+from cluster.http.groups import as_view, carry_out, groups_page, keyed_log, log_view
+from cluster.http.pagination import Key, cursor_key, name_range, paginate
 from cluster.http.swarms import peer_views
 from cluster.http.users import session_expiry_ms
 from cluster.service.problems import ProblemError
@@ -16,9 +19,8 @@ from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import AssignGroup, ChangePassword, DeleteUser, DisableUser, EnableUser, SetQuota
 from state_machine.limits import Quota
+from state_machine.rules.files import FileInfo, file_info
 from trimaran.hints import command_line
-
-_USERS_PER_PAGE: Final = 1000
 
 
 async def reset_password(service: Service, request: Request) -> t.Done:
@@ -37,11 +39,12 @@ async def reset_password(service: Service, request: Request) -> t.Done:
 
 
 async def list_users(service: Service, request: Request) -> t.UsersAnswer:
-    users = queries.list_users(service.machine.state, after=request.query.after, count_max=_USERS_PER_PAGE)
-    return t.UsersAnswer(
-        users=as_view(users, list[t.UserView]),
-        next_after=users[-1].user if len(users) == _USERS_PER_PAGE else "",
+    after, count_max = name_range(request)
+    found = queries.list_users(service.machine.state, after=after, count_max=count_max)
+    users, cursor = paginate(
+        service, request, found, key=lambda user: (0, user.user), view=lambda user: as_view(user, t.UserView)
     )
+    return t.UsersAnswer(users=users, next=cursor)
 
 
 async def show_user(service: Service, request: Request) -> t.UserAnswer:
@@ -51,25 +54,26 @@ async def show_user(service: Service, request: Request) -> t.UserAnswer:
 async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
     state, name = service.machine.state, request.params["user"]
     user = _user(service, name)
+    rows: list[tuple[Key, FileInfo | t.GroupLogView]] = []
+    for group in user.groups:
+        for file_name in state.files.rows(group):
+            for version in state.history(group, file_name):
+                if version.shared_by == name:
+                    rows.append(((version.revision, ""), file_info(state, group, file_name, version)))
+        for (revision, ordinal), entry in keyed_log(queries.group_log(state, group)):
+            if name in (entry.actor, entry.subject):
+                view = t.GroupLogView(group=group, **asdict(log_view(entry)))
+                rows.append(((revision, f"{group}/{ordinal}"), view))
+    views, cursor = paginate(service, request, rows, key=lambda row: row[0], view=lambda row: row[1])
+    is_first_page = cursor_key(request) is None
+    asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
     return t.UserExportAnswer(
         user=user,
-        peers=peer_views(service, name, None),
-        asked_to_join=[group.name for group in queries.own_groups(state, name) if group.requested],
-        files=[
-            file_view(service, file)
-            for group in user.groups
-            for current in queries.list_files(state, group)
-            for file in queries.list_versions(state, group, current.name)
-            if file.shared_by == name
-        ],
-        logs={
-            group: [
-                log_view(entry)
-                for entry in queries.group_log(state, group)
-                if name in (entry.actor, entry.subject)
-            ]
-            for group in user.groups
-        },
+        peers=peer_views(service, name, None) if is_first_page else [],
+        asked_to_join=asked_to_join if is_first_page else [],
+        files=[file_view(service, view) for view in views if isinstance(view, FileInfo)],
+        logs=[view for view in views if isinstance(view, t.GroupLogView)],
+        next=cursor,
     )
 
 
@@ -101,7 +105,7 @@ async def delete_user(service: Service, request: Request) -> t.Done:
 
 
 async def list_all_groups(service: Service, request: Request) -> t.GroupsAnswer:
-    return await groups_page(service, request, user="")
+    return groups_page(service, request, only_own=False)
 
 
 async def assign_group(service: Service, request: Request) -> t.Done:

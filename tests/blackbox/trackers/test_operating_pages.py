@@ -113,7 +113,10 @@ def test_the_life_of_a_cluster(tmp_path: Path) -> None:
 
         exported = json.loads((tmp_path / "ben.json").read_text())
         assert exported["user"]["groups"] == {"crew": "owner"}
-        assert [entry["action"] for entry in exported["logs"]["crew"]] == ["create", "accept"]
+        assert [(entry["group"], entry["action"]) for entry in exported["logs"]] == [
+            ("crew", "create"),
+            ("crew", "accept"),
+        ]
         ana.ok("login", "ana")  # the lost first node had signed her session
         assert [(group["owner"], group["members"]) for group in ana.ok("group", "list")] == [("ana", 1)]
         assert "transfer" in [entry["action"] for entry in ana.ok("group", "log", "crew")]

@@ -7,7 +7,7 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
-from cluster.api.types import RecoveryBody, UserView
+from cluster.api.types import RecoveryBody
 from cluster.client.link_addresses import addresses_for_link
 from peer.home.device_links import check_device_link_seconds
 from state_machine import limits
@@ -26,13 +26,8 @@ app = App(name="users", help="See the users of the cluster, disable or delete th
 @app.command(name="list")
 async def list_(*, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
     """List all users."""
-    users: list[UserView] = []
     async with operator_client(common, operator) as client:
-        page = await client.list_users()
-        users += page.users
-        while page.next_after:
-            page = await client.list_users(after=page.next_after)
-            users += page.users
+        users = (await client.list_users()).users
     rows = [
         (
             user.user,

@@ -1,0 +1,187 @@
+"""Lists come in pages that are bounded in rows and bytes, and the client joins them."""
+
+from __future__ import annotations
+
+import asyncio
+import typing
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from cluster.api import types as t
+from cluster.api.routes import ROUTES
+from cluster.client.client import TrackerClient
+from state_machine import codec
+from state_machine import commands as c
+from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
+
+FILES = "/v1/groups/boats/files"
+# A limit of the state, or of the handler, keeps the lists of these routes well below the size of a page.
+SHORT_LISTS = {
+    *("status", "list_nodes", "list_tracker_links", "list_operators", "list_signing_keys"),
+    *("list_links", "list_access_keys", "list_keepers", "list_unaware_peers"),
+    *("show_rollout", "show_risk", "count_last_copies", "show_swarm"),
+}
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    """The monotonic clock stands still, so each user has one burst of 10,000 rows."""
+    async with running(tmp_path, changes={"user_rows_per_second": 1000}, monotonic=lambda: 0.0) as started:
+        started.ana = await started.user("ana")
+        await started.group("boats", started.ana)
+        yield started
+
+
+@pytest.fixture
+async def client(trackers: Trackers) -> AsyncIterator[TrackerClient]:
+    async with TrackerClient([trackers[0].url], insecure=True, session=trackers.ana) as opened:
+        yield opened
+
+
+def publish(trackers: Trackers, names: list[str], message: str = "") -> None:
+    """Apply the commands without the log, which is much faster. There is only one node."""
+    commands = [
+        c.PublishVersion(
+            "boats", name, "file", 1, 1, 16384, manifest_id(name), True, "ana", 0, 0, message=message
+        )
+        for name in names
+    ]
+    trackers[0].machine.apply([codec.encode(command) for command in commands])
+
+
+def test_every_list_that_can_grow_is_paginated() -> None:
+    unpaged = {
+        route.name
+        for route in ROUTES
+        if route.method == "GET" and route.answer is not None and "next" not in route.answer.__struct_fields__
+        for field in msgspec.structs.fields(route.answer)
+        if typing.get_origin(field.type) is list
+    }
+    assert unpaged == SHORT_LISTS
+
+
+async def test_a_page_is_bounded_in_bytes(trackers: Trackers, client: TrackerClient) -> None:
+    names = ['"' * 250 + f"{number:04}" for number in range(1500)]
+    publish(trackers, names[::-1], message="\N{ROCKET}" * 200)
+    assert len((await trackers.call("GET", FILES, session=trackers.ana)).body) < 1.01 * (1 << 20)
+    assert [file.name for file in (await client.list_files("boats")).files] == names
+
+
+async def test_pages_of_any_size_add_up_to_the_same_lists(
+    trackers: Trackers, client: TrackerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish(trackers, ["hull", "mast", "gone", "lost"])
+    await client.publish_file("boats", "hull", t.FileBody(**file_body("second", replace=True)))
+    for name in ("ben", "cy", "dan", "eve"):
+        session = await trackers.user(name)
+        await trackers.group(f"{name}s", session)
+        await trackers.call("POST", "/v1/groups/boats/join-requests", session=session)
+        await client.request_join(f"{name}s")
+    for name in ("laptop", "desktop"):
+        session = await trackers.login("ana")
+        peer = await trackers.peer(name, session)
+        facts = [
+            {
+                "group": "boats",
+                "name": file,
+                "manifest_id": manifest_id(file),
+                "pieces": 0,
+                "complete": True,
+                "kept": True,
+            }
+            for file in ("mast", "gone", "lost")
+        ]
+        await trackers.announce(peer, session, facts=facts)
+        await client.as_session(session).put_keeper("boats", peer)
+        claims = [t.ClaimBody(name=file, version=1) for file in ("gone", "lost")]
+        await client.as_session(session).change_claims("boats", peer, t.ClaimsBody(claims=claims))
+    for user, file in (("ben", "gone"), ("cy", "lost")):
+        await client.put_member("boats", user, "accept")
+        await client.remove_file("boats", file)
+        await client.enable_user(user)
+    lists: dict[str, Callable[[], Awaitable[Any]]] = {
+        "files": lambda: client.list_files("boats", copies=True),
+        "versions": lambda: client.list_versions("boats", "hull"),
+        "members": lambda: client.list_members("boats"),
+        "group": lambda: client.show_group("boats"),
+        "requests": lambda: client.list_join_requests("boats"),
+        "log": lambda: client.group_log("boats"),
+        "revocations": lambda: client.list_revocations("boats"),
+        "removed": lambda: client.list_removed("boats"),
+        "copies": lambda: client.list_copies("boats", "mast"),
+        "peers": client.list_peers,
+        "groups": client.list_groups,
+        "own groups": client.list_own_groups,
+        "all groups": client.list_all_groups,
+        "users": client.list_users,
+        "operators' log": client.operators_log,
+        "export": lambda: client.export_user("ana"),
+    }
+    calls = trackers[0].service.metrics.request
+    for name, call in lists.items():
+        whole, pages = await call(), []
+        with monkeypatch.context() as patch:
+            patch.setattr("cluster.http.pagination.PAGE_ROWS_MAX", 1)
+            patch.setattr(
+                trackers[0].service.metrics,
+                "request",
+                lambda *about: pages.append(calls(*about)),  # noqa: B023
+            )
+            joined = await call()
+        assert len(pages) > 1, name
+        assert msgspec.structs.replace(joined, revision=0, last_revision=0) == msgspec.structs.replace(
+            whole, revision=0, last_revision=0
+        ), name
+
+
+async def test_a_file_that_is_renamed_between_two_pages_is_listed_once(
+    trackers: Trackers, client: TrackerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cluster.http.pagination.PAGE_ROWS_MAX", 2)
+    publish(trackers, ["b", "c", "x", "y"])
+    first = (await trackers.call("GET", FILES, session=trackers.ana)).json
+    await client.rename_file("boats", "y", "a")
+    await client.rename_file("boats", "b", "z")
+    second = (await trackers.call("GET", f"{FILES}?cursor={first['next']}", session=trackers.ana)).json
+    assert [file["name"] for file in first["files"] + second["files"]] == ["b", "c", "x", "a"]
+    assert not second["next"]
+    assert (await trackers.call("GET", f"{FILES}?cursor=x", session=trackers.ana)).json["field"] == "cursor"
+
+
+async def test_revocations_are_listed_although_the_quota_is_used_up(
+    trackers: Trackers, client: TrackerClient
+) -> None:
+    names = [f"f{number}" for number in range(900)]
+    publish(trackers, names)
+    removals = [c.RemoveFile("boats", name, "ana", 0, 1 << 50) for name in names[:600]]
+    trackers[0].machine.apply([codec.encode(command) for command in removals])
+    while (await trackers.call("GET", FILES, session=trackers.ana)).status == 200:
+        pass
+    assert len((await client.list_revocations("boats")).revocations) == 600
+
+
+async def test_a_burst_of_large_reads_does_not_stall_the_event_loop(
+    trackers: Trackers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One read barrier releases all waiting reads at once. They must still run in separate iterations of the loop."""
+    publish(trackers, [f"f{number}" for number in range(500)])
+    service, loop = trackers[0].service, asyncio.get_running_loop()
+    all_waiting, envelope = asyncio.Barrier(10), service.envelope
+    in_iteration: list[None] = []
+    most = 0
+
+    def counted_envelope() -> dict[str, Any]:
+        nonlocal most
+        in_iteration.append(None)
+        most = max(most, len(in_iteration))
+        loop.call_soon(in_iteration.clear)
+        return envelope()
+
+    monkeypatch.setattr(service, "barrier", all_waiting.wait)
+    monkeypatch.setattr(service, "envelope", counted_envelope)
+    replies = await asyncio.gather(*(trackers.call("GET", FILES, session=trackers.ana) for _ in range(10)))
+    assert ({reply.status for reply in replies}, most) == ({200}, 1)
