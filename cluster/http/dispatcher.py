@@ -163,12 +163,7 @@ class Dispatcher:
         try:
             route, params = await self._find_route(http_request)
             route_name = route.name
-            request = Request(http_request, route, params)
-            await self._check_caller(request)
-            request.query = _decode_query(http_request, route)
-            with self._admit_body(request):
-                await self._read_body(request)
-                response = await self._run(request)
+            response = await self._serve(Request(http_request, route, params))
         except ProblemError as problem:
             response = self._problem(problem)
         except HTTPException as error:
@@ -184,6 +179,18 @@ class Dispatcher:
             )
         service.metrics.request(route_name, response.status, service.monotonic() - started)
         return response
+
+    async def _serve(self, request: Request) -> web.StreamResponse:
+        try:
+            await self._check_caller(request)
+            request.query = _decode_query(request.http_request, request.route)
+            with self._admit_body(request):
+                await self._read_body(request)
+                return await self._run(request)
+        except ProblemError as problem:
+            if request.is_of_key and request.route.name == "announce" and problem.kind is kinds.OVERLOADED:
+                self._service.key_peers.note_rejected(request.params["peer_id"])
+            raise
 
     async def _run(self, request: Request) -> web.StreamResponse:
         """Call the handler, and send its answer. Raises `ProblemError` when too many requests are running.

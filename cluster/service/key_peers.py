@@ -20,6 +20,7 @@ from state_machine.rules.access_keys import is_due, rivals_of
 
 FORGET_SECONDS: Final = 30.0  # between two rounds
 _FORGOTTEN_PER_COMMAND_MAX: Final = 256
+_REJECTED_MS: Final = 300_000  # for which a rejected announcement shows that a peer runs; it retries sooner
 _ROOMS_PER_SECOND: Final = 5  # so often the full keys of one maker may look at all of their peers
 
 
@@ -46,6 +47,7 @@ class KeyPeers:
         self._rooms = RateLimit(
             "new computers with this access key", _ROOMS_PER_SECOND, _ROOMS_PER_SECOND, monotonic
         )
+        self._rejected_ms: dict[str, int] = {}  # by peer id: when this node last rejected its announcement
 
     def _maker_of(self, user: str) -> str:
         return self._machine.state.maker_of(user)
@@ -53,6 +55,24 @@ class KeyPeers:
     def count_change(self, user: str) -> None:
         """Raises `ProblemError`, after which clients wait and try again."""
         self._changes.take(user, 1, kinds.OVERLOADED)
+
+    def note_rejected(self, peer_id: str) -> None:
+        """Record that this node has rejected a peer's announcement for a quota.
+
+        Anyone who holds the key can use up its quotas, and the key's other peers then lose their leases. They must not
+        be taken for gone, or a rollout would succeed without them.
+        """
+        if peer_id in self._machine.state.key_peers:
+            self._rejected_ms[peer_id] = self._wall_ms()
+
+    def is_locked_out(self, peer_id: str) -> bool:
+        """Whether the peer keeps trying to announce itself, and is rejected."""
+        return self._wall_ms() < self._rejected_ms.get(peer_id, 0) + _REJECTED_MS
+
+    def prune_rejected(self) -> None:
+        self._rejected_ms = {
+            peer_id: at_ms for peer_id, at_ms in self._rejected_ms.items() if self.is_locked_out(peer_id)
+        }
 
     async def bind(self, user: str, session_id: str) -> None:
         """Bind the peer of a session to its key, unless it is. Raises `ProblemError`."""
@@ -88,7 +108,11 @@ class KeyPeers:
         due: list[str] = []
         state, now_ms = self._machine.state, self._wall_ms()
         for shard in state.key_peers.items_by_shard():
-            due += [peer_id for peer_id, _ in shard if is_due(state, peer_id, now_ms)]
+            due += [
+                peer_id
+                for peer_id, _ in shard
+                if is_due(state, peer_id, now_ms) and not self.is_locked_out(peer_id)
+            ]
             await asyncio.sleep(0)
         for start in range(0, len(due), _FORGOTTEN_PER_COMMAND_MAX):
             await self._write(ForgetKeyPeers(tuple(due[start : start + _FORGOTTEN_PER_COMMAND_MAX]), now_ms))
