@@ -443,12 +443,22 @@ def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> boo
 
 
 async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -> r.Progress:
-    """Count the keepers that have it, and name those that are off or full."""
+    """Count the keepers that have it, and name those that are off or full.
+
+    Raises `ConflictError` if every replica has the version, but they report too few distinct devices.
+    """
     group, name, copies = shared.group, shared.name, answer.copies
     done = {each.peer_id for each in answer.holders if each.kept}
     others = [
         each for each in (await keepers(host, group)).keepers if each.counts and each.peer_id not in done
     ]
+    if not others and len(done) > copies.kept:
+        raise ConflictError(
+            f"{group}/{name} is shared, but some of its replicas report the same device, so they count as "
+            f"{copies.kept} of {copies.wanted}.",
+            code="same-device",
+            hint=f"Keep this device on, and leave one replica per device: {command_line('group keepers', group)}",
+        )
     notes = [
         f"{copies.kept} of {format_count(copies.wanted, 'keeper')} {'has' if copies.kept == 1 else 'have'} it"
     ]

@@ -154,6 +154,15 @@ async def test_the_one_copy_that_a_group_wants_is_on_another_computer(crew: Crew
     assert (crew.kept("cho") / "model/weights").read_bytes() == b"22"
 
 
+async def test_the_wait_fails_when_the_only_two_replicas_report_the_same_device(crew: Crew) -> None:
+    await crew.keeper("ben", machine="nas")
+    await crew.keeper("cho", machine="nas")
+    with pytest.raises(TrimaranError) as failed:
+        await crew.share(write(crew.folder / "model", weights=b"1"))
+    assert failed.value.code == "same-device"
+    assert [(crew.kept(user) / "model/weights").read_bytes() for user in ("ben", "cho")] == [b"1", b"1"]
+
+
 async def test_the_wait_outlasts_trackers_that_are_away(crew: Crew, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("peer.verbs.offline.ANSWER_SECONDS_MAX", 0.1)
     monkeypatch.setattr("peer.verbs.offline.AWAY_ANSWER_SECONDS_MAX", 0.1)
