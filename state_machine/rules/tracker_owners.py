@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec.structs import replace
-
 from state_machine.commands import ClaimTracker
 from state_machine.draft import Draft
 from state_machine.names import is_key_user
@@ -29,7 +27,7 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
     user: str | None = command.user
     if command.user not in state.users:
         if command.invitation_hash is None:
-            user = None  # was deleted, and another person may take the name
+            user = None  # The account is gone, and whoever registers its name must not become an owner.
         else:
             state.invitations.put(command.invitation_hash, Invitation(_NEVER_MS))
     state.tracker_owners.put(command.node_id, TrackerOwner(user, command.is_founder))
@@ -39,14 +37,6 @@ def note_invited(state: State, draft: Draft, user: str) -> None:
     """Remember that a new user came with an invitation, if the cluster is closed."""
     if _is_closed(state):
         state.invited_users.put(user, draft.revision)
-
-
-def forget_user(state: State, user: str) -> None:
-    """Take care that the next user of this name inherits nothing."""
-    state.invited_users.discard(user)
-    for node_id, owner in list(state.tracker_owners.items()):
-        if owner.user == user:
-            state.tracker_owners.put(node_id, replace(owner, user=None))
 
 
 def may_invite_newcomers(state: State, user: str) -> bool:

@@ -12,7 +12,6 @@ from cluster.http.files import file_view
 from cluster.http.groups import as_view, carry_out, groups_page, keyed_log, log_view
 from cluster.http.pagination import Key, cursor_key, name_range, paginate
 from cluster.http.swarms import peer_views
-from cluster.http.users import session_expiry_ms
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -100,7 +99,7 @@ async def enable_user(service: Service, request: Request) -> t.Done:
 
 async def delete_user(service: Service, request: Request) -> t.Done:
     user = request.params["user"]
-    command = DeleteUser(user, service.wall_ms(), session_expiry_ms(service, user), service.token_expiry_ms())
+    command = DeleteUser(user, service.wall_ms(), service.token_expiry_ms())
     return await carry_out(service, request, command)
 
 

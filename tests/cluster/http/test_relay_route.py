@@ -63,7 +63,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
     "command",
     [
         c.DisableUser("ben", 1, LATER_MS),
-        c.DeleteUser("ben", 1, LATER_MS, LATER_MS),
+        c.DeleteUser("ben", 1, LATER_MS),
         c.ChangePassword("ben", "h", 1),
         c.RemovePeer(PEER, "ben", 1, LATER_MS, LATER_MS),
         c.KickMember("crew", "ben", "ana", 1, LATER_MS),

@@ -10,7 +10,6 @@ from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
 from cluster.api.types import RecoveryBody
 from cluster.client.link_addresses import addresses_for_link
 from peer.home.device_links import check_device_link_seconds
-from state_machine import limits
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.values import parse_time
@@ -146,14 +145,12 @@ async def delete(
 
     A group that the user owns goes to its next admin, and without admins to its oldest member. A group without other
     members is deleted. Files that the user shared stay in the groups, with the user's name, which also stays in the
-    groups' logs. Others can register the name again.
+    groups' logs. Nobody can register the name again.
     """
     confirm(f"Delete the user {user} for good?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.delete_user(user)
     Output.of(common).answer(
         {"revision": done.revision},
-        f"{user} is deleted. The name stays at the files that {user} shared until they are removed, in each group's log for "
-        f"{limits.GROUP_LOG_ENTRIES_MAX:,} more entries, in the operators' log for {limits.OPERATOR_ACTS_MAX:,} more acts, "
-        "and in saved snapshots until you delete them.",
+        f"{user} is deleted. The name stays reserved, and still appears on shared files, in audit logs and in snapshots.",
     )
