@@ -92,6 +92,7 @@ class Error(StrEnum):
     MEMBER_NOT_FOUND = auto()
     ALREADY_A_MEMBER = auto()
     JOIN_REQUEST_NOT_FOUND = auto()
+    JOIN_REQUEST_READ_ONLY = auto()
     JOIN_REQUEST_REJECTED = auto()
     CANNOT_KICK_SELF = auto()
     CANNOT_KICK_ADMIN = auto()
@@ -428,6 +429,14 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.NOT_FOUND,
         "{user} has not asked to join {group}",
         hint=f"Admins can list the requests to join: {command_line('group requests', 'GROUP')}",
+    ),
+    Error.JOIN_REQUEST_READ_ONLY: _Template(
+        Code.CONFLICT,
+        "{user} was invited to {group} as a reader",
+        "role",
+        lambda p: (
+            f"Accept the request as a reader: {command_line('group accept', p.group, p.user, 'reader')}"
+        ),
     ),
     Error.JOIN_REQUEST_REJECTED: _Template(
         Code.DENIED, _rejected_message, "group", "Or ask an admin for a link to the group."

@@ -414,7 +414,7 @@ class UnawarePeers(Struct, frozen=True, kw_only=True):
 class JoinRequest(Struct, frozen=True, kw_only=True):
     user: str
     requested_at: str
-    read_only: bool = False  # the user becomes a reader
+    role: Literal["member", "reader"]  # the highest role with which the request can be accepted
 
 
 class LogEntry(Struct, frozen=True, kw_only=True):
@@ -728,6 +728,7 @@ class WaitingRequest(Struct, frozen=True, kw_only=True):
 
     group: str
     user: str
+    role: Literal["member", "reader"]
 
 
 class Status(Struct, frozen=True, kw_only=True):

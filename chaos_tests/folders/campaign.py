@@ -121,7 +121,7 @@ class Folders(RuleBasedStateMachine):
         (self.source / "first").write_bytes(self.new_content("first"))
         self.ana.groups.create(self.group)
         self.ben.groups.join(self.group)
-        self.ana.groups.accept(self.group, "ben")
+        self.ana.groups.accept(self.group, "ben", "member")
         self.ben.follow(self.group, self.disk / "followed")
         self.publish()
         self.ben_catches_up()

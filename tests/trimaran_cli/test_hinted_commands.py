@@ -76,6 +76,8 @@ def parsed(line: str) -> dict[str, object]:
 
 def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def value(node: ast.expr) -> object:
+        if isinstance(node, ast.Attribute) and node.attr == "role":
+            return "member"
         return node.value if isinstance(node, ast.Constant) else "x"
 
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
@@ -95,7 +97,7 @@ def test_a_name_never_becomes_an_option(name: str, tmp_path: Path, monkeypatch: 
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
     arguments = parsed(command_line("share", name, group=name))
     assert (arguments["paths"], arguments["group"], "replace" in arguments) == ((Path(name),), name, False)
-    arguments = parsed(command_line("group accept", "crew", name))
+    arguments = parsed(command_line("group accept", "crew", name, "member"))
     assert (arguments["group"], arguments["user"]) == ("crew", name)
 
 

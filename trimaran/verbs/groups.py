@@ -41,8 +41,11 @@ class Groups(Subject):
         """List the users who ask to join (admins)."""
 
     @verb(page=True, repeatable=True)
-    def accept(self, group: str, user: str) -> r.Done:
-        """Accept a user's request to join (admins)."""
+    def accept(self, group: str, user: str, role: Literal["member", "reader"]) -> r.Done:
+        """Accept a user's request to join, and grant this role (admins).
+
+        Raises `ConflictError` if `role` is "member" and the user was invited as a reader.
+        """
 
     @verb(page=True, repeatable=True)
     def reject(self, group: str, user: str) -> r.Done:

@@ -109,20 +109,24 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
 def requests(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """List the users who ask to join (admins)."""
     requests = _call(common, lambda groups: groups.requests(group))
-    rows = [
-        (request.user + (" (to read)" if request.read_only else ""), format_time(request.requested_at))
-        for request in requests
-    ]
+    rows = [(request.user, request.role, format_time(request.requested_at)) for request in requests]
     Output.of(common).answer_table(
-        requests, ("USER", "ASKED AT"), rows, empty=f"Nobody asks to join {group}."
+        requests, ("USER", "ROLE", "ASKED AT"), rows, empty=f"Nobody asks to join {group}."
     )
 
 
 @app.command
-def accept(group: GroupName, user: UserName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Accept a user's request to join (admins)."""
+def accept(
+    group: GroupName,
+    user: UserName,
+    role: Annotated[Literal["member", "reader"], Parameter(help="The role to grant.")],
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Accept a user's request to join, as a member or a reader (admins)."""
     Output.of(common).answer(
-        _call(common, lambda groups: groups.accept(group, user)), f"{user} is a member of {group}."
+        _call(common, lambda groups: groups.accept(group, user, role)), f"{user} is a {role} of {group}."
     )
 
 

@@ -49,6 +49,12 @@ def _limits(ask: Questions) -> list[str]:
     return ["peer", "limits", *(["--up", up] if up else []), *(["--down", down] if down else [])]
 
 
+def _accept_request(ask: Questions) -> list[str]:
+    group = ask.my_group()
+    request = ask.request_of(group)
+    return ["group", "accept", group, request.user, request.role]
+
+
 def _user_command(
     subcommand: str, user_of: Callable[[Questions, str], str] = Questions.member_of
 ) -> Callable[[Questions], list[str]]:
@@ -107,8 +113,10 @@ SIGNED_IN: tuple[Section, ...] = (
         "Managing a group",
         (
             Choice("List requests to join", lambda ask: ["group", "requests", ask.my_group()]),
-            Choice("Accept a request", _user_command("accept", Questions.request_of)),
-            Choice("Reject a request", _user_command("reject", Questions.request_of)),
+            Choice("Accept a request", _accept_request),
+            Choice(
+                "Reject a request", _user_command("reject", lambda ask, group: ask.request_of(group).user)
+            ),
             Choice("Remove a member", _user_command("kick")),
             Choice("Make a member an admin", _user_command("promote")),
             Choice("Make an admin a plain member", _user_command("demote")),

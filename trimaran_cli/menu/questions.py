@@ -17,7 +17,7 @@ from rich.text import Text
 from trimaran.client import Client
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_size, printable
-from trimaran.reports import Group
+from trimaran.reports import Group, JoinRequest
 from trimaran.settings import default_options
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.first_steps.status import request_line
@@ -127,11 +127,10 @@ class Questions:
         titles = [f"{member.user}  ({member.role})" for member in members]
         return members[self._pick_indexes("Which member", titles, "There are no members.")[0]].user
 
-    def request_of(self, group: str) -> str:
+    def request_of(self, group: str) -> JoinRequest:
         requests = self._fetch(lambda client: client.groups.requests(group))
-        return self._pick(
-            "Whose request", [request.user for request in requests], f"Nobody asks to join {group}."
-        )
+        titles = [f"{request.user} (as a {request.role})" for request in requests]
+        return requests[self._pick_indexes("Whose request", titles, f"Nobody asks to join {group}.")[0]]
 
     def download(self) -> str:
         """`GROUP/NAME` of a download or share of this peer."""

@@ -20,7 +20,7 @@ export function People({ group, me }) {
 function Requests({ group }) {
   const [run, outcome, busy] = useActs(), [filter, setFilter] = useState(""), { name, requests } = group;
   const found = requests.filter((each) => each.user.toLowerCase().includes(filter.toLowerCase()));
-  const answer = (verb, user) => run(() => act(verb, { group: name, user }));
+  const answer = (verb, fields) => run(() => act(verb, { group: name, ...fields }));
   const question = { title: "Refuse all requests?", yes: "Refuse all", text: ["They can ask again after a day."] };
   const refuseAll = () => run(async () => await agree(question) && act("groups.reject_all", { group: name }));
   if (!requests.length && !outcome) return null;
@@ -30,10 +30,10 @@ function Requests({ group }) {
       <input type="search" placeholder="Filter" aria-label="Filter requests"
         value=${filter} onInput=${(event) => setFilter(event.target.value)}/>
       <button onClick=${refuseAll}>Refuse all</button></div>`}
-    ${found.slice(0, NAMES_SHOWN).map(({ user, read_only }) => html`<div class="note" key=${user}>
-      <span class="grow"><strong>${user}</strong> asks to join${read_only && " as a reader"}.</span>
-      <button class="main" disabled=${busy} aria-label=${`Let ${user} in`} onClick=${() => answer("groups.accept", user)}>Let in</button>
-      <button disabled=${busy} aria-label=${`Refuse ${user}`} onClick=${() => answer("groups.reject", user)}>Refuse</button>
+    ${found.slice(0, NAMES_SHOWN).map(({ user, role }) => html`<div class="note" key=${user}>
+      <span class="grow"><strong>${user}</strong> asks to join${role === "reader" && " as a reader"}.</span>
+      <button class="main" disabled=${busy} aria-label=${`Let ${user} in`} onClick=${() => answer("groups.accept", { user, role })}>Let in</button>
+      <button disabled=${busy} aria-label=${`Refuse ${user}`} onClick=${() => answer("groups.reject", { user })}>Refuse</button>
     </div>`)}</section>`;
 }
 

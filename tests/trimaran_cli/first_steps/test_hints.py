@@ -74,7 +74,7 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     paste(ben, says(ben, "group", "kick", "--", GROUP, "ben", exit_code=2))
     assert [member["user"] for member in ana.answer("group", "members", "family")["members"]] == ["ana"]
     paste(ana, says(ana, "group", "kick", "family", "typo", exit_code=3), GROUP="family")
-    paste(ana, says(ana, "group", "accept", "family", "typo", exit_code=3), GROUP="family")
+    paste(ana, says(ana, "group", "accept", "family", "typo", "member", exit_code=3), GROUP="family")
 
 
 @pytest.mark.slow

@@ -77,7 +77,7 @@ def _safety_lines(safety: Safety) -> list[str]:
 
 
 def request_line(request: WaitingRequest) -> str:
-    accepting = command_line("group accept", request.group, request.user)
+    accepting = command_line("group accept", request.group, request.user, request.role)
     return f"{request.user} asks to join {request.group}. To accept: {accepting}"
 
 
