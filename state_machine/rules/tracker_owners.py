@@ -70,7 +70,9 @@ def _is_closed(state: State) -> bool:
 
 
 def _owners(state: State) -> set[str]:
-    return {owner.user for _, owner in state.tracker_owners.items() if owner.user is not None}
+    """Return the users who own a tracker, except for disabled ones."""
+    names = {owner.user for _, owner in state.tracker_owners.items() if owner.user is not None}
+    return {name for name in names if (user := state.users.get(name)) is not None and not user.is_disabled}
 
 
 def _shared_groups(state: State, user: str) -> list[tuple[Member, Member]]:

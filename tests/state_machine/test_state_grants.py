@@ -1,0 +1,144 @@
+"""What happens to the permissions that an admin granted, for every way in which that admin can lose the role."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from state_worlds import copy_of, run
+from test_state_rights import World
+
+from state_machine import commands as c
+from state_machine import limits, queries
+from state_machine.copies import Census
+from state_machine.errors import Error
+from state_machine.outcomes import Applied
+from testkit.trackers.in_memory import peer_id
+
+INVITE, USED_INVITE, OWNERS_INVITE, KEY = (letter * 64 for letter in "abcd")
+
+
+class Granted(World):
+    """The admin `adm` has granted one permission of each kind. The owner has invited `kim` and accepted a replica."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        for user in ("ida", "kim"):
+            self.ok(c.RegisterUser(user, "h", 9))
+        for secret, uses, admin in ((INVITE, 5, "adm"), (USED_INVITE, 1, "adm"), (OWNERS_INVITE, 5, "own")):
+            self.ok(c.CreateGroupLink("g", secret, uses, 99, True, admin, 9))
+        for secret, user in ((INVITE, "out"), (USED_INVITE, "ida"), (OWNERS_INVITE, "kim")):
+            self.ok(c.EnterGroup("g", secret, user, 9))
+        self.ok(c.CreateAccessKey("g", "ci", KEY, True, 0, "adm", 9))
+        for user in ("adm", "mem", "two"):
+            self.ok(c.PutKeeper("g", self.peer[user], user, 9))
+        self.ok(c.AcceptKeeper("g", self.peer["mem"], "adm", 9))
+        self.ok(c.AcceptKeeper("g", self.peer["two"], "own", 9))
+        self.ok(c.AllowGuestLinks("g", True, "own", 9))
+        self.public_link = queries.guest_grant(self.state, "g", "f", "adm", "s")
+        self.session_epoch = queries.session_epoch(self.state, "adm") or 0
+
+    def has_active_replica(self, user: str) -> bool:
+        return self.peer[user] in Census(self.state, "g", 9, 1_000).keepers
+
+    def has_request(self, user: str) -> bool:
+        return user in queries.list_join_requests(self.state, "g")
+
+    def is_public_link_valid(self) -> bool:
+        return (
+            queries.is_session_valid(self.state, "adm", "s", self.session_epoch, 99)
+            and queries.guest_grant(self.state, "g", "f", "adm", "s") == self.public_link
+        )
+
+
+GRANTS: dict[str, Callable[[Granted], bool]] = {
+    "invite": lambda world: INVITE in world.state.group_links.rows("g"),
+    "join request": lambda world: world.has_request("out"),
+    "join request by a used-up invite": lambda world: world.has_request("ida"),
+    "access key": lambda world: bool(world.state.access_keys.rows("g")),
+    "own replica": lambda world: world.has_active_replica("adm"),
+    "accepted replica": lambda world: world.has_active_replica("mem"),
+    "public link": Granted.is_public_link_valid,
+}
+
+DEMOTE = c.DemoteMember("g", "adm", "own", 9, 99)
+MAKE_OWNER = c.TransferGroup("g", "adm", "own", 9)
+
+# The commands by which `adm` loses a role, and the grants that remain.
+LOSSES: dict[str, tuple[list[c.AnyCommand], set[str]]] = {
+    "demote": ([DEMOTE], {"public link"}),
+    "demote oneself": ([c.DemoteMember("g", "adm", "adm", 9, 99)], {"public link"}),
+    "demote and promote again": ([DEMOTE, c.PromoteMember("g", "adm", "own", 9)], {"public link"}),
+    "make reader": ([DEMOTE, c.SetRole("g", "adm", "reader", "own", 9)], set()),
+    "kick": ([c.KickMember("g", "adm", "own", 9, 99)], set()),
+    "leave": ([c.LeaveGroup("g", "adm", 9, 99)], set()),
+    "leave as owner": ([MAKE_OWNER, c.LeaveGroup("g", "adm", 9, 99)], set()),
+    "disable": ([c.DisableUser("adm", 9, 99)], set()),
+    "delete": ([c.DeleteUser("adm", 9, 99)], set()),
+    # A former owner is still an admin.
+    "transfer": ([MAKE_OWNER, c.TransferGroup("g", "own", "adm", 9)], set(GRANTS)),
+    "transfer by an operator": ([MAKE_OWNER, c.AssignGroup("g", "own", 9)], set(GRANTS)),
+    # The role stays, but a thief may know the secrets.
+    "change password": ([c.ChangePassword("adm", "new", 9, 0, 99)], {"own replica", "accepted replica"}),
+}
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+def test_grants_end_with_the_role_of_the_granter(loss: str) -> None:
+    world = Granted()
+    assert all(is_valid(world) for is_valid in GRANTS.values())
+    commands, remaining = LOSSES[loss]
+    for command in commands:
+        world.ok(command)
+    assert {name for name, is_valid in GRANTS.items() if is_valid(world)} == remaining
+    assert world.has_request("kim") and world.has_active_replica("two"), "the grants of others remain"
+
+
+def test_a_demoted_admins_replica_waits_for_another_admin() -> None:
+    world = Granted()
+    world.ok(DEMOTE)
+    world.ok(c.PutKeeper("g", world.peer["adm"], "adm", 9))
+    assert not world.has_active_replica("adm")
+    world.ok(c.AcceptKeeper("g", world.peer["adm"], "own", 9))
+    assert world.has_active_replica("adm")
+
+
+def test_the_replica_of_another_admin_then_depends_on_that_admins_role() -> None:
+    world = Granted()
+    world.ok(c.PromoteMember("g", "mem", "own", 9))
+    world.ok(DEMOTE)
+    assert world.has_active_replica("mem")
+    world.ok(c.DemoteMember("g", "mem", "own", 9, 99))
+    assert not world.has_active_replica("mem")
+
+
+def test_demotions_cannot_grow_the_list_of_replicas_without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "KEEPERS_PER_GROUP_MAX", 1)
+    world = World()
+    for number in range(5):
+        world.ok(c.PutPeer(peer_id(str(number)), "adm", 9))
+        run(world.machine, c.PutKeeper("g", peer_id(str(number)), "adm", 9))
+        world.ok(DEMOTE)
+        world.ok(c.PromoteMember("g", "adm", "own", 9))
+    assert len(world.state.keepers.rows("g")) == 2
+
+
+@pytest.mark.parametrize(("link_id", "remaining"), [(INVITE[:8], ["ida", "kim"]), ("", ["ida"])])
+def test_revoking_an_invite_drops_the_requests_that_came_by_it(link_id: str, remaining: list[str]) -> None:
+    world = Granted()
+    world.ok(c.RevokeGroupLinks("g", link_id, "own", 9))
+    assert list(queries.list_join_requests(world.state, "g")) == remaining
+
+
+@pytest.mark.parametrize(
+    "loss",
+    [c.DisableUser("own", 9, 99), c.DeleteUser("own", 9, 99), c.ForgetNode("n1")],
+    ids=lambda command: type(command).__name__,
+)
+def test_the_admins_of_a_former_tracker_owner_cannot_create_accounts(loss: c.AnyCommand) -> None:
+    world = Granted()
+    world.ok(c.ClaimTracker("n1", "own", False, None))
+    registration = c.RegisterByLink("new", "h", "g", INVITE, 9)
+    assert isinstance(run(copy_of(world.machine), registration), Applied)
+    world.ok(loss)
+    assert world.no(registration).error == Error.INVITE_NEEDS_ACCOUNT
