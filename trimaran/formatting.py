@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 
 
@@ -44,6 +44,11 @@ def printable(text: str) -> str:
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text
     )
+
+
+def format_parameters(parameters: Mapping[str, str | int]) -> str:
+    """Format the parameters of an audit log entry, such as "user=ben, role=reader"."""
+    return ", ".join(f"{name}={value}" for name, value in parameters.items())
 
 
 def format_time(time: str | datetime) -> str:

@@ -421,8 +421,8 @@ class LogEntry(Struct, frozen=True, kw_only=True):
     revision: int
     at: str
     actor: str
-    action: str
-    subject: str
+    action: str  # a code, such as "kick" or "create_key"
+    parameters: dict[str, str | int]
 
 
 class GroupLink(Struct, frozen=True, kw_only=True):

@@ -48,9 +48,9 @@ def use_node_invite(state: State, command: UseNodeInvite, draft: Draft) -> None:
         check_new_user(state, *command.account)
         add_user(state, draft, *command.account, command.at_ms)
     state.node_invites.put(command.secret_hash, replace(invite, used_by=node))
-    subject = f"{group_link_id(command.secret_hash)} of {invite.made_by}"
+    parameters = {"link_id": group_link_id(command.secret_hash), "invited_by": invite.made_by}
     who = f"node {node.node_id}"
-    act = OperatorAct(state.next_act, command.at_ms, who, "", command.address, "join_node", subject)
+    act = OperatorAct(state.next_act, command.at_ms, who, "", command.address, "join_node", parameters)
     add_act(state, act)
     state.acts_done.put(str(act.number), True)
 

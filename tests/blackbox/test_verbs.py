@@ -133,7 +133,7 @@ def test_groups(person: MakePerson) -> None:
     cho.refused(4, "group", "members", "sailors")
     ana.refused(3, "group", "kick", "sailors", cho.name)
     entries = ben.ok("group", "log", "sailors")
-    assert any((ben.name, cho.name) == (each["actor"], each["subject"]) for each in entries)
+    assert any((ben.name, cho.name) == (each["actor"], each["parameters"].get("user")) for each in entries)
     ana.ok("group", "transfer", "sailors", ben.name)
     ana.refused(4, "group", "delete", "sailors")
 

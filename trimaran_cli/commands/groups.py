@@ -9,7 +9,7 @@ from typing import Annotated, Literal, TypeVar
 from cyclopts import App, Parameter
 
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.formatting import format_count, format_names, format_period, format_time
+from trimaran.formatting import format_count, format_names, format_parameters, format_period, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Group, GroupInfo, UnawarePeers
 from trimaran.values import parse_time
@@ -291,10 +291,17 @@ def log(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """List all changes of members and roles, with their time and the user who made them (admins)."""
     entries = _call(common, lambda groups: groups.log(group))
     rows = [
-        (entry.revision, format_time(entry.at), entry.actor, entry.action, entry.subject) for entry in entries
+        (
+            entry.revision,
+            format_time(entry.at),
+            entry.actor,
+            entry.action,
+            format_parameters(entry.parameters),
+        )
+        for entry in entries
     ]
     Output.of(common).answer_table(
-        entries, ("REVISION", "TIME", "BY", "ACTION", "USER"), rows, empty="The log is empty."
+        entries, ("REVISION", "TIME", "BY", "ACTION", "DETAILS"), rows, empty="The log is empty."
     )
 
 

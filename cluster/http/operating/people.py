@@ -60,7 +60,7 @@ async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
                 if version.shared_by == name:
                     rows.append(((version.revision, ""), file_info(state, group, file_name, version)))
         for (revision, ordinal), entry in keyed_log(queries.group_log(state, group)):
-            if name in (entry.actor, entry.subject):
+            if name in (entry.actor, entry.parameters.get("user"), entry.parameters.get("invited_by")):
                 view = t.GroupLogView(group=group, **asdict(log_view(entry)))
                 rows.append(((revision, f"{group}/{ordinal}"), view))
     views, cursor = paginate(service, request, rows, key=lambda row: row[0], view=lambda row: row[1])

@@ -62,7 +62,7 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     assert listed["ana"]["key"] == made["key"]
     assert listed["operator"]["revoked_at_ms"]
     acts = nodes.ok("cluster", "log")["acts"]
-    assert [(act["who"], act["action"], act["subject"]) for act in acts] == [
+    assert [(act["who"], act["action"], *act["parameters"].values()) for act in acts] == [
         ("ana", "invite_node", "n4"),
         ("ana", "remove_node", "n1"),
         ("node n2", "create_operator", "ana"),

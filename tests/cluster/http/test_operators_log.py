@@ -21,7 +21,7 @@ async def test_acts_are_done_refused_or_unknown(tmp_path: Path, monkeypatch: pyt
         await trackers.call("PUT", "/v1/cluster/users/nobody/disabled")
         await trackers.call("DELETE", "/v1/cluster/nodes/n2")
         acts = (await trackers.call("GET", "/v1/cluster/log", node=1)).json["acts"]
-    assert [(act["subject"], act["outcome"]) for act in acts] == [
+    assert [(*act["parameters"].values(), act["outcome"]) for act in acts] == [
         ("n2", None),
         ("nobody", "refused"),
         ("ben", "done"),

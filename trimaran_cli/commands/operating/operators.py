@@ -14,7 +14,7 @@ from cyclopts import App, Parameter
 from peer.background.tracker import note_folder
 from state_machine.timestamps import rfc3339
 from trimaran.errors import usage_error
-from trimaran.formatting import format_time
+from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
 from trimaran_cli.commands.arguments import DataDir, OperatorFolder, Yes
 from trimaran_cli.commands.questions import confirm
@@ -143,14 +143,14 @@ async def show_log(
         answer = await client.operators_log(limit=max(1, limit))
     Output.of(common).answer_table(
         {"acts": answer.acts},
-        ("TIME", "OPERATOR", "ADDRESS", "ACT", "OF", "OUTCOME"),
+        ("TIME", "OPERATOR", "ADDRESS", "ACT", "DETAILS", "OUTCOME"),
         [
             (
                 format_time(rfc3339(act.at_ms)),
                 act.who,
                 act.address,
                 act.action.replace("_", " "),
-                act.subject,
+                format_parameters(act.parameters),
                 act.outcome or "unknown",
             )
             for act in answer.acts
