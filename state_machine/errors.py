@@ -61,7 +61,6 @@ class Error(StrEnum):
     USER_DISABLED = auto()
     TOO_MANY_USERS = auto()
     PASSWORD_CHANGED = auto()
-    TOO_MANY_REVOKED_SESSIONS = auto()
 
     # Invites
     INVITATION_REQUIRED = auto()
@@ -338,11 +337,6 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         "the password was changed in the meantime, by another request or an operator",
         "password",
         f"Sign in with the new password: {command_line('login', 'USER')}",
-    ),
-    Error.TOO_MANY_REVOKED_SESSIONS: _Template(
-        Code.OVER_LIMIT,
-        "too many sessions were revoked before they expired",
-        hint="Change the password, which revokes all sessions at once. Or try again in some hours.",
     ),
     Error.INVITATION_REQUIRED: _Template(
         Code.DENIED,
