@@ -466,7 +466,7 @@ async def test_registering_anothers_name_does_not_make_his_requests_too_old(
     taken = {"user": "anna", "password": "whatever it is"}
     assert (await trackers.call("POST", "/v1/users", body=taken, key=ahead)).status == 409
     for _ in range(limits.REQUESTS_KEPT_MAX + 1):  # until that is forgotten
-        assert (await trackers.call("DELETE", "/v1/groups/none", session=trackers.ben)).status >= 400
+        assert (await trackers.call("POST", "/v1/users", body=taken)).status >= 400
     assert (await trackers.call("POST", "/v1/users", body=taken, key=ahead)).code == "request-too-old"
     reply = await trackers.call("POST", "/v1/groups", body={"name": "ships"}, session=trackers.anna)
     assert reply.status == 200, reply.body
