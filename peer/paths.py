@@ -14,6 +14,8 @@ import unicodedata
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from state_machine.names import looks_like_version
+
 PART_BYTES_MAX: Final = 255  # ext4, xfs, btrfs, zfs; APFS and NTFS allow 255 characters
 PATH_BYTES_MAX: Final = 1_024
 PATH_DEPTH_MAX: Final = 64
@@ -65,11 +67,18 @@ def _check_part(path: str, part: str) -> None:
 
 
 def check_name(name: str) -> None:
-    """Check the name of a share, which becomes the name of a file or folder. Raises PathError."""
+    """Check the name of a share or group, which becomes the name of a file or folder. Raises PathError."""
     if "/" in name:
         raise PathError(name, "a slash in the name")
     _check_length_and_characters(name, name)
     _check_part(name, name)
+
+
+def check_share_name(name: str) -> None:
+    """Check a name that the user gives to a share. Raises PathError."""
+    check_name(name)
+    if looks_like_version(name):
+        raise PathError(name, "NAME@N always means version N of NAME")
 
 
 def check_link(path: str, target: str) -> None:

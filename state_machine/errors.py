@@ -113,6 +113,7 @@ class Error(StrEnum):
     # Files and versions
     FILE_NOT_FOUND = auto()
     FILE_NAME_TOO_LONG = auto()
+    FILE_NAME_LIKE_VERSION = auto()
     FILE_NAME_TAKEN = auto()
     FILE_EXISTS = auto()
     FILE_CHANGED = auto()
@@ -230,7 +231,7 @@ def _name_exists_hint(p: Any) -> str:
 def _history_full_hint(p: Any) -> str:
     if not p.removable:
         return "Share it under another name, or ask an admin to remove versions."
-    version = f"{p.group}/{p.name}@@{p.removable}"
+    version = f"{p.group}/{p.name}@{p.removable}"
     return f"Remove versions that nobody needs, such as: {command_line('remove', version)}"
 
 
@@ -504,6 +505,12 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         "the file name has {length} bytes in UTF-8, more than {limit}",
         "name",
         "Choose a shorter name.",
+    ),
+    Error.FILE_NAME_LIKE_VERSION: _Template(
+        Code.INVALID,
+        "the file name {name} ends in @ and a number, which means a version",
+        "name",
+        _OTHER_NAME,
     ),
     Error.FILE_NAME_TAKEN: _Template(
         Code.CONFLICT, "{name} in {group} already exists", "new_name", _OTHER_NAME

@@ -25,6 +25,7 @@ NAME_SCHEMA: Final = {
     "description": "In Unicode normal form C. The length of a file name counts in bytes of UTF-8.",
 }
 """The rules of `name_fault` as JSON Schema, for the OpenAPI document."""
+_VERSION: Final = re.compile(".+@[0-9]+")
 _PEER_ID: Final = re.compile(f"[a-z2-7]{{{limits.PEER_ID_CHARS}}}")
 _SHA256: Final = re.compile(f"[0-9a-f]{{{limits.MANIFEST_ID_CHARS}}}")
 UUID7_PATTERN: Final = "[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"
@@ -86,6 +87,11 @@ def is_peer_id(text: str) -> bool:
 def is_sha256(text: str) -> bool:
     """Whether the text is a SHA-256 in hex, such as a manifest id."""
     return _SHA256.fullmatch(text) is not None
+
+
+def looks_like_version(name: str) -> bool:
+    """Whether a name has the form NAME@N. That always means a version, so no file may have such a name."""
+    return _VERSION.fullmatch(name) is not None
 
 
 def file_name_bytes(name: str) -> int:

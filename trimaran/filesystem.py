@@ -30,7 +30,7 @@ from trimaran.errors import ConflictError, NotFoundError, TrimaranError, Unavail
 from trimaran.hints import command_line
 from trimaran.open_file import FETCH_BYTES_MIN, OpenFile
 from trimaran.reports import Entry, Reach, Step
-from trimaran.values import exact_name, split_version
+from trimaran.values import split_version
 from trimaran.verbs.files import ENTRIES_MAX, LINKS_MAX, Files
 from trimaran.verbs.verb import AnyPath
 
@@ -72,7 +72,7 @@ class TrimaranFileSystem(AbstractFileSystem):
     ) -> None:
         super().__init__(**options)
         self._home, self._key = home, key
-        self._pins: dict[str, str] | None = {} if one_version else None  # GROUP/NAME@@N by GROUP/NAME
+        self._pins: dict[str, str] | None = {} if one_version else None  # GROUP/NAME@N by GROUP/NAME
         self._url = url
         self._is_ready_for_workers = False
         if url and one_version:
@@ -98,8 +98,8 @@ class TrimaranFileSystem(AbstractFileSystem):
                 files = self._client.files.list(group)
             for file in files:
                 if file.kind == "folder" or file.name == name:
-                    pin = f"{group}/{exact_name(file.name, file.version)}"
-                    self._pins.setdefault(f"{group}/{exact_name(file.name)}", pin)
+                    pin = f"{group}/{file.name}@{file.version}"
+                    self._pins.setdefault(f"{group}/{file.name}", pin)
         self._is_ready_for_workers = True
 
     @classmethod
@@ -114,7 +114,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         try:
             for group in {pin.partition("/")[0] for pin in pins}:
                 files = self._client.files.list(group)
-                pins -= {f"{group}/{exact_name(file.name, file.version)}" for file in files}
+                pins -= {f"{group}/{file.name}@{file.version}" for file in files}
         except TrimaranError:
             return True
         return bool(pins)
@@ -191,7 +191,7 @@ class TrimaranFileSystem(AbstractFileSystem):
             )
         return [
             {
-                "name": f"{group}/{exact_name(file.name)}",
+                "name": f"{group}/{file.name}",
                 "size": file.size_bytes if file.kind == "file" else 0,
                 "type": "file" if file.kind == "file" else "directory",
                 "version": file.version,

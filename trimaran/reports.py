@@ -13,7 +13,7 @@ from msgspec import Struct, field
 
 from trimaran.errors import UsageError
 from trimaran.hints import command_line
-from trimaran.values import RATE_MAX, exact_name
+from trimaran.values import RATE_MAX
 
 Role = Literal["owner", "admin", "member", "reader"]
 Kind = Literal["file", "folder"]
@@ -123,8 +123,8 @@ class Entry(Struct, frozen=True, kw_only=True):
 
     @property
     def shared(self) -> str:
-        """GROUP/NAME@@N/PATH: the text that names this entry in this version, whatever else the group shares."""
-        return f"{self.group}/{exact_name(self.name, self.version)}/{self.path}".removesuffix("/")
+        """GROUP/NAME@N/PATH: the text that names this entry in this version."""
+        return f"{self.group}/{self.name}@{self.version}/{self.path}".removesuffix("/")
 
 
 class Step(Struct, frozen=True):

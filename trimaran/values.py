@@ -21,9 +21,7 @@ _TIME = re.compile(r"(\d{1,9})([smhdw])")
 _TIME_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 _SIZE = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_UNITS = _RATE_UNITS | {"t": 1 << 40}
-_NUMBER = r"[1-9][0-9]{0,17}"
-_VERSION = re.compile(rf"(.+?)@@?({_NUMBER})")
-_WHOLE_NAME = re.compile(rf"(.+@{_NUMBER}@*)@")
+_VERSION = re.compile(r"(.+)@([1-9][0-9]{0,17})")
 
 
 def parse_rate(text: str) -> int:
@@ -110,20 +108,8 @@ def parse_shared_name(text: str) -> tuple[str, str]:
     return group, name
 
 
-def exact_name(name: str, version: int | None = None) -> str:
-    """The spelling that `split_version` reads as this name and version, whatever else the group shares."""
-    if version:
-        return f"{name}@@{version}"
-    return f"{name}@" if _WHOLE_NAME.fullmatch(f"{name}@") else name
-
-
 def split_version(name: str) -> tuple[str, int | None]:
-    """Name and version of `model@3`. A file may be called `model@3`, too; `resolve` in `peer/verbs/files.py` decides.
-
-    Two spellings have one meaning, whatever a group shares: `model@@3` is version 3, and `model@3@` the file `model@3`.
-    """
-    if match := _WHOLE_NAME.fullmatch(name):
-        return match[1], None
+    """Split `model@3` into the name and the version. The version is None for a plain name, which means the current one."""
     match = _VERSION.fullmatch(name)
     return (match[1], int(match[2])) if match else (name, None)
 

@@ -27,7 +27,7 @@ from peer.verbs.perform import perform
 from peer.verbs.saved_copies import DOWNLOADS_FOLDER
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.protocol import Lifetime
-from trimaran.values import parse_shared_name
+from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs.verb import VERBS
 
 S = TypeVar("S")
@@ -157,7 +157,7 @@ class Actions:
                 }
             case "files.revert":  # A revert also updates the watched working copies.
                 group, typed = parse_shared_name(_converted(arguments.get("shared"), str))
-                share_name, _ = await files.resolve(self._host, group, typed)
+                share_name, _ = split_version(typed)
                 for copy in (await self._host.engine()).catalog.find(group, share_name):
                     if copy.is_watched:
                         await check_share_path(Path(copy.path))

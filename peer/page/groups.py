@@ -1,7 +1,7 @@
 """The documents of the page that come from the trackers: the groups of the user, their files, and the trackers.
 
     group/GROUP       name, owner, role, `requested`, `members`, and for admins the `requests` to join; `changes`
-                      counts its events that concern no file, and `newest` is its latest version as NAME@@N;
+                      counts its events that concern no file, and `newest` is its latest version as NAME@N;
                       `is_key` says that an access key is signed in; writers get the settings `editors` and `guest_links`
     file/GROUP/NAME   a file of a group, as `files.list` describes it, with `may_replace` and `may_manage`
     trackers          the nodes, and whether changes are possible; with `error` while none answers
@@ -173,7 +173,7 @@ class GroupDocuments:
             settings = await groups.settings(self._host, name)
             group |= {"editors": settings.editors, "guest_links": settings.guest_links}
         self._describers[name] = with_rights(user, group["role"], group.get("editors"))
-        self._board.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@@{newest.version}"})
+        self._board.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
         self._board.replace_all(
             f"file/{name}/",
             {f"file/{name}/{file.name}": self._describers[file.group](file) for file in listed},

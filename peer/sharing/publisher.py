@@ -26,7 +26,7 @@ from peer.errors import is_unanswered, path_as_utf8, translate_tracker_error, tr
 from peer.home.pending_writes import PendingWrites
 from peer.home.records import Copy, GroupKey, Selection
 from peer.manifest import Manifest, ManifestError
-from peer.paths import PathError, check_name
+from peer.paths import PathError, check_share_name
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import Choices, Given, SavedChoices, changed
 from peer.sharing.fetcher import Asked, Fetcher
@@ -443,7 +443,7 @@ def _being_downloaded(copy: Copy) -> TrimaranError:
 
 def _check_share_name(name: str) -> None:
     try:
-        check_name(name)
+        check_share_name(name)
     except PathError as error:
         raise UsageError(
             f"{name[:300]!r} cannot be the name of a share: {error.reason}.",

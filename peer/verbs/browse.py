@@ -14,13 +14,13 @@ from cluster.api.tasks import finish_even_if_cancelled
 from peer.download.completion_wait import ALONE_SECONDS
 from peer.listing import LOOP, Folder, Item, Listings, Order, Tree
 from peer.manifest import FileEntry, LinkEntry, Manifest
-from peer.verbs.files import Count, resolve
+from peer.verbs.files import Count
 from peer.verbs.host import Host, performs
 from state_machine.timestamps import rfc3339
 from trimaran import reports as r
-from trimaran.errors import ConflictError, NotFoundError, UnavailableError, usage_error
-from trimaran.hints import command_line, shell_line
-from trimaran.values import exact_name, parse_path_in_group, split_version
+from trimaran.errors import ConflictError, NotFoundError, usage_error
+from trimaran.hints import command_line
+from trimaran.values import parse_path_in_group, split_version
 from trimaran.verbs.files import ENTRIES_MAX, Files
 
 T = TypeVar("T")
@@ -159,12 +159,7 @@ async def look(host: Host, shared: str, seconds_max: float | None = None) -> Ver
     """
     group, typed, path = parse_path_in_group(shared)
     engine = await host.engine()
-    try:
-        name, version = await resolve(host, group, typed)
-    except UnavailableError as error:
-        exact = shell_line(f"{group}/{exact_name(*split_version(typed))}/{path}".removesuffix("/"))
-        error.hint = f"Only a tracker can tell that no file is called {typed}. If that is the current version, write: {exact}"
-        raise
+    name, version = split_version(typed)
     file = await engine.downloads.find_file(group, name, version)
     assert file is not None
     group_id = engine.agent.credentials.require_group_id(group)

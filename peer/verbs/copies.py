@@ -334,9 +334,9 @@ def _do_without(group: str, weak: t.WeakVersion) -> str:
     """Say how the group goes on without a version."""
     shared = f"{group}/{weak.name}"
     if not weak.is_current:
-        return f"give that version up: {command_line('remove', f'{shared}@@{weak.version}')}"
+        return f"give that version up: {command_line('remove', f'{shared}@{weak.version}')}"
     if weak.last_held:
-        return f"go back: {command_line('revert', f'{shared}@@{weak.last_held}')}"
+        return f"go back: {command_line('revert', f'{shared}@{weak.last_held}')}"
     return f"give the file up: {command_line('remove', shared)}"
 
 

@@ -17,7 +17,6 @@ from cluster.client.errors import TrackerError
 from peer.download.manager import Wish
 from peer.home.records import Mode, Selection
 from peer.patterns import Patterns
-from peer.session.by_link import LinkSession
 from peer.settings import FollowOptions
 from peer.sharing.choices import Given
 from peer.sharing.waiting_shares import ShareRequest
@@ -35,7 +34,7 @@ from trimaran.errors import (
     UnavailableError,
     usage_error,
 )
-from trimaran.hints import command_line, shell_line
+from trimaran.hints import command_line
 from trimaran.protocol import Lifetime
 from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs.files import Downloads, Files, GuestLinks
@@ -134,25 +133,6 @@ async def forget(host: Host, group: str) -> int:
     return count
 
 
-async def resolve(host: Host, group: str, name: str) -> tuple[str, int | None]:
-    """Return the file that a typed name means, and its version; None for the current one. See `split_version`.
-
-    Any member can share a file `model@3`. So that name is refused if `model` has, or may have had, a version 3.
-    """
-    base, version = split_version(name)
-    if version is None or name == f"{base}@@{version}":
-        return base, version
-    whole, versioned = await find_file(host, group, name), await find_file(host, group, base)
-    if versioned is None or (whole is not None and versioned.version < version):
-        return name, None
-    if whole is None:
-        return base, version
-    raise usage_error(
-        f"{group}/{name} can mean version {version} of {base}, or a file of that name, which {whole.shared_by} shared.",
-        f"Write {shell_line(f'{group}/{base}@@{version}')} for the version, or {shell_line(f'{group}/{name}@')} for the file.",
-    )
-
-
 async def find_file(host: Host, group: str, name: str) -> t.FileView | None:
     try:
         return (await groups.read(host, lambda at: at.show_file(group, name))).file
@@ -163,7 +143,7 @@ async def find_file(host: Host, group: str, name: str) -> t.FileView | None:
 @performs(Files.remove)
 async def remove(host: Host, shared: str) -> t.Done:
     group, typed = parse_shared_name(shared)
-    name, version = await resolve(host, group, typed)
+    name, version = split_version(typed)
     if version is None:
         action = ("remove", group, name)
         return await groups.write(host, action, lambda at, key: at.remove_file(group, name, key=key))
@@ -181,7 +161,7 @@ async def announce_all_versions(host: Host, group: str, name: str) -> None:
 
 @performs(Files.versions)
 async def versions(host: Host, shared: str) -> list[t.FileView]:
-    group, name = parse_shared_name(shared)  # always a file, so a name with @ is taken as it is
+    group, name = parse_shared_name(shared)
     await announce_all_versions(host, group, name)
     return (await groups.read(host, lambda at: at.list_versions(group, name, copies=True))).versions
 
@@ -225,8 +205,7 @@ async def get(
     host: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
 ) -> r.GetReport:
     r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
-    session = await host.session()
-    name, version = (name, None) if isinstance(session, LinkSession) else await resolve(host, group, name)
+    name, version = split_version(name)
     wish = Wish(
         version=version,
         mode=Mode.REPLACE if choices.replace else Mode.ADD,

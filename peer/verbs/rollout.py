@@ -11,7 +11,6 @@ from typing import Annotated, Final
 import msgspec
 
 from peer.verbs import groups
-from peer.verbs.files import resolve
 from peer.verbs.host import Host, performs
 from state_machine.names import ACCESS_KEY_NAME_PATTERN
 from trimaran import reports as r
@@ -19,7 +18,7 @@ from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError, UnfinishedError, usage_error
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
-from trimaran.values import parse_shared_name
+from trimaran.values import parse_shared_name, split_version
 
 ASK_SECONDS: Final = 0.2  # between two questions to the trackers, at first
 ASK_SECONDS_MAX: Final = 2.0
@@ -39,7 +38,7 @@ async def rollout(
         raise usage_error("That is not the name of an access key.", "Give the name, like: --key servers")
     group, typed = parse_shared_name(shared)
     started_at = asyncio.get_running_loop().time()
-    name, version = await resolve(host, group, typed)
+    name, version = split_version(typed)
     report = await _ask(host, group, name, version, key)
     if not wait:
         return report

@@ -15,7 +15,7 @@ from typing import Annotated, Final
 import msgspec
 
 from peer.errors import translate_system_error
-from peer.paths import PathError, check_name
+from peer.paths import PathError, check_name, check_share_name
 from peer.sharing.choices import Given
 from peer.sharing.file_rights import FileRights
 from peer.sharing.waiting_shares import ShareRequest
@@ -38,7 +38,7 @@ DOWNLOADS_FOLDER: Final = "Trimaran"  # in the user's home folder
 
 def group_folder(group: str) -> Path:
     """Return the folder for the files of a group, and create it. Raises TrimaranError."""
-    _check_name(group)
+    _check_name(group, check_name)
     folder = Path("~", DOWNLOADS_FOLDER, group)
     try:
         refuse_group_folder(group, folder := folder.expanduser())
@@ -130,9 +130,9 @@ async def share_copy(
     return msgspec.structs.replace(done, is_group_new=is_group_new, warnings=warnings)
 
 
-def _check_name(name: str) -> None:
+def _check_name(name: str, check: Callable[[str], None] = check_share_name) -> None:
     try:
-        check_name(name)
+        check(name)
     except PathError as error:
         raise UsageError(
             f"{name[:300]!r} cannot be the name of a file or folder: {error.reason}. Nothing was done.",

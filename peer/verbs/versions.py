@@ -16,20 +16,20 @@ from peer.download.completion_wait import ALONE_SECONDS
 from peer.download.manager import Wish
 from peer.home.records import Copy, Mode, Selection
 from peer.manifest import Manifest
-from peer.paths import PathError, check_name
+from peer.paths import PathError, check_share_name
 from peer.session.engine import Engine
 from peer.sharing.publisher import other_version
 from peer.storage.index import TrashRow, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from peer.verbs import groups
-from peer.verbs.files import announce_all_versions, check_message, resolve
+from peer.verbs.files import announce_all_versions, check_message
 from peer.verbs.host import Host, performs
 from state_machine.timestamps import rfc3339
 from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError, usage_error
 from trimaran.hints import command_line
-from trimaran.values import parse_shared_name
+from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs import files as declared
 from trimaran.verbs.files import Files
 
@@ -40,7 +40,7 @@ TAKE_BACK_SECONDS: Final = 10.0
 @performs(Files.revert)
 async def revert(host: Host, shared: str, message: str) -> r.RevertedFile:
     group, typed = parse_shared_name(shared)
-    name, version = await resolve(host, group, typed)
+    name, version = split_version(typed)
     if version is None:
         raise usage_error(
             f"Name the version to go back to, as in {shared}@3.",
@@ -106,10 +106,12 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     group, name = parse_shared_name(shared)
     new_name = new_name.removeprefix(f"{group}/")
     try:
-        check_name(new_name)
+        check_share_name(new_name)
     except PathError as error:
         raise usage_error(
-            f"{new_name[:300]!r} cannot be the name of a share: {error.reason}.", "Choose another."
+            f"{new_name[:300]!r} cannot be the name of a share: {error.reason}.",
+            "Choose another.",
+            code="bad-name",
         ) from error
     action = ("rename", group, f"{name}/{new_name}")
     before: list[t.FileView] = []
@@ -147,20 +149,21 @@ async def compare(
 
     async def manifest_of(text: str, *, is_current: bool = False) -> Manifest:
         group, typed = parse_shared_name(text)
-        name, version = await resolve(host, group, typed)
+        name, version = split_version(typed)
         file = await downloads.find_file(group, name, None if is_current else version)
         assert file is not None
         if seconds_max is not None:
             return await engine.glances.manifest(file, seconds_max)
         return await downloads.fetch_manifest(file, ALONE_SECONDS / 6)
 
-    if other is None and "@" not in shared:
+    name, version = split_version(parse_shared_name(shared)[1])
+    if other is None and version is None:
         raise usage_error(
             f"Name the earlier version, as in {shared}@3.",
             f"To list them: {command_line('versions', shared)}",
         )
     old, new = await manifest_of(shared), await manifest_of(other or shared, is_current=other is None)
-    return await asyncio.to_thread(differences, old, new, parse_shared_name(shared)[1].partition("@")[0])
+    return await asyncio.to_thread(differences, old, new, name)
 
 
 def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:

@@ -19,14 +19,13 @@ from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.page import browsing
 from peer.paths import with_folders
 from peer.sharing import fetcher
-from peer.verbs import browse, groups
+from peer.verbs import browse
 from peer.verbs.perform import perform
 from testkit.peers.manifests import write_content
 from testkit.peers.sessions import Peers, Session, host_of, share
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
-from trimaran.values import exact_name, split_version
 
 
 def file(path: str, size_bytes: int = 1, mtime_ns: int = 0) -> FileEntry:
@@ -98,11 +97,6 @@ def test_long_paths_are_not_kept_for_each_folder_on_their_way() -> None:
         tracemalloc.stop()
 
 
-@given(st.text("a@01", min_size=1, max_size=7), st.integers(0, 11))
-def test_an_exact_name_has_one_meaning(name: str, version: int) -> None:
-    assert split_version(exact_name(name, version)) == (name, version or None)
-
-
 async def call(session: Session, verb: str, shared: str, **more: Any) -> Any:
     return await perform(host_of(session), f"files.{verb}", {"shared": shared, **more}, print)
 
@@ -122,7 +116,7 @@ async def test_a_member_looks_into_a_version_and_needs_its_sharer_only_once(
     await share(ada, photos)
     await share(ada, photos / "day/a", "unseen")
     day = await call(ben, "stat", "boats/photos/day/")
-    assert (day.shared, day.size_bytes, day.modified_at[:4]) == ("boats/photos@@1/day", 3, "2096")
+    assert (day.shared, day.size_bytes, day.modified_at[:4]) == ("boats/photos@1/day", 3, "2096")
     await peers.close(ada)
 
     found = await call(ben, "browse", "boats/photos@1", offset=1, limit=5)
@@ -143,11 +137,7 @@ async def test_a_member_looks_into_a_version_and_needs_its_sharer_only_once(
     await unreachable(peers.trackers)
     await until(lambda: ben.engine.agent.trackers_unreachable)
     assert (await call(ben, "browse", day.shared)).total == 2
-    read = groups.read
-    monkeypatch.setattr(groups, "read", lambda host, ask: read(host, lambda at: ask(at.within(0.1))))
-    with pytest.raises(TrimaranError) as raised:
-        await call(ben, "stat", "boats/photos@1/day")
-    assert "boats/photos@@1/day" in raised.value.hint
+    assert (await call(ben, "stat", "boats/photos@1/day")).shared == day.shared
 
 
 async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
@@ -183,7 +173,7 @@ async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
     while len(asked) < 2:  # the first round was too short
         assert await on_page("slow") == "still-fetching"
     with pytest.raises(TrimaranError, match="has not arrived yet"):
-        await browsing.diff(host_of(ben), browsing.DiffArguments("boats/slow@@1"))
+        await browsing.diff(host_of(ben), browsing.DiffArguments("boats/slow@1"))
     is_sent.set()
     assert await in_the_end("slow") == "listed"
 

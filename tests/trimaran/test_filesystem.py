@@ -168,11 +168,11 @@ class TestGet(abstract.AbstractGetTests, abstract.AbstractFixtures):
 
 
 def test_groups_shares_and_paths_are_listed(fs: Any, ana: Person) -> None:
-    share(ana, ana.home.with_name("tree") / "sub/y", "tree@1")
+    share(ana, ana.home.with_name("tree") / "sub/y", "tree@1x")
     assert fs.ls("/", detail=False) == ["crew"]
-    assert {"crew/tree", "crew/tree@1@"} <= set(fs.ls("trimaran://crew", detail=False))
-    assert fs.cat("crew/tree@1@") == b"yy"
-    sub = "crew/tree@@1/sub"
+    assert {"crew/tree", "crew/tree@1x"} <= set(fs.ls("trimaran://crew", detail=False))
+    assert fs.cat("crew/tree@1x") == b"yy"
+    sub = "crew/tree@1/sub"
     assert fs.ls(sub, detail=False) == [f"{sub}/deep", f"{sub}/y"]
     assert fs.ls(f"{sub}/y") == [fs.info(f"{sub}/y")]
     assert fs.find(sub) == [f"{sub}/deep/x", f"{sub}/y"]
@@ -180,7 +180,7 @@ def test_groups_shares_and_paths_are_listed(fs: Any, ana: Person) -> None:
     assert fs.glob("*/tr?e/s*/y") == ["crew/tree/sub/y"]
     assert (fs.du(sub), fs.ls("crew/tree/hollow")) == (3, [])
     assert fs.modified(f"{sub}/y") == datetime.fromtimestamp(1e9, UTC)
-    assert fs.checksum(f"{sub}/y") == fs.checksum("crew/tree@1@") != fs.checksum(sub)
+    assert fs.checksum(f"{sub}/y") == fs.checksum("crew/tree@1x") != fs.checksum(sub)
     ranges = fs.cat_ranges(["crew/tree/large"] * 4, [5, -3, 9, 0], [8, None, 2, -1_499_999])
     assert ranges == [LARGE[5:8], LARGE[-3:], b"", LARGE[:1]]
 

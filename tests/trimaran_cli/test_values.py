@@ -85,12 +85,8 @@ def test_a_path_in_a_group_may_lead_into_a_folder() -> None:
     ("typed", "meant"),
     [
         ("x@3", ("x", 3)),
-        ("x@@3", ("x", 3)),
-        ("x@@@3", ("x@", 3)),
-        ("x@3@4", ("x@3", 4)),
-        ("x@3@", ("x@3", None)),
-        ("x@3@@", ("x@3@", None)),
-        ("x@@3@", ("x@@3", None)),
+        ("x@@3", ("x@", 3)),
+        ("x@3@", ("x@3@", None)),
         *((name, (name, None)) for name in ("x", "x@", "@3", "x@0", "x@03", "icon@2x.png", "x@" + "9" * 19)),
     ],
 )

@@ -264,8 +264,7 @@ def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
     The user who shared the file may do this, and so may the group's admins. Members keep their copies. Keepers that have the
     file hold it for 30 days, in which an admin can bring it back with `trimaran restore`. Without a keeper there is no undo.
 
-    GROUP/NAME@3 withdraws only version 3, which its author may do, too. It must not be the current version. If a file is
-    called NAME@3 as well, write NAME@@3 for the version and NAME@3@ for that file.
+    GROUP/NAME@3 withdraws only version 3, which its author may do, too. It must not be the current version.
     """
     parse_shared_name(shared)  # a wrong name needs no question
     confirm(

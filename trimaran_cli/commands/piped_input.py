@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from peer.paths import PathError, check_name
+from peer.paths import PathError, check_share_name
 from trimaran.errors import usage_error
 
 STDIN = Path("/dev/stdin")  # `cli/arguments.py` puts it in the place of `-`
@@ -24,7 +24,7 @@ def opened_stream(path: Path, name: str | None) -> Iterator[tuple[BinaryIO, str]
     if name is None:
         raise usage_error("The input has no name. Nothing was read.", "Add one, like: --name backup.tar")
     try:
-        check_name(name)
+        check_share_name(name)
     except PathError as error:
         raise usage_error(
             f"{name[:300]!r} cannot be the name of a file: {error.reason}. Nothing was read.",

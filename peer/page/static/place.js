@@ -34,10 +34,8 @@ export function setSearch(search) {
   dispatchEvent(new Event("hashchange"));
 }
 
-/** GROUP/NAME, for verbs that know no versions, such as rename. They take the name as it is. */
+/** GROUP/NAME, which means the current version of a file. */
 export const sharedOf = ({ group, name }) => `${group}/${name}`;
-// For the other verbs, a file may be called model@3, which also means version 3 of model. See `split_version` in trimaran/values.py.
-export const exactly = (file) => `${sharedOf(file)}${/.@[1-9][0-9]{0,17}@*$/.test(file.name) ? "@" : ""}`;
-/** GROUP/NAME@@N/PATH, which stays at the version of `file`. */
+/** GROUP/NAME@N/PATH, which stays at the version of `file`. */
 export const pinned = (file, path = "") =>
-  `${sharedOf(file)}@@${file.version}${path && `/${path}`}`;
+  `${sharedOf(file)}@${file.version}${path && `/${path}`}`;

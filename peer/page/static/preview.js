@@ -13,7 +13,7 @@ const Sentence = ({ children }) => html`<div class="sentence quiet" role="status
 const Waiting = () => html`<${Sentence}><span class="late">Fetching the preview…</span><//>`;
 const problemOf = (address) => act("page.preview_problem", { address }).catch((error) => error);
 
-/** `shared` is GROUP/NAME@@VERSION/PATH. `name` says in words what it is. */
+/** `shared` is GROUP/NAME@VERSION/PATH. `name` says in words what it is. */
 export function Preview({ shared, name }) {
   const [made, setMade] = useState(null), [error, setError] = useState(null), [attempt, setAttempt] = useState(0);
   const seconds = useRef(0), shown = useRef(""); // how far it has played, and the content and attempt that `made` is of

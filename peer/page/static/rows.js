@@ -6,7 +6,7 @@ import { html } from "/preact.js";
 import { act } from "/peer.js";
 import { attempt } from "/jobs.js";
 import { makeGuestLink } from "/links.js";
-import { exactly, folderAddress, sharedOf } from "/place.js";
+import { folderAddress, sharedOf } from "/place.js";
 import { hasChanges, shareChanges } from "/sharing.js";
 import { showInFolder } from "/trash.js";
 import { Icon, Menu, Name, ask, canWrite, counted, day, iconOf, named, say, sized, speed, time, timeLeft } from "/parts.js";
@@ -63,7 +63,7 @@ export const situationOf = (item, local) => (item.entry ? MARKS[item.mark] : sit
 export const escaped = (text) => text.replace(/[\\*?[\]!#\s]/g, "\\$&");
 export const patternOf = (entry) => `/${escaped(entry.path)}${entry.kind === "folder" ? "/**" : ""}`;
 export const get = (file, only = []) => act("page.get", { shared: sharedOf(file), only });
-export const remove = (file) => act("files.remove", { shared: exactly(file) });
+export const remove = (file) => act("files.remove", { shared: sharedOf(file) });
 
 export function askToRemove(group, files) {
   const isOne = files.length === 1, unkept = files.filter((file) => !file.copies?.kept).map((file) => file.name);

@@ -65,7 +65,7 @@ async def test_status_looks_at_each_version_that_a_computer_has(crew: Crew) -> N
     await crew.keeper("ben")
     await crew.keeper("cho")
     await crew.until_kept("model", 0, 0, 2)
-    await says(crew, "version 2 of model", "Switch eve/eve on", "trimaran remove boats/model@@2")
+    await says(crew, "version 2 of model", "Switch eve/eve on", "trimaran remove boats/model@2")
     await crew.on("eve")
     await says(crew, YES)
 
@@ -77,10 +77,10 @@ async def test_status_looks_at_each_version_that_a_computer_has(crew: Crew) -> N
     shutil.rmtree(model)
     for user in ("ben", "cho"):
         await crew.on(user)
-    await says(crew, "no computer has model", "trimaran revert boats/model@@3")
+    await says(crew, "no computer has model", "trimaran revert boats/model@3")
     third = swarm_key("boats", "model", state.history("boats", "model")[2].manifest_id)
     await until(lambda: state.swarm_count(third).seeders == 2)
-    await crew.do("ana", "files.revert", shared="boats/model@@3")
+    await crew.do("ana", "files.revert", shared="boats/model@3")
     await says(crew, "boats can lose any one computer, but 1 earlier version is lost already.")
 
     await crew.off("ben")
@@ -122,10 +122,10 @@ async def test_an_admin_can_give_up_what_only_a_lost_computer_has(crew: Crew) ->
     await crew.off("eve")
     for user in ("ben", "cho"):
         await crew.on(user)
-    await says(crew, "Switch eve/eve on", "trimaran revert boats/model@@1")
-    await crew.do("ana", "files.revert", shared="boats/model@@1")
-    await says(crew, "Switch eve/eve on", "trimaran remove boats/model@@2")
-    await crew.do("ana", "files.remove", shared="boats/model@@2")
+    await says(crew, "Switch eve/eve on", "trimaran revert boats/model@1")
+    await crew.do("ana", "files.revert", shared="boats/model@1")
+    await says(crew, "Switch eve/eve on", "trimaran remove boats/model@2")
+    await crew.do("ana", "files.remove", shared="boats/model@2")
     await says(crew, YES)
 
 

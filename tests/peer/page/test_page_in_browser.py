@@ -191,15 +191,17 @@ async def test_a_group_is_a_list_of_files_with_menus(
     await page.get_by_label("New name").fill("poster.png")
     await page.keyboard.press("Enter")
     await page.get_by_role("dialog").get_by_text("already exists").wait_for()
-    await page.get_by_label("New name").fill("credits@2")
+    await page.get_by_label("New name").fill("credits@2x")
     await page.keyboard.press("Enter")
-    await choose(page, "credits@2", "Rename")  # it is a name, and no version
-    await page.get_by_label("New name").fill("credits@1")
+    await choose(page, "credits@2x", "Rename")
+    await page.get_by_label("New name").fill("credits@1x")
     await page.keyboard.press("Enter")
-    await page.get_by_role("row").filter(has_text="credits@1").get_by_title("online").wait_for()  # its copies
+    await (
+        page.get_by_role("row").filter(has_text="credits@1x").get_by_title("online").wait_for()
+    )  # its copies
 
     await page.get_by_text("20 items").wait_for()
-    await button(page, "credits@1").focus()
+    await button(page, "credits@1x").focus()
     await page.keyboard.press("Space")
     await page.keyboard.press("End")
     await page.locator(".name:focus", has_text="wind.csv").press("Space")
@@ -299,7 +301,7 @@ async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got
     peers: Peers, browser: Browser, home_folder: Path
 ) -> None:
     ana, ben = await peers.open("ana"), await peers.open("ben")
-    shoot, odd = home_folder / "Pictures" / "Shoot@1", "day #2 100%?"
+    shoot, odd = home_folder / "Pictures" / "Shoot@1x", "day #2 100%?"
     for name in (
         "a.jpg",
         "b.jpg",
@@ -316,25 +318,25 @@ async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got
     async def share_by_the_chooser() -> None:
         await button(anas, "Share").click()
         await anas.get_by_role("menuitem", name="A folder").click()
-        for name in ("Pictures", "Shoot@1"):
+        for name in ("Pictures", "Shoot@1x"):
             await button(anas.get_by_role("dialog"), name).click()
         await button(anas, "a.jpg").wait_for()
         assert await button(anas, ".env").count() == 0
 
     await share_by_the_chooser()
     await assert_accessible(anas)
-    await button(anas, "Share Shoot@1").click()
+    await button(anas, "Share Shoot@1x").click()
     await button(anas, "Leave it out").click()
-    await is_here(anas, "Shoot@1")
+    await is_here(anas, "Shoot@1x")
 
-    page, here = await browser.open(await host_of(ben).open_page()), home_folder / "Trimaran/boats/Shoot@1"
+    page, here = await browser.open(await host_of(ben).open_page()), home_folder / "Trimaran/boats/Shoot@1x"
     await page.get_by_label("Search", exact=True).fill("img_2042")
     await button(page, "Get [a] IMG_2042.jpg").click()
     await is_here(page, "[a] IMG_2042.jpg")
     assert files_in(here) == {f"{odd}/[a] IMG_2042.jpg"}
     await page.get_by_label("Search", exact=True).fill("")
     await page.get_by_text("Some files are here").wait_for()
-    for name in ("Shoot@1", odd):
+    for name in ("Shoot@1x", odd):
         await page.get_by_role("link", name=name).click()
     await page.reload()
     await button(page, "Get z.jpg").wait_for()
@@ -359,7 +361,7 @@ async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got
     made(shoot, "a.jpg", 30_000)
     made(shoot, "e.jpg", 100)
     await share_by_the_chooser()
-    await button(anas, "Share Shoot@1").click()
+    await button(anas, "Share Shoot@1x").click()
     await button(anas, "Share the new version").click()
     await button(page, "Get e.jpg").wait_for()
     await page.get_by_label("Choose all").click()

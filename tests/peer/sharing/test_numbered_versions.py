@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from cluster.api import types as t
+from cluster.client.errors import ApiProblem
 from peer.sharing.publisher import Publisher
-from peer.verbs import files, groups
+from peer.verbs import files, groups, versions
 from testkit.peers.sessions import Peers, host_of, ignore, share
 from trimaran.errors import ConflictError, DeniedError, UsageError
 
@@ -43,20 +45,41 @@ async def test_a_version_that_came_during_the_hashing_is_not_replaced(
     ]
 
 
-async def test_a_file_with_an_at_sign_stays_usable_and_captures_no_version(
-    peers: Peers, tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("name", ["model@1", "model@7", "model@@1", "model@01"])
+async def test_a_name_that_looks_like_a_version_is_rejected(peers: Peers, tmp_path: Path, name: str) -> None:
+    ada, source = await peers.open("ada"), tmp_path / "model"
+    source.write_text("weights")
+    await share(ada, source)
+    for attempt in (
+        lambda: share(ada, source, name),
+        lambda: versions.rename(host_of(ada), "boats/model", name),
+    ):
+        with pytest.raises(UsageError) as raised:
+            await attempt()
+        assert raised.value.code == "bad-name"
+
+    # A hostile member skips the checks of the client.
+    client = (await ada.start_engine()).client
+    (file,) = await files.list_files(host_of(ada), "boats")
+    fields = ("kind", "size_bytes", "pieces", "piece_bytes", "manifest_id")
+    body = t.FileBody(**{field: getattr(file, field) for field in fields})
+    for request in (
+        lambda: client.publish_file("boats", name, body),
+        lambda: client.rename_file("boats", "model", name),
+    ):
+        with pytest.raises(ApiProblem) as rejected:
+            await request()
+        assert rejected.value.status == 400
+    assert [file.name for file in await files.list_files(host_of(ada), "boats")] == ["model"]
+
+
+@pytest.mark.parametrize("name", ["icon@2x.png", "model@", "@1", "model@1@"])
+async def test_other_names_with_an_at_sign_have_versions(peers: Peers, tmp_path: Path, name: str) -> None:
     ada, source = await peers.open("ada"), tmp_path / "source"
-    host = host_of(ada)
-    for number, name in enumerate(["model", "model", "model@1", "model@7"]):
-        (source := source.with_name(str(number))).write_text(str(number))
+    for text in ("first", "second"):
+        source.write_text(text)
         await share(ada, source, name, replace=True)
-    assert await files.resolve(host, "boats", "model@2") == ("model", 2)
-    assert await files.resolve(host, "boats", "model@7") == ("model@7", None)
-    with pytest.raises(UsageError) as refused:
-        await files.remove(host, "boats/model@1")
-    assert refused.value.hint == "Write boats/model@@1 for the version, or boats/model@1@ for the file."
-    await files.remove(host, "boats/model@@1")
-    await files.remove(host, "boats/model@1@")
-    assert [each.version for each in await files.versions(host, "boats/model")] == [2]
-    assert [each.name for each in await files.list_files(host, "boats")] == ["model", "model@7"]
+    await files.remove(host_of(ada), f"boats/{name}@1")
+    assert [file.version for file in await files.versions(host_of(ada), f"boats/{name}")] == [2]
+    await files.remove(host_of(ada), f"boats/{name}")
+    assert await files.list_files(host_of(ada), "boats") == []
