@@ -154,6 +154,20 @@ async def test_the_one_copy_that_a_group_wants_is_on_another_computer(crew: Crew
     assert (crew.kept("cho") / "model/weights").read_bytes() == b"22"
 
 
+async def test_the_replica_of_a_demoted_admin_keeps_its_files_until_it_is_accepted_again(crew: Crew) -> None:
+    await crew.on("ben")
+    await crew.do("ana", "groups.promote", group="boats", user="ben")
+    await crew.do("ben", "client.keep", group="boats", folder=crew.kept("ben"))
+    await crew.share(write(crew.folder / "model", weights=b"1"))
+
+    await crew.do("ana", "groups.demote", group="boats", user="ben")
+    await crew.rounds("ben")
+    assert await crew.kept_counts("model") == [0]
+    assert (crew.kept("ben") / "model/weights").read_bytes() == b"1"
+    await crew.keeper("ben")
+    await crew.until_kept("model", 1)
+
+
 async def test_the_wait_fails_when_the_only_two_replicas_report_the_same_device(crew: Crew) -> None:
     await crew.keeper("ben", machine="nas")
     await crew.keeper("cho", machine="nas")
