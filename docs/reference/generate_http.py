@@ -177,6 +177,8 @@ def _spell(annotation: Any) -> str:
         return f"{_spell(base)} ({bounds})" if bounds else _spell(base)
     if origin is list:
         return f"list of {_spell(typing.get_args(annotation)[0])}"
+    if origin is dict:
+        return f"object with values of {_spell(typing.get_args(annotation)[1])}"
     if origin is typing.Literal:
         return " or ".join(f"`{_literal(value)}`" for value in typing.get_args(annotation))
     arguments = typing.get_args(annotation)

@@ -204,7 +204,8 @@ def demote(
 ) -> None:
     """Make an admin a plain member (owner).
 
-    The admin's access keys end. If computers run with them, it asks first.
+    The admin's invites and access keys are revoked, and the replicas that the admin accepted must be accepted again.
+    If devices use the keys, the command asks first.
     """
     out = Output.of(common)
     with CommandClient(common) as client:
