@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from .limits import NODE_START_MS_MAX
+from .timestamps import Milliseconds
 
 
 class InvitedNode(msgspec.Struct, frozen=True, array_like=True):
@@ -24,7 +25,7 @@ class NodeInvite(msgspec.Struct, frozen=True, array_like=True):
     maker_key: str | None  # if an operator made it
     maker_node: str | None  # if a node made it
     ca_pin: str  # of the only CA whose key it yields
-    expires_ms: int
+    expires_ms: Milliseconds
     only_for: tuple[str, str] | None  # node id and Raft address; None for a tracker link
     used_by: InvitedNode | None = None
 

@@ -15,6 +15,7 @@ from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash
 from state_machine import codec, queries, timestamps
 from state_machine import commands as c
 from state_machine.errors import Code
+from state_machine.invites import NodeInvite
 from state_machine.levels import FIRST_LEVEL, LEVEL, NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Refused
@@ -83,6 +84,8 @@ def _wild(command: type[c.Command]) -> st.SearchStrategy[c.Command]:
 def _value(kind: Any) -> st.SearchStrategy[Any]:
     if kind in _SIMPLE:
         return _SIMPLE[kind]
+    if kind is timestamps.Milliseconds:
+        return _SIMPLE[int]
     args = getattr(kind, "__args__", ())
     if getattr(kind, "__origin__", None) is tuple:
         if args[-1] is Ellipsis:
@@ -199,6 +202,30 @@ def test_queries_take_any_text() -> None:
 def test_every_command_has_a_rule() -> None:
     assert set(RULES) == set(c.AnyCommand.__args__)
     assert len(set(_tags)) == len(_tags)
+
+
+@pytest.mark.parametrize("at_ms", [2**64 - 1, 2**63, -(2**63)])
+def test_a_timestamp_that_could_overflow_is_malformed(at_ms: int) -> None:
+    """The rule adds a waiting time to `at_ms`. No snapshot could encode a sum beyond 64 bits."""
+    machine = StateMachine()
+    for user in ("ann", "bob"):
+        run(machine, c.RegisterUser(user, "h", 1))
+    run(machine, c.CreateGroup("g", "ann", 1))
+    run(machine, c.RequestJoin("g", "bob", 1))
+    outcome = run(machine, c.RejectRequest("g", "bob", "ann", at_ms))
+    assert state_digest(copy_of(machine)) == state_digest(machine)
+    assert isinstance(outcome, Refused) and outcome.describe().code == Code.MALFORMED
+
+
+def test_every_timestamp_in_a_command_is_bounded() -> None:
+    bounds = {
+        f"{struct.__name__}.{field.name}": getattr(field.type, "le", None)
+        for struct in (*RULES, NodeInvite)
+        for field in msgspec.inspect.type_info(struct).fields
+        if field.name.endswith("_ms")
+    }
+    assert len(bounds) > 50
+    assert [field for field, bound in bounds.items() if bound is None] == []
 
 
 def test_times_of_any_size_can_be_written() -> None:
