@@ -18,7 +18,7 @@ SEED ?=
 # Tests start thousands of Python processes. With this variable, each would compile the product anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: setup wheel demo test test-slow test-long test-tools pictures lint simulate swarm downloads folders year disasters kubernetes fleet-rollout chaos chaos-nightly chaos-long revocation fleet bench bench-full clean
+.PHONY: setup wheel demo test test-slow test-long test-tools pictures lint fuzz simulate swarm downloads folders year disasters kubernetes fleet-rollout chaos chaos-nightly chaos-long revocation fleet bench bench-full clean
 
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
@@ -64,6 +64,10 @@ pictures: test-tools
 # Simulated swarms, the long ones too (fleets of 500 and 3,000, more seeds, an outage of an hour): some minutes.
 swarm: setup
 	TRIMARAN_SWARM=long $(BIN)/python -m pytest -rPxf tests/peer/strategy/test_simulated_swarms.py
+
+# A million random commands against the state machine, or one run again with SEED=n: about ten minutes.
+fuzz: setup
+	$(BIN)/python -m chaos_tests.fuzz $(if $(SEED),--seed $(SEED))
 
 # The cluster under simulated faults: SEEDS of them, or one again with SEED=n (SECONDS of virtual time each).
 simulate: setup

@@ -1,0 +1,75 @@
+"""Random calls of the queries, which warm the caches and must give the same result on every replica."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from state_machine import queries, rollout
+from state_machine.copies import Census
+from state_machine.state.state import State
+
+from .arguments import DAY_MS, Arguments, source_of
+
+
+def _replica_counts(state: State, group: str, peer_id: str, name: str, at_ms: int) -> object:
+    if group not in state.groups:
+        return None
+    census = Census(state, group, at_ms, DAY_MS)
+    counts = [census.count(name, version) for version in state.history(group, name)]
+    return counts, queries.duty(state, census, group, peer_id, name) if peer_id in census.keepers else None
+
+
+def _token_epoch(state: State, group: str, user: str) -> object:
+    return queries.membership(state, group, user) and queries.token_epoch(state, group, user)
+
+
+def _unaware_peers(state: State, group: str) -> object:
+    return [queries.unaware_peers(state, group, row) for row in queries.revocations(state, group)]
+
+
+def _act_outcomes(state: State) -> object:
+    return [queries.act_outcome(state, act) for _, act in sorted(state.operator_acts.items())]
+
+
+def _rollout(state: State, group: str, name: str) -> object:
+    standings = [sorted(rollout.standings(state, group, name, row)) for row in state.history(group, name)]
+    return standings, rollout.is_list_full(state, group)
+
+
+# A query with a precondition, or with a row as an argument, is called through a wrapper.
+_WRAPPERS: Final[dict[str, Callable[..., object]]] = {
+    "duty": _replica_counts,
+    "token_epoch": _token_epoch,
+    "unaware_peers": _unaware_peers,
+    "act_outcome": _act_outcomes,
+}
+
+
+def _all_queries() -> Iterator[Callable[..., object]]:
+    for name, function in inspect.getmembers(queries, inspect.isfunction):
+        is_query = (
+            function.__module__ == queries.__name__ and "state" in inspect.signature(function).parameters
+        )
+        if is_query and not name.startswith("_"):
+            yield _WRAPPERS.get(name, function)
+    yield _rollout
+
+
+_QUERIES: Final = [(query, list(inspect.signature(query).parameters)[1:]) for query in _all_queries()]
+
+
+def compare_queries(arguments: Arguments, state: State, replica: State) -> None:
+    """Call a few random queries on both states, and read every file to cache its swarm count."""
+    for query, parameters in arguments.rng.sample(_QUERIES, 3):
+        values: dict[str, Any] = {}
+        arguments.drawn = values
+        for parameter in parameters:
+            values[parameter] = source_of(f"{query.__name__}.{parameter}")(arguments)
+        arguments.drawn = {}
+        first, second = query(state, **values), query(replica, **values)
+        assert first == second, f"{query.__name__}({values}) gives {first}, but {second} on the replica"
+    for group, files in state.files.items():
+        for name in files:
+            queries.show_file(state, group, name)

@@ -1,0 +1,210 @@
+"""One run of the fuzzer: a primary and a replica apply the same generated entries, and are checked on the way."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from random import Random
+from typing import Final
+
+import msgspec
+
+from state_machine import codec
+from state_machine import commands as c
+from state_machine.errors import Code, Error
+from state_machine.events import Change
+from state_machine.levels import NewerLogError
+from state_machine.machine import RULES, StateMachine
+from state_machine.outcomes import Applied, Outcome, Refused
+from state_machine.rules.sweeps import next_sweep
+
+from .arguments import DAY_MS
+from .generator import Generator, Proposal
+from .invariants import check_caches, check_indexes, check_references, fingerprint, restore
+from .reads import compare_queries
+from .tiny_limits import tiny_limits
+
+COMMANDS_PER_RUN: Final = 4_000
+
+# The rules of these commands ignore what they cannot use, so they reject nothing.
+_NEVER_REJECTED: Final = {
+    *(c.AnnouncePeers, c.ClaimTracker, c.EndAct, c.EndDeviceLinks, c.EndLinksAndInvitations),
+    *(c.EndNodeInvites, c.ExpirePeers, c.ForgetKeyPeers, c.ForgetNode, c.NoteHeard, c.Prune),
+    *(c.RaiseLevel, c.RenewPeers, c.SetPolicy, c.SweepFiles, c.SweepHoldings),
+}
+
+
+class FuzzError(Exception):
+    """A run found a bug. The exception's cause is the failed check, or the exception of the product."""
+
+
+@dataclass
+class Coverage:
+    """What a number of runs have exercised."""
+
+    commands: int = 0
+    changed: Counter[type[c.Command]] = field(default_factory=Counter)
+    rejected: Counter[type[c.Command]] = field(default_factory=Counter)  # by the rule, not before it
+    errors: Counter[Error] = field(default_factory=Counter)
+
+    def gaps(self) -> list[str]:
+        """Describe each command that never changed the state, or was never rejected although it can be."""
+        unchanged = [command for command in RULES if not self.changed[command]]
+        accepted = [
+            command for command in RULES if not self.rejected[command] and command not in _NEVER_REJECTED
+        ]
+        return [
+            *(f"{command.__name__} never changed the state" for command in unchanged),
+            *(f"{command.__name__} was never rejected" for command in accepted),
+        ]
+
+
+def new_machine() -> StateMachine:
+    """Return an empty machine that is one cluster version behind, so that `RaiseLevel` has an effect."""
+    machine = StateMachine()
+    machine.state.level -= 1
+    return machine
+
+
+def fuzz(seed: int, coverage: Coverage) -> None:
+    """Execute the run with this seed, and add to `coverage`. Raises `FuzzError` at the first failed check."""
+    rng = Random(seed)
+    with tiny_limits(rng):
+        run = _Run(rng, coverage)
+        try:
+            run.execute()
+        except Exception as error:
+            raise FuzzError(f"seed {seed}, command {run.applied}, {run.last_command}: {error!r}") from error
+
+
+class _Run:
+    """The primary is never reloaded, so errors accumulate in its indexes and caches.
+
+    The replica is often reloaded from a shuffled snapshot, and the generator rolls back trial commands on it.
+    """
+
+    def __init__(self, rng: Random, coverage: Coverage) -> None:
+        self.applied = 0
+        self.last_command: c.Command | None = None
+        self._rng = rng
+        self._coverage = coverage
+        self._generator = Generator(rng)
+        self._changes: list[Change] = []
+        self._internal_errors: list[Exception] = []
+        self._primary = self._observe(new_machine())
+        self._replica = self._observe(new_machine())
+        self._fingerprint = fingerprint(self._primary.state)
+        self._frozen = (self._primary.freeze(), self._fingerprint)
+
+    def _observe(self, machine: StateMachine) -> StateMachine:
+        machine.subscribe(self._changes.append, lambda: None)
+        machine.on_internal_error = lambda _command, error: self._internal_errors.append(error)
+        return machine
+
+    def execute(self) -> None:
+        rng = self._rng
+        while self.applied < COMMANDS_PER_RUN:
+            self._apply(self._generator.next(self._replica.state))
+            if rng.random() < 0.1:
+                compare_queries(self._generator.arguments, self._primary.state, self._replica.state)
+            if rng.random() < 0.03:
+                check_references(self._primary.state)
+            if rng.random() < 0.01:
+                self._reload_replica()
+            if rng.random() < 0.003:
+                self._check_frozen_snapshot()
+            if rng.random() < 0.002:
+                self._finish_sweeps()
+        self._finish_cleanup()
+        check_references(self._primary.state)
+        self._reload_replica()
+        self._check_frozen_snapshot()
+
+    def _apply(self, proposal: Proposal) -> None:
+        self.applied += 1
+        self._coverage.commands += 1
+        self.last_command = proposal.command
+        revision = self._primary.revision
+        outcome, changes = self._apply_to(self._primary, proposal.data)
+        on_replica = self._apply_to(self._replica, proposal.data)
+        assert (outcome, changes) == on_replica, f"{outcome, changes}, but {on_replica} on the replica"
+
+        before, self._fingerprint = self._fingerprint, fingerprint(self._primary.state)
+        if isinstance(outcome, Applied) and outcome.revision > revision:
+            self._coverage.changed[type(proposal.command)] += 1
+            [change] = changes
+            for event in change.events:
+                msgspec.json.encode(event)
+            msgspec.msgpack.encode(outcome)
+            check_caches(self._primary.state)
+        else:
+            assert self._fingerprint == before and not changes, f"the state changed despite {outcome}"
+        if isinstance(outcome, Refused):
+            self._count_rejection(proposal.command, outcome)
+
+    def _apply_to(self, machine: StateMachine, data: bytes) -> tuple[Outcome | None, list[Change]]:
+        """Return the outcome and the delivered changes. The outcome is None if the entry needs a newer build."""
+        self._changes.clear()
+        try:
+            [outcome] = machine.apply([data])
+        except NewerLogError:
+            assert isinstance(self.last_command, c.RaiseLevel)
+            return None, list(self._changes)
+        if self._internal_errors:
+            raise self._internal_errors[0]
+        return outcome, list(self._changes)
+
+    def _count_rejection(self, command: c.Command, outcome: Refused) -> None:
+        description = outcome.describe()
+        assert description.message
+        self._coverage.errors[outcome.error] += 1
+        if description.code is not Code.MALFORMED and not outcome.error.startswith(
+            ("request_", "invalid_request")
+        ):
+            self._coverage.rejected[type(command)] += 1
+
+    def _reload_replica(self) -> None:
+        assert fingerprint(self._replica.state) == self._fingerprint, "the replica has diverged"
+        rebuilt = restore(self._primary.freeze(), shuffle=self._rng)
+        assert fingerprint(rebuilt.state) == self._fingerprint, "the snapshot differs from the state"
+        check_indexes(self._primary.state, rebuilt.state)
+        check_indexes(self._replica.state, rebuilt.state)
+        self._replica = self._observe(rebuilt)
+
+    def _check_frozen_snapshot(self) -> None:
+        """Encode the snapshot that was frozen many commands ago, and freeze the next one."""
+        snapshot, expected = self._frozen
+        assert fingerprint(restore(snapshot).state) == expected, "a frozen snapshot has changed"
+        self._frozen = (self._primary.freeze(), self._fingerprint)
+
+    def _apply_own(self, command: c.Command) -> None:
+        self._apply(Proposal(command, codec.encode(command)))
+
+    def _finish_sweeps(self) -> None:
+        """Sweep as the leader does. Each step must remove a row, which proves that sweeping ends."""
+        state = self._primary.state
+
+        def rows_left() -> int:
+            return (
+                len(state.holdings) + len(state.files) + len(state.void_holdings) + len(state.deleted_groups)
+            )
+
+        while (sweep := next_sweep(self._replica.state)) is not None:
+            before = rows_left()
+            self._apply_own(sweep)
+            assert rows_left() < before, "a sweep made no progress"
+        assert not state.void_holdings and not state.deleted_groups, "sweeping stopped early"
+
+    def _finish_cleanup(self) -> None:
+        """Let every peer go offline and years pass. The leader's cleanup must then remove all that peers left."""
+        state, now_ms = self._primary.state, self._generator.arguments.now_ms
+        self._apply_own(c.ExpirePeers(tuple(state.leases.items()), now_ms))
+        later_ms = now_ms + 1000 * DAY_MS
+        self._apply_own(c.Prune(later_ms))
+        self._apply_own(c.ForgetKeyPeers(tuple(peer_id for peer_id, _ in state.key_peers.items()), later_ms))
+        self._finish_sweeps()
+        assert not state.leases, "leases remain after their expiry"
+        for peer_id in state.swarms_by_peer:
+            peer = state.peers.get(peer_id)
+            # A corrupted timestamp can put the end of a lease beyond the reach of `Prune`.
+            assert peer is not None and not 0 < peer.off_since_ms <= now_ms, f"holdings of {peer} remain"

@@ -1,0 +1,90 @@
+"""A short form of `make fuzz`, and proof that the fuzzer finds the kinds of bug that it exists for."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+from chaos_tests.fuzz.arguments import Arguments
+from chaos_tests.fuzz.run import Coverage, FuzzError, fuzz
+from state_machine import commands as c
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.machine import RULES
+from state_machine.rules import permissions, swarms, users
+from state_machine.state.state import State
+
+SEEDS_MAX = 60
+
+
+def first_failure() -> FuzzError:
+    coverage = Coverage()
+    with pytest.raises(FuzzError) as failure:
+        for seed in range(SEEDS_MAX):
+            fuzz(seed, coverage)
+    print(f"found after {coverage.commands} commands: {failure.value}")
+    return failure.value
+
+
+def test_one_run_has_no_failure() -> None:
+    coverage = Coverage()
+    fuzz(1_000, coverage)
+    assert coverage.changed.total() > 500 and coverage.rejected.total() > 500
+
+
+@pytest.mark.slow
+def test_every_command_is_applied_and_rejected_without_a_failure() -> None:
+    coverage = Coverage()
+    for seed in range(SEEDS_MAX):
+        fuzz(seed, coverage)
+        if not coverage.gaps():
+            break
+    print(f"covered after {coverage.commands} commands")
+    assert coverage.gaps() == []
+
+
+def test_a_field_without_values_is_an_error() -> None:
+    with pytest.raises(LookupError, match=r"Paint\.color"):
+        Arguments(Random(0)).struct(msgspec.defstruct("Paint", [("group", str), ("color", str)]))
+
+
+@pytest.mark.slow
+def test_it_finds_a_rejection_that_is_not_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`UseDeviceLink` ends the session of an unnamed device before it checks the new name."""
+    rule = RULES[c.UseDeviceLink]
+
+    def keeps_its_changes(state: State, command: c.UseDeviceLink, draft: Draft) -> Any:
+        try:
+            return rule(state, command, draft)
+        except RuleError as rejection:
+            if rejection.error is Error.INVALID_NAME:
+                state.undo.commit()
+            raise
+
+    monkeypatch.setitem(RULES, c.UseDeviceLink, keeps_its_changes)
+    assert "the state changed despite Refused" in str(first_failure())
+
+
+@pytest.mark.slow
+def test_it_finds_swarm_counts_that_outlive_the_bans_of_a_deleted_group(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    drop_group = State.drop_group
+
+    def keeps_swarm_counts(state: State, name: str) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(state.quarantines, "_index", None)
+            drop_group(state, name)
+
+    monkeypatch.setattr(State, "drop_group", keeps_swarm_counts)
+    assert "cached swarm count" in str(first_failure())
+
+
+@pytest.mark.slow
+def test_it_finds_a_rule_that_depends_on_the_order_of_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (permissions, swarms, users):
+        monkeypatch.setattr(module, "sorted", list, raising=False)
+    assert "replica" in str(first_failure())
