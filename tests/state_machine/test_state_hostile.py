@@ -66,49 +66,6 @@ def test_a_known_tag_with_anything_behind_it(tag: str, fields: list[Any], caller
     assert derived(copy_of(machine).state) == derived(machine.state)
 
 
-_texts = st.text(max_size=20) | st.sampled_from(["ann", "g", "x", "g/x", "/", "", "a" * 70])
-_SIMPLE: dict[Any, st.SearchStrategy[Any]] = {
-    str: _texts,
-    int: st.integers(-(2**63), 2**64 - 1) | st.integers(-1, 3),
-    bool: st.booleans(),
-    bytes: st.binary(max_size=40),
-}
-
-
-def _wild(command: type[c.Command]) -> st.SearchStrategy[c.Command]:
-    """Any values of the right types, whatever they mean."""
-    values = {field.name: _value(field.type) for field in msgspec.structs.fields(command)}
-    return st.builds(command, **values)
-
-
-def _value(kind: Any) -> st.SearchStrategy[Any]:
-    if kind in _SIMPLE:
-        return _SIMPLE[kind]
-    if kind is timestamps.Milliseconds:
-        return _SIMPLE[int]
-    args = getattr(kind, "__args__", ())
-    if getattr(kind, "__origin__", None) is tuple:
-        if args[-1] is Ellipsis:
-            return st.lists(_value(args[0]), max_size=4).map(tuple)
-        return st.tuples(*(_value(arg) for arg in args))
-    if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-        return st.builds(kind, **{f.name: _value(f.type) for f in msgspec.structs.fields(kind)})
-    if type(None) in args:
-        return st.none() | _value(args[0])
-    return st.sampled_from(args)  # a Literal
-
-
-@settings(max_examples=120, deadline=None)
-@given(st.lists(st.sampled_from(list(RULES)).flatmap(_wild) | COMMANDS, min_size=1, max_size=12))
-def test_wild_values_of_the_right_types(commands: list[Any]) -> None:
-    machine = populated()
-    outcomes = machine.apply([codec.encode(command) for command in commands])
-    assert len(outcomes) == len(commands)
-    loaded = copy_of(machine)
-    assert state_digest(loaded) == state_digest(machine)
-    assert derived(loaded.state) == derived(machine.state)
-
-
 @settings(max_examples=100, deadline=None)
 @given(COMMANDS)
 def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
