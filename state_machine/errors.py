@@ -87,6 +87,7 @@ class Error(StrEnum):
     GROUP_FULL = auto()
     TOO_MANY_GROUPS = auto()
     TOO_MANY_OWNED_GROUPS = auto()
+    TOO_MANY_MEMBERSHIPS = auto()
     TOO_MANY_REVOCATIONS = auto()
     MEMBER_NOT_FOUND = auto()
     ALREADY_A_MEMBER = auto()
@@ -107,6 +108,7 @@ class Error(StrEnum):
     KEY_NOT_FOUND = auto()
     KEY_REVOKED = auto()
     TOO_MANY_KEYS = auto()
+    TOO_MANY_CREDENTIALS = auto()
     TOO_MANY_REVOKED_KEYS = auto()
     TOO_MANY_KEY_PEERS = auto()
 
@@ -409,6 +411,12 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     Error.TOO_MANY_OWNED_GROUPS: _Template(
         Code.OVER_LIMIT, "{user} owns {limit} groups already", "group", "Delete or transfer a group first."
     ),
+    Error.TOO_MANY_MEMBERSHIPS: _Template(
+        Code.OVER_LIMIT,
+        "{user} has joined or asked to join {limit} groups already",
+        "group",
+        "Leave a group, or withdraw a join request.",
+    ),
     Error.TOO_MANY_REVOCATIONS: _Template(
         Code.OVER_LIMIT,
         "too many permissions were revoked recently; each revocation is kept until old tokens have expired",
@@ -483,6 +491,11 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.TOO_MANY_KEYS: _Template(
         Code.OVER_LIMIT, "{group} has {limit} keys already", "group", lambda p: f"Revoke some. {_see_keys(p)}"
+    ),
+    Error.TOO_MANY_CREDENTIALS: _Template(
+        Code.OVER_LIMIT,
+        "you have {limit} access keys and group invites already",
+        hint="Revoke some, or ask another admin.",
     ),
     Error.TOO_MANY_REVOKED_KEYS: _Template(
         Code.OVER_LIMIT,

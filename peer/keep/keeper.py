@@ -523,7 +523,10 @@ class Keeper:
         """Each request also tells whether this keeper is full."""
         bodies = [t.ClaimBody(name=name, version=number) for name, number in claims.items()]
         body = t.ClaimsBody(claims=bodies, releases=releases, full=self._is_full)
-        return await self._client.change_claims(self._name, self._context.peer_id, body)
+        result = await self._client.change_claims(self._name, self._context.peer_id, body)
+        for name in result.deferred:
+            self.look_at(name)
+        return result
 
     async def _tell_trackers(self) -> None:
         """Tell whether this keeper is full; and that the claimed versions are on their way, but only while bytes arrive."""

@@ -53,7 +53,7 @@ def _check_limits(state: State, command: PutFollower) -> None:
         raise RuleError(
             Error.TOO_MANY_SYNCING_PEERS, group=command.group, limit=limits.FOLLOWERS_PER_GROUP_MAX
         )
-    groups = state.groups_by_user.get(command.actor, ())
+    groups = state.role_groups_by_peer.get(command.peer_id, ())
     followed = sum(state.followers.get(group, command.peer_id) is not None for group in groups)
     if followed >= limits.FOLLOWED_PER_PEER_MAX:
         raise RuleError(Error.TOO_MANY_SYNCED_GROUPS, limit=limits.FOLLOWED_PER_PEER_MAX)

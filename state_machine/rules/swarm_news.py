@@ -9,15 +9,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import islice, takewhile
 from typing import Any, Final
 
 from state_machine import limits
-from state_machine.draft import Draft
-from state_machine.state.rows import split_swarm_key
+from state_machine.draft import Draft, WorkBudget
+from state_machine.state.rows import Holding, split_swarm_key
 from state_machine.state.state import State
 
 FEW_PEERS_MAX: Final = 8  # in a swarm with more seeders, one more is no news
 NAMED_SWARMS_MAX: Final = 16  # of one group; a peer that offers more at once causes one event for all
+# The holdings that one announcement reads to decide on its events. A swarm that was not read to its end counts as
+# having few peers. That can cause a needless event on some nodes, which is harmless, but never suppresses one.
+_SCANNED_HOLDINGS_MAX: Final = 2_000
 
 
 def tell_of_return(state: State, draft: Draft, peer_id: str) -> None:
@@ -39,11 +43,12 @@ def tell_of_offers(
     by_group: defaultdict[str, list[str]] = defaultdict(list)
     for key in keys:
         by_group[key.partition("/")[0]].append(key)
+    budget = WorkBudget(_SCANNED_HOLDINGS_MAX)
     for group, offered in sorted(by_group.items()):
         if not _may_serve(state, group, peer_id):
             continue
         who = _who(state, peer_id)
-        news = ((key, count) for key in offered if (count := _count_if_few(state, key, peer_id)))
+        news = ((key, count) for key in offered if (count := _count_if_few(state, key, peer_id, budget)))
         if len(offered) > NAMED_SWARMS_MAX:
             if any(news):  # a long list comes in many commands, so their events are short
                 value = who if has_returned else {"user": who["user"]}
@@ -72,25 +77,25 @@ def _who(state: State, peer_id: str) -> dict[str, Any]:
     return {"peer_id": peer_id, "user": peer.user, "addresses": list(peer.addresses)}
 
 
-def _count_if_few(state: State, key: str, peer_id: str) -> int:
+def _count_if_few(state: State, key: str, peer_id: str, budget: WorkBudget) -> int:
     """Count the seeders of a seeder's swarm, or all peers of a leecher's. Return 0 as soon as they are many."""
     own = state.holdings.get(key, peer_id)
     if own is None or own.hidden:
         return 0
-    count = count_few(state, key, only_seeders=own.complete)
+    holdings = takewhile(lambda _: budget.take(1), state.holdings.rows(key).newest_first())
+    others = (row for row in holdings if row[0] != peer_id)
+    count = 1 + count_few(state, key, others, only_seeders=own.complete)
     return 0 if count > FEW_PEERS_MAX else count
 
 
-def count_few(state: State, key: str, *, only_seeders: bool) -> int:
-    """Count the peers of a swarm that can be asked for pieces, up to one more than `FEW_PEERS_MAX`."""
-    count, quarantined = 0, state.quarantines.rows(key.partition("/")[0])
-    for peer_id, holding in state.holders(key):
-        if (
-            holding.complete >= only_seeders
-            and state.is_shown(peer_id, holding)
-            and peer_id not in quarantined
-        ):
-            count += 1
-            if count > FEW_PEERS_MAX:
-                break
-    return count
+def count_few(state: State, key: str, holdings: Iterable[tuple[str, Holding]], *, only_seeders: bool) -> int:
+    """Count the given peers of a swarm that can be asked for pieces, up to `FEW_PEERS_MAX`."""
+    group = key.partition("/")[0]
+    sources = (
+        peer_id
+        for peer_id, holding in holdings
+        if holding.complete >= only_seeders
+        and state.is_shown(peer_id, holding)
+        and _may_serve(state, group, peer_id)
+    )
+    return len(list(islice(sources, FEW_PEERS_MAX)))

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from .meter import METER
+
 _ABSENT: Final = object()
 
 
@@ -31,6 +33,7 @@ class UndoLog:
         self._is_recording = True
 
     def commit(self) -> None:
+        METER.accesses += len(self._entries)
         self._is_recording = False
         self._entries.clear()
         self._attributes.clear()
