@@ -24,7 +24,7 @@ SLICE_BYTES: Final = 64 << 10
 CHANGES_SAVED_SECONDS: Final = 40  # who changed nothing for so long may make all these changes at once
 _CALLERS_MAX: Final = 100_000
 _FREE_ROWS_MAX: Final = 200  # in one request; they take no longer than the rest of it
-_ROWS_SAVED_SECONDS: Final = 10
+ROWS_SAVED_SECONDS: Final = 10
 _SMALL_SHARE: Final = 256  # an owner with less than 1/256 of a pool may use its reserve
 
 
@@ -132,10 +132,10 @@ class RowRate:
         monotonic: Callable[[], float],
     ) -> None:
         self._of_users = RateLimit(
-            "large requests by this caller", _ROWS_SAVED_SECONDS * per_second, per_second, monotonic
+            "large requests by this caller", ROWS_SAVED_SECONDS * per_second, per_second, monotonic
         )
         self._of_keys = KeyRate(
-            "large requests", _ROWS_SAVED_SECONDS * key_per_second, key_per_second, maker_of, monotonic
+            "large requests", ROWS_SAVED_SECONDS * key_per_second, key_per_second, maker_of, monotonic
         )
         self._pauses: dict[tuple[str, str], asyncio.Event] = {}  # by owner and route; set when the pause ends
 

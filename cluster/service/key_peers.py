@@ -36,11 +36,13 @@ class KeyPeers:
         machine: StateMachine,
         settings: ServiceSettings,
         write: Callable[[AnyCommand], Awaitable[object]],
+        write_for: Callable[[str, AnyCommand], Awaitable[object]],
         wall_ms: Callable[[], int],
         monotonic: Callable[[], float],
     ) -> None:
         self._machine = machine
         self._write = write
+        self._write_for = write_for
         self._wall_ms = wall_ms
         rate = settings.key_changes_per_second
         self._changes = KeyRate("changes", CHANGES_SAVED_SECONDS * rate, rate, self._maker_of, monotonic)
@@ -82,7 +84,7 @@ class KeyPeers:
             self.count_change(user)
             if rivals_of(self._machine.state, user, peer_id) is not None:
                 self._rooms.take(self._maker_of(user), kind=kinds.OVERLOADED)
-            await self._write(PutKeyPeer(peer_id, user, computer, self._wall_ms()))
+            await self._write_for(user, PutKeyPeer(peer_id, user, computer, self._wall_ms()))
 
     async def end_leases(self) -> None:
         """End the leases of the peers whose key has ended, because they serve nobody. Raises `ProblemError`."""

@@ -1,0 +1,86 @@
+"""A caller pays for the rows that its commands read, and cannot get around that with concurrent requests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from cluster.api.routes import BY_NAME
+from state_machine import commands as c
+from state_machine.state.rows import Holding, Peer, RemovedFile, swarm_key
+from testkit.trackers.in_memory import Reply, Trackers, peer_id, running
+
+MANIFEST = "a" * 64
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    """Two nodes whose clock stands still. Two commands on the large file `f` put a caller deep in debt."""
+    async with running(tmp_path, 2, changes={"user_rows_per_second": 10}, monotonic=lambda: 0.0) as started:
+        started.eve, started.ben = await started.user("eve"), await started.user("ben")
+        await started.group("crew", started.eve, {"ben": started.ben})
+        for name, user in (("f", "eve"), ("of-ben", "ben")):
+            publish = c.PublishVersion("crew", name, "file", 1, 1, 16384, MANIFEST, True, user, 0, 0)
+            await started[0].service.write_idempotent(publish)
+        for node in (started[0], started[1]):
+            state = node.machine.state
+            for peer in map(peer_id, map(str, range(1_000))):
+                state.peers.put(peer, Peer("offline", (), True, 1, 1))
+                state.holdings.put(swarm_key("crew", "f", MANIFEST), peer, Holding(1, True))
+        yield started
+
+
+async def rename(trackers: Trackers, name: str, new_name: str, session: str, node: int = 0) -> Reply:
+    path = f"/v1/groups/crew/files/{name}/rename"
+    return await trackers.call("POST", path, body={"new_name": new_name}, session=session, node=node)
+
+
+async def test_a_debt_holds_on_every_node_but_only_for_that_caller_and_command(trackers: Trackers) -> None:
+    assert (await rename(trackers, "f", "g", trackers.eve)).status == 200
+    assert (await rename(trackers, "g", "f", trackers.eve)).status == 200
+    for node in (0, 1):
+        assert (await rename(trackers, "f", "g", trackers.eve, node)).code == "overloaded"
+    assert (await rename(trackers, "of-ben", "other", trackers.ben)).status == 200
+    kick = await trackers.call("DELETE", "/v1/groups/crew/members/ben", session=trackers.eve)
+    assert kick.status == 200
+
+
+async def test_a_burst_of_rejected_commands_stops_at_the_debt(trackers: Trackers) -> None:
+    for node in (trackers[0], trackers[1]):  # a restore searches this list, also when it then finds nothing
+        state = node.machine.state
+        removed = RemovedFile("old", (state.files.get("crew", "f"),), "eve", 0)
+        for revision in range(2_000):
+            state.removed_files.put("crew", str(revision), removed)
+    path = BY_NAME["restore_file"].path.format(g="crew", name="missing")
+    replies = await asyncio.gather(
+        *(trackers.call("POST", path, body={}, session=trackers.eve) for _ in range(30))
+    )
+    assert Counter(reply.code for reply in replies) == {"not-found": 2, "overloaded": 28}
+
+
+async def test_announcements_that_are_only_planned_are_charged_and_heartbeats_still_pass(
+    trackers: Trackers,
+) -> None:
+    peer = await trackers.peer("laptop", trackers.eve)
+    facts = [{"group": "crew", "name": "gone", "manifest_id": MANIFEST, "pieces": 1, "complete": True}] * 150
+    assert (await trackers.announce(peer, trackers.eve)).status == 200
+    logged = trackers[0].service.announcer.logged
+    replies = await asyncio.gather(*(trackers.announce(peer, trackers.eve, facts=facts) for _ in range(10)))
+    assert "overloaded" in {reply.code for reply in replies}
+    assert (await trackers.announce(peer, trackers.eve)).status == 200
+    assert trackers[0].service.announcer.logged == logged
+
+
+async def test_small_publishes_of_one_caller_share_log_entries(trackers: Trackers) -> None:
+    body = {"kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": 16384, "manifest_id": MANIFEST}
+    route, before = BY_NAME["publish_file"], len(trackers.cluster.log)
+    paths = [route.path.format(g="crew", name=f"n{number}") for number in range(30)]
+    replies = await asyncio.gather(
+        *(trackers.call(route.method, path, body=body, session=trackers.eve) for path in paths)
+    )
+    assert {reply.status for reply in replies} == {200}
+    assert len(trackers.cluster.log) - before < len(paths)
