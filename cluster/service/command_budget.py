@@ -27,7 +27,7 @@ from state_machine.state.rows import file_key
 from state_machine.state.state import State
 
 WAIT_SECONDS_MAX: Final = 3.0  # for a turn; well below the client's timeout for one attempt
-_ACCESSES_PER_ROW: Final = 4  # half as many as in a read, because a command delays the writes of every node
+_ACCESSES_PER_ROW: Final = 4  # fewer than in a read, because a command delays the writes of every node
 _FREE_ACCESSES_MAX: Final = 200  # they take no longer than the rest of the request
 _SMALL_FILE_ROWS_MAX: Final = 100  # versions and holdings
 _KEY_PEERS_HEADROOM: Final = 2_500  # more than one key may have requests in progress
