@@ -98,7 +98,7 @@ async def list_unaware_peers(service: Service, request: Request) -> t.UnawareAns
 async def note_heard(service: Service, request: Request) -> t.Done:
     peer_id, epoch = await own_peer_id_of(service, request), request.body.epoch
     if epoch > (service.machine.state.heard_epochs.get(peer_id) or 0):
-        await service.write_for(request.user, NoteHeard(peer_id, request.user, epoch))
+        await service.write_for(request, NoteHeard(peer_id, request.user, epoch))
     return t.Done()
 
 

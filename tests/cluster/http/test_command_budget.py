@@ -13,6 +13,7 @@ from cluster.api.routes import BY_NAME
 from state_machine import commands as c
 from state_machine.state.rows import Holding, Peer, RemovedFile, swarm_key
 from testkit.trackers.in_memory import Reply, Trackers, peer_id, running
+from testkit.waiting import until
 
 MANIFEST = "a" * 64
 
@@ -73,6 +74,18 @@ async def test_announcements_that_are_only_planned_are_charged_and_heartbeats_st
     assert "overloaded" in {reply.code for reply in replies}
     assert (await trackers.announce(peer, trackers.eve)).status == 200
     assert trackers[0].service.announcer.logged == logged
+
+
+async def test_a_queued_command_is_rejected_if_its_session_ends_meanwhile(trackers: Trackers) -> None:
+    service, peer = trackers[0].service, peer_id("late")
+    async with service.command_budget.turn("ben", c.PutPeer, is_small=False):
+        queued = asyncio.create_task(
+            trackers.call("PUT", f"/v1/peers/{peer}", body={"csr_pem": ""}, session=trackers.ben, key="")
+        )
+        await until(lambda: any(queue._waiters for queue in service.command_budget._queues.values()))
+        await service.write_idempotent(c.ChangePassword("ben", "new hash", 0))
+    assert (await queued).status == 401
+    assert peer not in service.machine.state.peers
 
 
 async def test_small_publishes_of_one_caller_share_log_entries(trackers: Trackers) -> None:
