@@ -151,7 +151,7 @@ async def test_an_invite_ends(inviter: Inviter, first: NodeConfig, end: str) -> 
         await inviter.service.write_idempotent(c.RevokeOperator(MAKER, 1))
     elif end == "CA":  # also in the middle of a rotation
         await CertificateRenewal(first, [], lambda: None).next_ca()
-    with pytest.raises(ApiProblem, match="does not count"):
+    with pytest.raises(ApiProblem, match="expired, was revoked"):
         await inviter.client.join_node(join_body(invite))
     if end == "node":  # a later node with that id must not bring the invite back
         await until(lambda: not len(inviter.service.machine.state.node_invites))
@@ -160,7 +160,7 @@ async def test_an_invite_ends(inviter: Inviter, first: NodeConfig, end: str) -> 
 async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter) -> None:
     invite = await inviter.invite()
     for changes, words in [
-        ({"secret": "x" * 43}, "does not count"),
+        ({"secret": "x" * 43}, "expired, was revoked"),
         ({"id": "n1"}, "already has a node"),
         ({"id": "n3"}, "is for n2"),
         ({"raft": "elsewhere:1"}, "is for n2"),

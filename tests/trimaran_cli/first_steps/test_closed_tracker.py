@@ -144,7 +144,7 @@ async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person, tmp
     assert datetime.fromisoformat(made["expires_at"]) <= datetime.now(UTC) + timedelta(hours=1)
     assert made["id"] in [each["id"] for each in ana.answer("invite", "--tracker", "--list")]
     assert ana.answer("invite", "--tracker", "--revoke", made["id"])["links_ended"] == 1
-    with pytest.raises(TrackerError, match="does not count"):
+    with pytest.raises(TrackerError, match="expired, was revoked"):
         await ask_for_the_cas_key(ana, made["link"])
     refused = Person(tmp_path / "home").run("join", made["link"])
     assert refused.returncode == 4 and "--device" not in refused.stderr
@@ -163,5 +163,5 @@ def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) 
 async def test_a_tracker_link_does_not_yield_the_key_of_a_later_ca(ana: Person) -> None:
     sent = ana.answer("invite", "--tracker")["link"]
     ana.answer("cluster", "ca", "rotate")
-    with pytest.raises(TrackerError, match="does not count"):
+    with pytest.raises(TrackerError, match="expired, was revoked"):
         await ask_for_the_cas_key(ana, sent)
