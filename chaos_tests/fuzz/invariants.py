@@ -96,7 +96,9 @@ def _check_keys(state: State, tables: str, parent: str) -> None:
 
 def check_references(state: State) -> None:
     """Check that no row refers to a missing row, unless a pending sweep covers it."""
-    _check_keys(state, "members join_requests rejections group_links access_keys group_logs", "groups")
+    _check_keys(
+        state, "members join_requests invited_readers rejections group_links access_keys group_logs", "groups"
+    )
     _check_keys(state, "last_numbers keepers followers removed_files quarantines witnesses", "groups")
     _check_keys(state, "offline_times", "groups")
     _check_keys(state, "device_links session_floors invited_users", "users")

@@ -21,7 +21,7 @@ def crew(owner: Person, group: str, *others: Person) -> None:
     assert owner.ok("group", "create", group).keys() >= REVISION_ONLY
     for each in others:
         assert each.ok("group", "join", group).keys() >= REVISION_ONLY
-        assert owner.ok("group", "accept", group, each.name, "member").keys() >= REVISION_ONLY
+        assert owner.ok("group", "accept", group, each.name).keys() >= REVISION_ONLY
 
 
 def test_people(cluster: Cluster, tmp_path: Path) -> None:
@@ -100,14 +100,14 @@ def test_groups(person: MakePerson) -> None:
     dan = person("groups-dan")
     dan.ok("group", "join", "sailors")
     ana.ok("group", "reject", "sailors", dan.name)
-    ana.refused(3, "group", "accept", "sailors", dan.name, "member")
+    ana.refused(3, "group", "accept", "sailors", dan.name)
     assert "may ask again in 24 hours" in dan.refused(4, "group", "join", "sailors")["message"]
     ben.ok("group", "join", "sailors")
-    ana.ok("group", "accept", "sailors", ben.name, "member")
+    ana.ok("group", "accept", "sailors", ben.name)
     ben.refused(5, "group", "join", "sailors")
     cho.ok("group", "join", "sailors")
-    ben.refused(4, "group", "accept", "sailors", cho.name, "member")
-    ana.ok("group", "accept", "sailors", cho.name, "member")
+    ben.refused(4, "group", "accept", "sailors", cho.name)
+    ana.ok("group", "accept", "sailors", cho.name)
     shown = ben.ok("group", "show", "sailors")
     assert (shown["name"], shown["owner"]) == ("sailors", ana.name)
     assert {each["user"]: each["role"] for each in shown["members"]} == {

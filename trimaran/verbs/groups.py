@@ -41,7 +41,7 @@ class Groups(Subject):
         """List the users who ask to join (admins)."""
 
     @verb(page=True, repeatable=True)
-    def accept(self, group: str, user: str, role: Literal["member", "reader"]) -> r.Done:
+    def accept(self, group: str, user: str, role: Literal["member", "reader"] = "member") -> r.Done:
         """Accept a user's request to join, and grant this role (admins).
 
         Raises `ConflictError` if `role` is "member" and the user was invited as a reader.

@@ -119,7 +119,7 @@ def requests(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
 def accept(
     group: GroupName,
     user: UserName,
-    role: Annotated[Literal["member", "reader"], Parameter(help="The role to grant.")],
+    role: Annotated[Literal["member", "reader"], Parameter(help="The role to grant.")] = "member",
     /,
     *,
     common: CommonOptions = DEFAULTS,
