@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+import traceback
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, Final, NamedTuple, TypeVar
@@ -307,6 +308,10 @@ async def _first_result(
             )
             for task in done:
                 requests.remove(task)
+                if not task.cancelled() and (error := task.exception()) is not None:
+                    # The frames hold a rejected response and its decoded form. They are part of a reference cycle,
+                    # and the garbage collector runs too rarely to keep up with a hostile publisher.
+                    traceback.clear_frames(error.__traceback__)
                 if (result := task.result()) is not None:
                     return result
     finally:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import tracemalloc
 from pathlib import Path
 
@@ -86,3 +87,25 @@ async def test_a_folder_that_receivers_would_reject_cannot_be_shared(
         await share(ana, tmp_path / "tree", WIDE_NAME)
     assert rejected.value.code == "not-shareable"
     await share(ana, tmp_path / "tree")
+
+
+async def test_rejected_manifests_are_freed_without_waiting_for_the_garbage_collector(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The collector counts objects and not bytes, so a daemon could pile up a gigabyte before it runs."""
+    mal, ben = await peers.open("mal"), await peers.open("ben")
+    directories = [f"{'/'.join([WIDE_NAME] * 4)}/{number:04}" for number in range(1000)]  # 5 MB when decoded
+    await publish_bait(mal, "bait", Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
+    monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", MIB)
+    await ben.start_engine()
+    gc.disable()
+    tracemalloc.start()
+    try:
+        for _ in range(5):
+            with pytest.raises(TrimaranError) as rejected:
+                await get(ben, "bait", tmp_path / "got")
+            assert rejected.value.code == "bad-manifest"
+        assert tracemalloc.get_traced_memory()[0] < 10 * MIB
+    finally:
+        tracemalloc.stop()
+        gc.enable()
