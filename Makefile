@@ -18,7 +18,7 @@ SEED ?=
 # Tests start thousands of Python processes. With this variable, each would compile the product anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: setup wheel demo test test-slow test-long test-tools pictures lint fuzz simulate swarm downloads folders year disasters kubernetes fleet-rollout chaos chaos-nightly chaos-long revocation fleet bench bench-full clean
+.PHONY: setup wheel demo test test-slow test-long test-tools pictures lint fuzz simulate swarm downloads folders year disasters kubernetes fleet-rollout hostile chaos chaos-nightly chaos-long revocation fleet bench bench-full clean
 
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
@@ -92,6 +92,10 @@ disasters: setup
 # 16 real followers, or PEERS, in network namespaces get three versions, while one of them and the leader are killed. Needs root.
 fleet-rollout: setup
 	$(BIN)/python -m chaos_tests.fleet_rollout --peers $(or $(PEERS),16)
+
+# A hostile account and a leaked key attack real trackers and peers while the leader is killed. Prints latency and memory.
+hostile: setup
+	$(BIN)/python -m chaos_tests.hostile
 
 # All manifests on a real API server. Needs etcd and the programs of Kubernetes on PATH, and says where to get them.
 kubernetes: setup

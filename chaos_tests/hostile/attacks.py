@@ -1,0 +1,476 @@
+"""Attacks that once stopped, stalled or exhausted trackers or peers.
+
+They use only the HTTP API and the peer protocol. The attacker has a member's account and a leaked key for the honest
+group. Attacks that need no membership get accounts of their own, so that they do not share one rate limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import secrets
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, ClassVar, Final, ParamSpec, TypeVar
+
+import aiohttp
+import msgspec
+from aiohttp import web
+
+from chaos_tests.hostile.device import Credentials, Device, Seeder, invented_version
+from cluster.api import certificates
+from cluster.api import types as t
+from cluster.api.group_links import hash_of as hash_of_secret
+from cluster.api.routes import BY_NAME
+from cluster.client.client import TrackerClient
+from cluster.client.errors import ApiProblem, TrackerError
+from peer.chunks import hash_of
+from peer.compression import compress
+from peer.manifest import FORMAT
+from peer.swarm import messages
+from peer.swarm.swarm import CONNECTIONS_PER_SWARM_MAX
+from state_machine import limits
+from state_machine.errors import Error
+from testkit.peers.processes import PASSWORD
+from testkit.ports import free_ports
+
+CONCURRENCY: Final = 16  # calls of one batch at the same time
+VERSIONS: Final = limits.HISTORY_PER_FILE_AND_MEMBER_MAX
+_TRANSIENT_CODES: Final = ("rate-limited", "overloaded", "cluster-unavailable", "outcome-unknown")
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Target(msgspec.Struct, frozen=True, kw_only=True):
+    """All that the attacker knows."""
+
+    trackers: list[str]
+    ca: str
+    group: str
+    member_session: str
+    key_secret: str  # of a key that may write
+    seeder: Seeder
+    flood_files: int  # the size of `FileListFlood`
+    rename_devices: int  # the size of `LargeRenames`
+
+
+class ThrottledError(Exception):
+    """A request outside the tracker client was rate-limited, or its connection failed."""
+
+
+@dataclass
+class Context:
+    target: Target
+    client: TrackerClient  # without a session
+    http: aiohttp.ClientSession
+
+    @property
+    def ca(self) -> Path:
+        return Path(self.target.ca)
+
+    @property
+    def member(self) -> TrackerClient:
+        return self.client.as_session(self.target.member_session)
+
+    async def new_account(self, name: str) -> TrackerClient:
+        await insist(self.client.register, name, PASSWORD)
+        return self.client.as_session((await insist(self.client.login, name, PASSWORD)).session)
+
+    async def new_key_device(self) -> Device:
+        return await insist(Device().sign_in_with_key, self.client, self.target.group, self.target.key_secret)
+
+
+def is_transient(error: TrackerError) -> bool:
+    return error.code in _TRANSIENT_CODES
+
+
+async def insist(call: Callable[P, Awaitable[T]], *arguments: P.args, **options: P.kwargs) -> T:
+    """Repeat a call for as long as it is rate-limited."""
+    while True:
+        try:
+            return await call(*arguments, **options)
+        except TrackerError as error:
+            if not is_transient(error) or error.outcome != "definite":
+                raise
+        await asyncio.sleep(0.02)
+
+
+async def concurrently(calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
+    """Run all calls to their end, `CONCURRENCY` at a time. Return their results, or raise the first error."""
+    slots = asyncio.Semaphore(CONCURRENCY)
+
+    async def run(call: Callable[[], Awaitable[T]]) -> T:
+        async with slots:
+            return await call()
+
+    tasks = [asyncio.create_task(run(call)) for call in calls]
+    await asyncio.gather(*tasks, return_exceptions=True)
+    return [task.result() for task in tasks]
+
+
+async def rename_back_and_forth(client: TrackerClient, group: str, name: str) -> int:
+    """Return the number of renames that succeeded. The file may start with either name."""
+    renames = 0
+    for old, new in ((name, f"{name}-renamed"), (f"{name}-renamed", name)):
+        try:
+            await client.rename_file(group, old, new)
+            renames += 1
+        except ApiProblem as error:
+            if error.problem.reason != Error.FILE_NOT_FOUND:
+                raise
+    return renames
+
+
+async def publish_history(owner: TrackerClient, group: str) -> list[tuple[str, str]]:
+    """Create a group with many versions of the file `f`. Return (name, manifest id) for each, the oldest first."""
+    await insist(owner.create_group, group)
+    await concurrently(
+        partial(insist, owner.publish_file, group, "f", invented_version()) for _ in range(VERSIONS)
+    )
+    versions = (await insist(owner.list_versions, group, "f")).versions
+    assert len(versions) == VERSIONS
+    return [("f", version.manifest_id) for version in versions]
+
+
+class Attack:
+    needs_permission: ClassVar[bool] = True  # in the honest group, so revocation stops the attack
+
+    def __init__(self, context: Context) -> None:
+        self.context, self.group = context, context.target.group
+
+    async def prepare(self) -> None:
+        """Create the accounts, devices and files that the attack needs."""
+
+    async def strike(self) -> int:
+        """Attack once, and return the number of hits. Raises AssertionError for an unexpected response."""
+        raise NotImplementedError
+
+
+class LateRejection(Attack):
+    """Uses a device invite with an invalid device name, which the rule rejects after it has changed the state."""
+
+    needs_permission = False
+
+    async def prepare(self) -> None:
+        device = await Device().register(await self.context.new_account("late"))
+        invite = t.DeviceLinkBody(secret_hash=hash_of_secret("secret"), valid_seconds=3600)
+        await insist(device.client.create_device_link, device.peer_id, invite)
+        self.body = t.NewComputerBody(
+            user="late",
+            secret="secret",
+            peer_id=device.peer_id,
+            csr_pem=device.csr_pem,
+            name="a/b",
+            password_hash=hash_of_secret("password"),
+        )
+
+    async def strike(self) -> int:
+        try:
+            await self.context.client.use_device_link(self.body)
+        except ApiProblem as error:
+            if error.problem.reason != Error.INVALID_NAME:
+                raise
+            return 1
+        raise AssertionError("the invalid name was accepted")
+
+
+class DeleteGroupWithBan(Attack):
+    """Deletes a group that has a banned seeder and is too large for one command, so that a sweep must finish it."""
+
+    needs_permission = False
+    FILES: Final = limits.HOLDINGS_PER_COMMAND_MAX // 2 + 10
+    SEEDERS: Final = 20
+
+    async def prepare(self) -> None:
+        names = [f"reporter-{number}" for number in range(limits.QUARANTINE_WITNESSES)]
+        self.reporters = {name: await self.context.new_account(name) for name in names}
+
+    async def strike(self) -> int:
+        group = f"doomed-{secrets.token_hex(4)}"
+        (_, owner), *others = self.reporters.items()
+        await insist(owner.create_group, group)
+        for name, reporter in others:
+            await insist(reporter.request_join, group)
+            await insist(owner.put_member, group, name, "accept")
+        await concurrently(
+            partial(insist, owner.publish_file, group, f"f{number}", invented_version())
+            for number in range(self.FILES)
+        )
+        version = invented_version()
+        await insist(owner.publish_file, group, "a", version)
+        key = t.AccessKeyBody(name="seeders", secret_hash=hash_of_secret(group))
+        await insist(owner.create_access_key, group, key)
+
+        async def add_seeder() -> Device:
+            seeder = await Device().sign_in_with_key(self.context.client, group, group)
+            await seeder.announce(group, [("a", version.manifest_id)])
+            return seeder
+
+        banned, *_ = await concurrently([add_seeder] * self.SEEDERS)
+        report = t.ReportBody(
+            name="a", manifest_id=version.manifest_id, peer_id=banned.peer_id, fault="bad_piece"
+        )
+        for reporter in self.reporters.values():
+            await insist(reporter.report_peer, group, report)
+        assert [peer.peer_id for peer in (await owner.list_quarantine(group)).peers] == [banned.peer_id]
+        await insist(owner.rename_file, group, "a", "b")  # This makes every node count the swarm.
+        await insist(owner.delete_group, group)
+        while True:  # The name becomes available when the sweep has finished.
+            try:
+                await insist(owner.create_group, group)
+                return 1
+            except ApiProblem as error:
+                if error.problem.reason != Error.GROUP_BEING_DELETED:
+                    raise
+            await asyncio.sleep(0.2)
+
+
+class RepeatedReleases(Attack):
+    """Asks to release one replica assignment many times in one command. Each check reads all versions and replicas."""
+
+    needs_permission = False
+
+    async def prepare(self) -> None:
+        owner = await self.context.new_account("releases")
+        versions = await publish_history(owner, "releases")
+        await insist(owner.set_copies, "releases", 1)
+        claim = t.ClaimsBody(claims=[t.ClaimBody(name="f", version=VERSIONS)])
+
+        async def add_replica(held: list[tuple[str, str]]) -> Device:
+            device = await insist(Device().register, owner)
+            await insist(owner.put_keeper, "releases", device.peer_id)
+            await insist(device.announce, "releases", held, kept=True)
+            assert (await insist(owner.change_claims, "releases", device.peer_id, claim)).claimed == ["f"]
+            return device
+
+        # Only the first replica has the last but one version, so the check fails as late as possible.
+        holdings = [versions, versions[:-2] + versions[-1:]]
+        holdings += [versions[-1:]] * (limits.KEEPERS_PER_GROUP_MAX - 2)
+        replicas = await concurrently(partial(add_replica, held) for held in holdings)
+        self.replica, self.versions = replicas[0], versions
+
+    async def strike(self) -> int:
+        await self.replica.announce("releases", self.versions, kept=True)  # This renews its lease.
+        body = t.ClaimsBody(releases=["f"] * limits.CLAIMS_PER_REQUEST_MAX)
+        release = partial(self.replica.client.change_claims, "releases", self.replica.peer_id, body)
+        responses = await concurrently([release] * CONCURRENCY)
+        assert not any(response.released for response in responses)
+        return len(responses)
+
+
+class LargeRenames(Attack):
+    """Renames a file whose versions have many swarm entries, all of which each rename moves."""
+
+    needs_permission = False
+
+    async def prepare(self) -> None:
+        self.owner = await self.context.new_account("renames")
+        versions = await publish_history(self.owner, "renames")
+        devices = self.context.target.rename_devices
+        for _ in range(devices):
+            device = await insist(Device().register, self.owner)
+            await insist(device.announce, "renames", versions)
+        assert len((await insist(self.owner.list_copies, "renames", "f", version=1)).holders) == devices
+
+    async def strike(self) -> int:
+        rename = partial(rename_back_and_forth, self.owner, "renames", "f")
+        return sum(await concurrently([rename] * CONCURRENCY))
+
+
+class AuditLogFlood(Attack):
+    """Renames the member's own files more often than the audit log has entries."""
+
+    async def prepare(self) -> None:
+        self.names = [f"noise-{number}" for number in range(CONCURRENCY)]
+        for name in self.names:
+            await insist(self.context.member.publish_file, self.group, name, invented_version())
+
+    async def strike(self) -> int:
+        rename = partial(rename_back_and_forth, self.context.member, self.group)
+        return sum(await concurrently(partial(insist, rename, name) for name in self.names))
+
+
+class NestedJson(Attack):
+    """Sends each tracker announcements of deeply nested JSON: one of the largest allowed size, and one of twice that."""
+
+    async def prepare(self) -> None:
+        self.device = await self.context.new_key_device()
+        self.trackers = itertools.cycle(self.context.target.trackers)
+        self.tls = certificates.tracker_context(self.context.ca)
+        item = b"[[[[[[[[]]]]]]]],"
+        items = BY_NAME["announce"].body_bytes_max // len(item) - 1
+        self.allowed, self.oversized = (
+            b'{"facts":[' + item * count + b"[]]}" for count in (items, 2 * items)
+        )
+
+    async def strike(self) -> int:
+        tracker = next(self.trackers)
+        problem = await self._post(tracker, self.oversized)
+        assert problem["code"] == "too-large", problem
+        problem = await self._post(tracker, self.allowed)
+        assert (problem["code"], problem["field"]) == ("invalid", "facts[0]"), problem
+        return 1
+
+    async def _post(self, tracker: str, body: bytes) -> Any:
+        url = f"{tracker}/v1/peers/{self.device.peer_id}/announce"
+        headers = {"Authorization": f"Bearer {self.device.session}", "Content-Type": "application/json"}
+        try:
+            async with self.context.http.post(url, data=body, headers=headers, ssl=self.tls) as response:
+                problem = await response.json(content_type=None)
+        except aiohttp.ClientError as error:
+            raise ThrottledError from error
+        if response.status in (429, 503):
+            raise ThrottledError
+        if response.status == 401:
+            raise PermissionError
+        return problem
+
+
+class FileListFlood(Attack):
+    """Publishes files with long names and messages through the key, and then keeps listing them as the member."""
+
+    async def prepare(self) -> None:
+        async def publish_part(part: int) -> None:
+            client = (await self.context.new_key_device()).client  # Each device has its own rate limit.
+            version = partial(invented_version, message="\N{ROCKET}" * limits.MESSAGE_CHARS_MAX)
+            await concurrently(
+                partial(insist, client.publish_file, self.group, str(number) + '"' * 245, version())
+                for number in range(part, self.context.target.flood_files, CONCURRENCY)
+            )
+
+        await concurrently(partial(publish_part, part) for part in range(CONCURRENCY))
+
+    async def strike(self) -> int:
+        files = (await self.context.member.list_files(self.group)).files
+        assert len(files) > self.context.target.flood_files
+        return 1
+
+
+class SilentConnections(Attack):
+    """Fills the seeder's swarm with silent connections of the key's devices. A hit is a rejection as full."""
+
+    async def prepare(self) -> None:
+        async def authorize() -> Credentials:
+            device = await self.context.new_key_device()
+            return await insist(device.authorize, self.group, self.context.ca)
+
+        self.devices = await concurrently([authorize] * (CONNECTIONS_PER_SWARM_MAX + 1))
+        self.readers: dict[str, asyncio.Task[None]] = {}  # of the open connections, by peer id
+
+    async def strike(self) -> int:
+        idle = [device for device in self.devices if device.peer_id not in self.readers]
+        return sum(await concurrently(partial(self._connect, device) for device in idle))
+
+    async def _connect(self, device: Credentials) -> bool:
+        """Return whether the swarm is full."""
+        seeder = self.context.target.seeder
+        url = seeder.url + messages.swarm_path(seeder.manifest_id, "link")
+        try:
+            socket = await self.context.http.ws_connect(
+                url, headers=device.headers, ssl=device.tls, server_hostname=seeder.peer_id
+            )
+            hello = messages.Hello(device.peer_id, device.token, [], bytes((seeder.pieces + 7) // 8))
+            await socket.send_bytes(messages.encode(hello))
+        except aiohttp.WSServerHandshakeError as error:
+            if error.status == 403:
+                raise PermissionError from error
+            assert error.status == 409, error
+            return len(self.readers) > CONNECTIONS_PER_SWARM_MAX - CONCURRENCY
+        except aiohttp.ClientError as error:
+            raise ThrottledError from error
+        self.readers[device.peer_id] = asyncio.create_task(self._hold(device, socket))
+        return False
+
+    async def _hold(self, device: Credentials, socket: aiohttp.ClientWebSocketResponse) -> None:
+        async for _ in socket:  # aiohttp answers the seeder's pings.
+            pass
+        del self.readers[device.peer_id]
+
+
+class ManifestAttack(Attack):
+    """Shares one folder after another, and serves only their manifests. A hit is a manifest that a peer has fetched."""
+
+    prefix: ClassVar[str]  # of the share names
+
+    def directories(self) -> list[str]:
+        """Return the empty directories of the next manifest."""
+        raise NotImplementedError
+
+    async def prepare(self) -> None:
+        self.device = await insist(Device().register, self.context.member)
+        self.names = (f"{self.prefix}-{number}" for number in itertools.count())
+        self.offer: tuple[str, str] | None = None  # name and manifest id
+        self.fetched = asyncio.Event()
+        (self.port,) = free_ports(1)
+        runner = web.ServerRunner(web.Server(self._serve))
+        await runner.setup()
+        tls = self.device.tls(self.context.ca, certificates.peer_server_context)
+        await web.TCPSite(runner, "127.0.0.1", self.port, ssl_context=tls).start()
+
+    async def _serve(self, request: web.BaseRequest) -> web.Response:
+        if self.offer is None or request.path != messages.swarm_path(self.offer[1], "manifest"):
+            return web.Response(status=404)
+        response = web.Response(body=self.compressed)
+        await response.prepare(request)
+        await response.write_eof()
+        self.fetched.set()
+        return response
+
+    def _encode(self) -> tuple[str, bytes]:
+        """Encode without `Manifest`, which would reject an invalid manifest."""
+        file = ["f", 1, secrets.token_bytes(32), False, 0]
+        encoded = msgspec.msgpack.encode([FORMAT, "folder", [file], sorted(self.directories()), []])
+        return hash_of(encoded).hex(), compress(encoded)
+
+    async def strike(self) -> int:
+        if self.offer is None:
+            manifest_id, self.compressed = await asyncio.to_thread(self._encode)
+            version = msgspec.structs.replace(invented_version(), kind="folder", manifest_id=manifest_id)
+            name = next(self.names)
+            await insist(self.context.member.publish_file, self.group, name, version)
+            self.offer = (name, manifest_id)
+            self.fetched.clear()
+        await insist(self.device.announce, self.group, [self.offer], port=self.port)
+        try:
+            await asyncio.wait_for(self.fetched.wait(), 2)
+        except TimeoutError:
+            await self.context.member.show_file(self.group, self.offer[0])  # This fails after the kick.
+            return 0
+        self.offer = None
+        return 1
+
+
+class ExpandingManifests(ManifestAttack):
+    """Each manifest has 6 kB, but the directories that it implies take 750 MB."""
+
+    prefix = "expanding"
+
+    def directories(self) -> list[str]:
+        top = "/".join(["\N{ROCKET}" + "x" * 240, "x" * 250, "x" * 250, "x" * 140])
+        return [f"{top}/{number:04}" + "/a" * 59 for number in range(3150)]
+
+
+class IncompressibleManifests(ManifestAttack):
+    """Each share has one byte of content, but a manifest of 6.5 MB that the peer would store in its home."""
+
+    prefix = "incompressible"
+
+    def directories(self) -> list[str]:
+        return ["/".join(secrets.token_urlsafe(186) for _ in range(4)) for _ in range(9000)]
+
+
+ATTACKS: Final[tuple[type[Attack], ...]] = (
+    LateRejection,
+    DeleteGroupWithBan,
+    RepeatedReleases,
+    LargeRenames,
+    AuditLogFlood,
+    NestedJson,
+    FileListFlood,
+    SilentConnections,
+    ExpandingManifests,
+    IncompressibleManifests,
+)

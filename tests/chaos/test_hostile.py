@@ -1,0 +1,15 @@
+"""The scenario of `make hostile`, with smaller attacks."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from chaos_tests.hostile import scenario
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+async def test_honest_users_keep_working_under_attack_while_the_leader_is_killed(tmp_path: Path) -> None:
+    await scenario.run(tmp_path, scenario.SHORT)
