@@ -150,17 +150,28 @@ def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[
 
 def with_folders(paths: Iterable[str]) -> list[str]:
     """Return the paths and the folders above them, each once."""
-    return list(each_with_folders(paths))
+    found: dict[str, None] = {}
+    for path in paths:
+        while path and path not in found:
+            found[path] = None
+            path = path.rpartition("/")[0]
+    return list(found)
 
 
 def each_with_folders(paths: Iterable[str]) -> Iterator[str]:
-    """Yield the result of `with_folders` lazily, so that a caller can stop before it grows too large."""
-    seen: set[str] = set()
-    for path in paths:
-        while path and path not in seen:
-            seen.add(path)
-            yield path
-            path = path.rpartition("/")[0]
+    """Yield the paths and the folders above them, without keeping the folders in memory.
+
+    The result has the same items as `with_folders`, unless a path is repeated or is also the folder of another one.
+    """
+    previous = ""
+    for path in sorted(filter(None, paths)):
+        yield path
+        folder = path.rpartition("/")[0]
+        # The paths below one folder are adjacent in sorted order, so only the first of them yields that folder.
+        while folder and not previous.startswith(folder + "/"):
+            yield folder
+            folder = folder.rpartition("/")[0]
+        previous = path
 
 
 def fold(name: str) -> str:

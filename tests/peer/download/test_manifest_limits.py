@@ -13,6 +13,7 @@ from peer.chunks import hash_of
 from peer.compression import compress
 from peer.home.home import Home
 from peer.manifest import FORMAT, MIB, FileEntry, LinkEntry, Manifest, ManifestError
+from peer.paths import each_with_folders, with_folders
 from testkit.peers.bait import publish_bait
 from testkit.peers.sessions import Peers, get, share
 from trimaran.errors import TrimaranError
@@ -35,7 +36,7 @@ def test_a_manifest_that_expands_too_far_is_rejected_in_bounded_memory() -> None
     try:
         with pytest.raises(ManifestError):
             Manifest.decode(compressed, manifest_id)
-        assert tracemalloc.get_traced_memory()[1] < 200 * MIB
+        assert tracemalloc.get_traced_memory()[1] < 40 * MIB
     finally:
         tracemalloc.stop()
 
@@ -45,6 +46,11 @@ def test_such_a_manifest_is_not_loaded_from_the_home_after_a_restart(tmp_path: P
     home = Home(tmp_path)
     home.manifest_file(manifest_id).write_bytes(compressed)
     assert home.load_manifest(manifest_id) is None
+
+
+def test_each_implied_directory_is_counted_once() -> None:
+    paths = ["a/b/c", "a-b/c", "a/b.txt", "z", "a/b/d/e", "a/bb/c", "a.b", "a/b-c/d"]
+    assert sorted(each_with_folders(paths)) == sorted(with_folders(paths))
 
 
 def test_link_targets_count_toward_the_limit() -> None:
