@@ -134,7 +134,8 @@ class Scenario:
         leader = await self._trackers.leader()
         self._trackers.kill(leader)
         await self._until_all_operations_complete()
-        await self._trackers.start(leader)
+        self._trackers.nodes[leader].start()
+        await self._trackers.until_ready(leader, STUCK_SECONDS)  # It must replay the attacker's commands.
 
     async def _recover(self) -> None:
         """All attacks must have survived the failover."""

@@ -129,7 +129,7 @@ class Trackers:
                 return await client.within(2.0).status(at=url)
         return None
 
-    async def until_ready(self, node_id: str) -> None:
+    async def until_ready(self, node_id: str, seconds: float = READY_SECONDS) -> None:
         node = self.nodes[node_id]
 
         async def is_ready() -> bool:
@@ -137,7 +137,7 @@ class Trackers:
             status = await self.status(node_id)
             return status is not None and status.ready
 
-        await until(is_ready, READY_SECONDS, f"{node_id} is ready")
+        await until(is_ready, seconds, f"{node_id} is ready")
 
     async def leader(self) -> str:
         """The leader that a majority names."""
