@@ -332,16 +332,18 @@ class NestedJson(Attack):
 class FileListFlood(Attack):
     """Publishes files with long names and messages through the key, and then keeps listing them as the member."""
 
+    DEVICES: Final = 3  # With many more, the attacker's own TLS handshakes starve its other attacks.
+
     async def prepare(self) -> None:
         async def publish_part(part: int) -> None:
             client = (await self.context.new_key_device()).client  # Each device has its own rate limit.
             version = partial(invented_version, message="\N{ROCKET}" * limits.MESSAGE_CHARS_MAX)
             await concurrently(
                 partial(insist, client.publish_file, self.group, str(number) + '"' * 245, version())
-                for number in range(part, self.context.target.flood_files, CONCURRENCY)
+                for number in range(part, self.context.target.flood_files, self.DEVICES)
             )
 
-        await concurrently(partial(publish_part, part) for part in range(CONCURRENCY))
+        await concurrently(partial(publish_part, part) for part in range(self.DEVICES))
 
     async def strike(self) -> int:
         files = (await self.context.member.list_files(self.group)).files

@@ -21,6 +21,7 @@ import aiohttp
 import trimaran
 from chaos_tests.hostile.device import Credentials, Device, Seeder
 from cluster.api.group_links import parse_access_key
+from state_machine.limits import HISTORY_PER_FILE_AND_MEMBER_MAX
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
@@ -59,6 +60,7 @@ class HonestUsers:
         self.samples: list[Sample] = []
         self._dataset = os.urandom(DATASET_BYTES)
         self._numbers = itertools.count()
+        self._versions = itertools.count()
         self._is_stopping = False
 
     async def start(self) -> None:
@@ -108,11 +110,10 @@ class HonestUsers:
 
     async def publish(self) -> None:
         """Ana publishes a new version (`publish`), which then arrives in the server's synced folder (`sync`)."""
-        content, source, synced = (
-            os.urandom(NOTES_BYTES),
-            self._folder / "notes",
-            self._folder / "synced/notes",
-        )
+        # A member may publish only a limited number of versions of one file.
+        name = f"notes-{next(self._versions) // HISTORY_PER_FILE_AND_MEMBER_MAX}"
+        content = os.urandom(NOTES_BYTES)
+        source, synced = self._folder / name, self._folder / "synced" / name
         source.write_bytes(content)
         start = time.monotonic()
         shared = await asyncio.to_thread(self.ana.share, source, GROUP, replace=True)
