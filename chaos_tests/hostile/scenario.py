@@ -32,9 +32,9 @@ from chaos_tests.hostile.honest import GROUP, SERVER_QUOTA_BYTES, HonestUsers, S
 from cluster.api.snapshot_file import SnapshotFile
 from state_machine.limits import GROUP_LOG_ENTRIES_MAX
 from state_machine.machine import StateMachine
+from state_machine.state.state import TABLES
 from testkit.peers.processes import PASSWORD
 from testkit.processes import Process
-from testkit.state_digest import state_digest
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
 
@@ -80,9 +80,9 @@ class Scenario:
         self._read_tallies()
         self.stop_attacker()
         await self._check_processes()
-        await self._check_agreement()
         audit_log = self._users.ana.groups.log(GROUP)
         assert all(entry in audit_log for entry in admin_entries), "the audit log has lost an admin's action"
+        await self._check_agreement()
 
     async def _admit_attacker(self) -> None:
         """Create the hostile member and the leaked key. Keep a token of each, to see that revocation ends them."""
@@ -223,22 +223,22 @@ class Scenario:
             assert values["trimaran_apply_errors_total"] == 0, f"a rule raised an exception on {node_id}"
 
     async def _check_agreement(self) -> None:
-        """Snapshots of all trackers at one revision must hold the same state."""
-        snapshots: list[SnapshotFile] = []
+        """The trackers must converge on the same rows. Leases may still expire between two snapshots."""
 
-        async def download(node_id: str) -> SnapshotFile:
+        async def download(node_id: str) -> dict[str, Any]:
             path = self._folder / f"{node_id}.snapshot"
             with path.open("wb") as file:
                 await self._trackers.client(node_id, operator=True).download_snapshot(file)
-            return SnapshotFile(path)
+            snapshot = SnapshotFile(path)
+            assert snapshot.description.node == node_id
+            return _tables(snapshot)
 
-        async def have_one_revision() -> bool:
-            snapshots[:] = await asyncio.gather(*map(download, self._trackers.nodes))
-            return len({snapshot.description.revision for snapshot in snapshots}) == 1
+        async def have_equal_tables() -> bool:
+            first, *others = await asyncio.gather(*map(download, self._trackers.nodes))
+            return all(other == first for other in others)
 
-        await until(have_one_revision, STUCK_SECONDS, "the trackers reach one revision")
-        assert [snapshot.description.node for snapshot in snapshots] == list(self._trackers.nodes)
-        assert len({_digest(snapshot) for snapshot in snapshots}) == 1, "the trackers' states differ"
+        self._users.close()
+        await until(have_equal_tables, STUCK_SECONDS, "the trackers have equal states")
 
     # --- the report -------------------------------------------------------------------------------------
 
@@ -269,13 +269,15 @@ class Scenario:
         return rows
 
 
-def _digest(snapshot: SnapshotFile) -> bytes:
+def _tables(snapshot: SnapshotFile) -> dict[str, Any]:
+    """Return the rows of each table, except the operators' audit log, which records each snapshot download."""
     machine = StateMachine()
     loader = machine.loader()
     for part in snapshot.state():
         loader.feed(part)
     loader.finish()
-    return state_digest(machine)
+    names = set(TABLES) - {"operator_acts", "acts_done"}
+    return {name: dict(getattr(machine.state, name).items()) for name in names}
 
 
 async def run(folder: Path, size: Size) -> None:
