@@ -33,7 +33,7 @@ def decode(data: bytes) -> Entry | Refused:
         return Refused(Error.COMMAND_TOO_LARGE, {"limit": limits.COMMAND_BYTES_MAX})
     try:
         entry = _decoder.decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError, MemoryError):
+    except (msgspec.MsgspecError, ValueError, RecursionError):
         if (level := _level_in(data)) is not None and level > LEVEL:
             raise NewerLogError(level) from None
         return Refused(Error.MALFORMED_COMMAND)
@@ -46,6 +46,6 @@ def _level_in(data: bytes) -> int | None:
     """Return the level in an entry that could not be decoded, if there is one."""
     try:
         _command, _caller, _request_id, _request_hash, level, *_ = msgspec.msgpack.decode(data, type=list)
-    except (msgspec.MsgspecError, ValueError, TypeError, RecursionError, MemoryError):
+    except (msgspec.MsgspecError, ValueError, TypeError, RecursionError):
         return None
     return level if type(level) is int else None

@@ -16,7 +16,7 @@ from trimaran.hints import command_line
 
 from .names import is_key_user, message_fault, name_fault, quoted
 
-Parameters = Mapping[str, str | int]
+Parameters = Mapping[str, str | int | bool]
 
 _PARAMETER_CHARS_MAX: Final = 256
 
@@ -170,11 +170,11 @@ class RuleError(Exception):
     The parameter `field` names the request field at fault, if it is not the error's usual one.
     """
 
-    def __init__(self, error: Error, /, **parameters: str | int) -> None:
+    def __init__(self, error: Error, /, **parameters: str | int | bool) -> None:
         super().__init__(error)
         self.error = error
         # Callers choose these strings, and the idempotency cache keeps them.
-        self.parameters: dict[str, str | int] = {
+        self.parameters: dict[str, str | int | bool] = {
             name: value[:_PARAMETER_CHARS_MAX] if isinstance(value, str) else value
             for name, value in parameters.items()
         }

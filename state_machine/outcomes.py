@@ -28,7 +28,7 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
     """The command was rejected and rolled back. `revision` is that of the unchanged state."""
 
     error: Error
-    parameters: dict[str, str | int] = {}
+    parameters: dict[str, str | int | bool] = {}
     revision: int = 0
     replayed: bool = False
 

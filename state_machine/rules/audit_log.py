@@ -11,7 +11,14 @@ from state_machine.state.state import State
 
 
 def log_action(
-    state: State, draft: Draft, group: str, at_ms: int, actor: str, action: str, /, **parameters: str | int
+    state: State,
+    draft: Draft,
+    group: str,
+    at_ms: int,
+    actor: str,
+    action: str,
+    /,
+    **parameters: str | int | bool,
 ) -> None:
     """Append an entry to the group's audit log. Call this before a change that lowers the actor's role.
 
