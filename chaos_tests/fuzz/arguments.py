@@ -232,6 +232,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "level": _one_of(LEVEL),
     "uses copies count_max": _one_of(1, 2, 3),
     "value": _one_of(3, 8, 100, 1000),
+    "partitions": lambda a: a.rng.randrange(limits.PARTITIONS),
     "seconds": _one_of(60, 3600),
     "silence_ms": _one_of(60_000, DAY_MS),
     "size_bytes": _one_of(0, limits.PIECE_BYTES_MIN),

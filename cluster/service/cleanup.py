@@ -1,14 +1,14 @@
 """Background cleanup that makes progress although a command fails with an internal error.
 
 A command that fails is rolled back as a whole, and would fail again in the next round. These helpers narrow the failure
-down to the rows that cause it, so that all other rows are still cleaned up. The failing rows are retried, and so are
-cleaned up once an upgrade fixes the bug.
+down to one peer, one sweep mark or one partition, so that all else is still cleaned up. What failed is retried every
+minute, and so is cleaned up once an upgrade fixes the bug.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
 from state_machine.commands import AnyCommand, ExpirePeers, ForgetKeyPeers, Prune, RenewPeers
 from state_machine.machine import StateMachine
-from state_machine.rules.sweeps import Mark, mark_of, next_sweep
+from state_machine.rules.sweeps import mark_of, next_sweep
 
 Write = Callable[[AnyCommand], Awaitable[object]]
 """Proposes a command. Raises `ProblemError` unless it was applied."""
@@ -25,29 +25,54 @@ Write = Callable[[AnyCommand], Awaitable[object]]
 BATCH_FIELDS: Final[dict[type[AnyCommand], str]] = {
     ExpirePeers: "peers",
     ForgetKeyPeers: "peer_ids",
-    Prune: "steps",
+    Prune: "partitions",
     RenewPeers: "peer_ids",
 }
 """The commands that consist of independent items, and the field that holds the items."""
 
-SWEEP_RETRY_SECONDS: Final = 60.0
+RETRY_SECONDS: Final = 60.0
 
 
-async def write_batch(write: Write, command: AnyCommand) -> None:
-    """Apply a batch command. After an internal error, bisect it and skip the items that fail on their own.
+class _Failures:
+    """The items that have failed recently. They are skipped, because each failure is logged by every node."""
 
-    Raises `ProblemError` for every other failure.
-    """
-    try:
-        await write(command)
-    except ProblemError as problem:
-        if problem.kind is not kinds.INTERNAL:
-            raise
-        field = BATCH_FIELDS[type(command)]
-        items = getattr(command, field)
-        if middle := len(items) // 2:
-            await write_batch(write, replace(command, **{field: items[:middle]}))
-            await write_batch(write, replace(command, **{field: items[middle:]}))
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
+        self._retry_at: dict[Hashable, float] = {}
+
+    def __contains__(self, item: object) -> bool:
+        return item in self._retry_at and self._monotonic() < self._retry_at[item]
+
+    def add(self, item: Hashable) -> None:
+        self._retry_at = {other: at for other, at in self._retry_at.items() if other in self}
+        self._retry_at[item] = self._monotonic() + RETRY_SECONDS
+
+
+class BatchWriter:
+    """Applies batch commands. After an internal error, it bisects the batch to find the items that fail."""
+
+    def __init__(self, write: Write, monotonic: Callable[[], float]) -> None:
+        self._write = write
+        self._failed = _Failures(monotonic)
+
+    async def write(self, command: AnyCommand) -> None:
+        """Apply all items that can be applied. Raises `ProblemError` for every failure but an internal error."""
+        kind = type(command)
+        field = BATCH_FIELDS[kind]
+        items = tuple(item for item in getattr(command, field) if (kind, item) not in self._failed)
+        if not items:
+            return
+        try:
+            await self._write(replace(command, **{field: items}))
+        except ProblemError as problem:
+            if problem.kind is not kinds.INTERNAL:
+                raise
+            if len(items) == 1:
+                self._failed.add((kind, items[0]))
+                return
+            middle = len(items) // 2
+            await self.write(replace(command, **{field: items[:middle]}))
+            await self.write(replace(command, **{field: items[middle:]}))
 
 
 class Sweeper:
@@ -56,15 +81,10 @@ class Sweeper:
     def __init__(self, machine: StateMachine, write: Write, monotonic: Callable[[], float]) -> None:
         self._machine = machine
         self._write = write
-        self._monotonic = monotonic
-        self._failed: set[Mark] = set()
-        self._retry_at = 0.0
+        self._failed = _Failures(monotonic)
 
     async def run(self, is_leader: Callable[[], bool]) -> None:
         """Sweep until nothing is left, this node loses leadership, or the cluster takes no writes."""
-        if self._monotonic() >= self._retry_at:
-            self._failed.clear()
-            self._retry_at = self._monotonic() + SWEEP_RETRY_SECONDS
         while is_leader() and (command := next_sweep(self._machine.state, self._failed)) is not None:
             try:
                 await self._write(command)

@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 
 from cluster.service import cleanup
+from state_machine import codec, limits
 from state_machine import commands as c
-from state_machine import limits
-from state_machine.machine import RULES
-from state_machine.rules import peers, upkeep
+from state_machine.machine import RULES, StateMachine
+from state_machine.rules import access_keys, peers, upkeep
+from state_machine.state.rows import Revocation
 from state_machine.state.state import State
 from testkit.state_digest import state_digest
 from testkit.trackers.in_memory import Trackers, manifest_id, peer_id, running
@@ -113,7 +114,7 @@ async def test_a_failing_sweep_does_not_hold_up_the_others(
         await until(lambda: apply_errors(trackers) >= 2)
         assert keys(state.files) == ["kept", "stuck"]
 
-    clock.seconds += cleanup.SWEEP_RETRY_SECONDS
+    clock.seconds += cleanup.RETRY_SECONDS
     await until(lambda: not state.deleted_groups and not state.void_holdings)
     assert keys(state.files) == ["kept"]
     assert sorted(state.swarms_by_peer) == sorted(PEERS[3:])
@@ -135,21 +136,34 @@ async def test_a_failing_lease_expiry_does_not_hold_up_the_others(
     await until(lambda: leases_after_a_while() == [])
 
 
-async def test_a_failing_prune_step_does_not_hold_up_the_others(
+async def test_a_row_that_cannot_be_pruned_does_not_hold_up_the_others(
     trackers: Trackers, state: State, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await add_group(trackers, "g")
-    await write(
-        trackers,
-        c.CreateInvitation("1" * 64, NOW_MS + 1000),
-        c.CreateAccessKey("g", "ci", "2" * 64, False, NOW_MS + 1000, "ann", NOW_MS),
-    )
+    for group in ("a", "b", "stuck"):
+        await add_group(trackers, group)
+        await write(trackers, c.CreateAccessKey(group, "ci", "2" * 64, False, NOW_MS + 1000, "ann", NOW_MS))
+    await write(trackers, c.CreateInvitation("1" * 64, NOW_MS + 1000))
     with monkeypatch.context() as bug:
-        # Invitations belong to the first step of `Prune`, and access keys to a later one.
-        bug.setattr(upkeep, "_prune_credentials", failing(upkeep._prune_credentials, lambda *_: True))
+        end_key = failing(access_keys.end_access_key, lambda _, __, group, *___: group == "stuck")
+        bug.setattr(access_keys, "end_access_key", end_key)
         clock.seconds += 24 * 3600
-        await until(lambda: not state.access_keys)
-        await until(lambda: apply_errors(trackers) >= 1)
-        assert len(state.invitations) == 1
+        await until(lambda: keys(state.access_keys) == ["stuck"] and not state.invitations)
 
-    await until(lambda: not state.invitations)
+        # One search through 64 partitions fails seven times. Later rounds leave that partition out.
+        for _ in range(3):
+            await write(trackers, c.CreateInvitation("1" * 64, NOW_MS))
+            await until(lambda: not state.invitations)
+        assert apply_errors(trackers) == 7
+
+    clock.seconds += cleanup.RETRY_SECONDS
+    await until(lambda: not state.access_keys)
+
+
+def test_a_large_state_is_pruned_in_bounded_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ROWS_PER_PRUNE", 100)
+    machine = StateMachine()
+    for number in range(1000):
+        machine.state.revocations.put(f"group {number}", "/", Revocation("", "", 1, 1))
+    commands = upkeep.prune_commands(machine.state, 2, is_clock_new=False)
+    pruned = [outcome.value["pruned"] for outcome in machine.apply(list(map(codec.encode, commands)))]
+    assert sum(pruned) == 1000 and max(pruned) < 150
