@@ -130,6 +130,11 @@ def is_unanswered(error: TrackerError) -> bool:
     )
 
 
+def is_outage(error: TrackerError) -> bool:
+    """Whether the trackers are down or unreachable, as opposed to busy. Only then may a peer serve by old knowledge."""
+    return is_unanswered(error) and not (isinstance(error, Unavailable) and error.is_busy)
+
+
 def is_session_unknown(error: BaseException | None) -> bool:
     """Whether the trackers do not know the key that signed a session, as after a restore. Nobody has ended it then."""
     return isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("unauthenticated", "kid")

@@ -53,8 +53,13 @@ class HistoryGone(ApiProblem):
 
 
 class Unavailable(TrackerError):
-    def __init__(self, message: str, *, code: str = "cluster-unavailable", hint: str = "") -> None:
+    """No tracker has handled the request. `is_busy` says that one was reached, and asked to try again later."""
+
+    def __init__(
+        self, message: str, *, code: str = "cluster-unavailable", hint: str = "", is_busy: bool = False
+    ) -> None:
         super().__init__(message, code=code, outcome="definite", hint=hint)
+        self.is_busy = is_busy
 
 
 class UnknownOutcome(TrackerError):

@@ -15,7 +15,7 @@ from typing import Any, Final
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.client.errors import TrackerError
-from peer.errors import is_unanswered
+from peer.errors import is_outage, is_refusal
 from peer.home.records import Copy, ShareKey
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import SavedChoices
@@ -249,9 +249,9 @@ class GroupChanges:
             try:
                 return (await self._context.client.list_versions(group, name)).versions
             except TrackerError as error:
-                if is_unanswered(error):
+                if is_outage(error):
                     on_outage()
-                elif error.code != "rate-limited":
+                elif is_refusal(error):
                     return None
             failures += 1
             await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))

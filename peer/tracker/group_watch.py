@@ -26,7 +26,7 @@ from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import ApiProblem, HistoryGone, TrackerError
 from cluster.client.watch_stream import Heartbeat
-from peer.errors import is_unanswered
+from peer.errors import is_outage
 from peer.swarm.authorization import Authorizer
 from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
@@ -160,7 +160,7 @@ class GroupWatch:
                 except TrackerError as error:
                     has_ended = self._credentials.ended_session(error)
                     # A tracker that is only busy will list the rights soon.
-                    if has_ended or is_unanswered(error):
+                    if has_ended or is_outage(error):
                         self._authorizer.release_all()
                     if has_ended:
                         return
@@ -252,9 +252,10 @@ class GroupWatch:
                 return
             except TrackerError as error:
                 log.info("the files of group %s could not be listed: %s", group, error.message)
+                if is_outage(error):
+                    self._authorizer.release(group)
             except Exception:
                 log.exception("listing the files of group %s failed unexpectedly", group)
-            self._authorizer.release(group)  # its revocations are applied, so it need not wait any longer
             await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
     def _finish_listing(self, group: str) -> None:
