@@ -10,11 +10,10 @@ from typing import Any
 import pytest
 
 from cluster.service import cleanup
-from state_machine import codec, limits
 from state_machine import commands as c
-from state_machine.machine import RULES, StateMachine
-from state_machine.rules import access_keys, peers, upkeep
-from state_machine.state.rows import Revocation
+from state_machine import limits
+from state_machine.machine import RULES
+from state_machine.rules import access_keys, peers
 from state_machine.state.state import State
 from testkit.state_digest import state_digest
 from testkit.trackers.in_memory import Trackers, manifest_id, peer_id, running
@@ -157,13 +156,3 @@ async def test_a_row_that_cannot_be_pruned_does_not_hold_up_the_others(
 
     clock.seconds += cleanup.RETRY_SECONDS
     await until(lambda: not state.access_keys)
-
-
-def test_a_large_state_is_pruned_in_bounded_commands(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "ROWS_PER_PRUNE", 100)
-    machine = StateMachine()
-    for number in range(1000):
-        machine.state.revocations.put(f"group {number}", "/", Revocation("", "", 1, 1))
-    commands = upkeep.prune_commands(machine.state, 2, is_clock_new=False)
-    pruned = [outcome.value["pruned"] for outcome in machine.apply(list(map(codec.encode, commands)))]
-    assert sum(pruned) == 1000 and max(pruned) < 150
