@@ -1,8 +1,8 @@
 """Keyset pagination, for every list that can grow. `TrackerClient` joins the pages again.
 
-Each row has a key that does not change, and the cursor is the key of a page's last row. So any node can serve the next
-page, and the tracker keeps no state between pages. The pages are not a snapshot: together they contain every row that
-existed throughout, and the events after the first page's revision bring them up to date.
+Rows are ordered by a key, and the cursor is the key of a page's last row. So any node can serve the next page, and the
+tracker keeps no state between pages. The pages are not a snapshot: together they contain every row that kept its key
+throughout (a member's key changes with the role), and the events after the first page's revision bring them up to date.
 """
 
 from __future__ import annotations
