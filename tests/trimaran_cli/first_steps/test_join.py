@@ -59,7 +59,7 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
     cho.answer("stop")
     notes = ana.home / "background.log"
     await until(lambda: "cho asks to join crew" in notes.read_text(), 10.0, "the running peer says it")
-    assert ana.answer("status")["requests"] == [{"group": "crew", "user": "cho"}]
+    assert ana.answer("status")["requests"] == [{"group": "crew", "user": "cho", "role": "member"}]
 
 
 @pytest.mark.parametrize(
