@@ -44,6 +44,7 @@ from cluster.http import (
     watch,
 )
 from cluster.http.operating import ca_rotation, invites, operators, people
+from cluster.http.time_slices import TimeSlices
 from cluster.service.budget import CHANGES_SAVED_SECONDS, SLICE_BYTES, Pool, RateLimit, for_maker, owner_of
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request, check_request_id
@@ -139,6 +140,7 @@ class Dispatcher:
             "change_password": service.sessions.read,
         }
         settings = service.settings
+        self._time_slices = TimeSlices()
         self._requests = Pool("requests", settings.requests_max)
         self._watches = Pool("event streams", settings.watchers_max, retry_after_seconds=5.0)
         self._changes = RateLimit(
@@ -183,14 +185,19 @@ class Dispatcher:
     async def _serve(self, request: Request) -> web.StreamResponse:
         try:
             await self._check_caller(request)
-            request.query = _decode_query(request.http_request, request.route)
-            with self._admit_body(request):
-                await self._read_body(request)
-                return await self._run(request)
+            # Streams have their own slices, so that a leaked key's requests delay no revocation to its other devices.
+            caller = (request.owner, request.route.name == "watch")
+            return await self._time_slices.run(caller, self._read_and_run(request))
         except ProblemError as problem:
             if request.is_of_key and request.route.name == "announce" and problem.kind is kinds.OVERLOADED:
                 self._service.key_peers.note_rejected(request.params["peer_id"])
             raise
+
+    async def _read_and_run(self, request: Request) -> web.StreamResponse:
+        request.query = _decode_query(request.http_request, request.route)
+        with self._admit_body(request):
+            await self._read_body(request)
+            return await self._run(request)
 
     async def _run(self, request: Request) -> web.StreamResponse:
         """Call the handler, and send its answer. Raises `ProblemError` when too many requests are running.
@@ -350,8 +357,6 @@ class Dispatcher:
                 "The body must be JSON, sent as application/json.",
                 field="Content-Type",
             )
-        if len(data) > BODY_BYTES_MAX:
-            await self._service.row_rate.take_turn(request)
         request.body = decode_body(data, request.route.body)
 
     def _encode(self, answer: Answer) -> bytes:

@@ -6,7 +6,6 @@ Rates are limited for each user, each access key, and all keys of one maker. Poo
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -117,12 +116,7 @@ class KeyRate:
 
 
 class RowRate:
-    """Limits the work of large requests, counted in rows that are listed or parsed.
-
-    Each row takes some microseconds, in which the node does nothing else. A rate limit bounds the total, but allows
-    bursts of several seconds. So large requests also take turns: after each one, the same owner's requests for that
-    route wait for as long as it took. That keeps every iteration of the event loop short.
-    """
+    """Limits the work of large requests, counted in rows that are listed or parsed."""
 
     def __init__(
         self,
@@ -137,7 +131,6 @@ class RowRate:
         self._of_keys = KeyRate(
             "large requests", ROWS_SAVED_SECONDS * key_per_second, key_per_second, maker_of, monotonic
         )
-        self._pauses: dict[tuple[str, str], asyncio.Event] = {}  # by owner and route; set when the pause ends
 
     def _limit(self, request: Request) -> RateLimit | KeyRate:
         return self._of_keys if request.is_of_key else self._of_users
@@ -146,7 +139,6 @@ class RowRate:
         """Charge for rows before they are read. Raises the `ProblemError` `overloaded`, which clients retry."""
         if rows > _FREE_ROWS_MAX:
             self._limit(request).take(request.caller, rows, kinds.OVERLOADED)
-            self._start_pause(request)
 
     def admit(self, request: Request) -> None:
         """Begin a request whose rows are known only after they are read. Raises as `take` while the caller owes any."""
@@ -156,32 +148,7 @@ class RowRate:
         """Charge for rows without rejecting the request. Return the seconds that it should wait before it reads more."""
         if rows <= _FREE_ROWS_MAX:
             return 0.0
-        self._start_pause(request)
         return self._limit(request).owe(request.caller, rows)
-
-    async def wait_for_turn(self, request: Request) -> None:
-        """Wait until the request may do its work. It must then charge for its rows without another `await`."""
-        while (pause := self._pauses.get((request.owner, request.route.name))) is not None:
-            await pause.wait()
-
-    async def take_turn(self, request: Request) -> None:
-        """Wait for the turn of a request whose work was charged earlier."""
-        await self.wait_for_turn(request)
-        self._start_pause(request)
-
-    def _start_pause(self, request: Request) -> None:
-        queue = (request.owner, request.route.name)
-        if queue in self._pauses:
-            return
-        self._pauses[queue] = asyncio.Event()
-        loop = asyncio.get_running_loop()
-        started_at = loop.time()
-
-        def end_pause() -> None:
-            self._pauses.pop(queue).set()
-
-        # The next iteration of the loop begins when the work is done, which tells how long the work took.
-        loop.call_soon(lambda: loop.call_later(loop.time() - started_at, end_pause))
 
 
 class Pool:
