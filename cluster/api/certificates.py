@@ -121,7 +121,6 @@ def request_key(request_pem: str) -> ec.EllipticCurvePublicKey:
     """Return the key of a certificate request, after checking its signature. Raises `CertificateError`."""
     try:
         request = x509.load_pem_x509_csr(request_pem.encode())
-        is_signed = request.is_signature_valid
         key = request.public_key()
     except (ValueError, TypeError, InvalidSignature) as error:
         raise CertificateError("this is not a certificate request in PEM") from error
@@ -129,7 +128,7 @@ def request_key(request_pem: str) -> ec.EllipticCurvePublicKey:
         raise CertificateError("the certificate request is for a key of another kind than EC")
     if not isinstance(key.curve, ec.SECP256R1):
         raise CertificateError("the certificate request's key is not on the curve P-256")
-    if not is_signed:
+    if not request.is_signature_valid:  # checked last, because other kinds of key can make this slow
         raise CertificateError("the certificate request is not signed by the key it names")
     return key
 
