@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Protocol
@@ -36,7 +36,7 @@ from cluster.service.settings import ServiceSettings
 from cluster.service.watch.frames import Batch, frame
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from cluster.service.watch.swarm_rate import SwarmRate
-from cluster.service.watch.views import Scope, View, prefixes_of, rights_path
+from cluster.service.watch.views import Scope, prefixes_of, rights_path
 from state_machine import queries
 from state_machine.events import Change
 from state_machine.machine import StateMachine
@@ -311,6 +311,7 @@ class WatchHub:
         present, has_more = self._machine.revision, False
         batches: dict[int, Batch] = {}  # by the revision after which they begin
         revocations: dict[int, Batch] = {}
+        checked_ahead: Counter[str] = Counter()  # events, by user
         events_left, bytes_left = _CATCH_UP_EVENTS_MAX, _CATCH_UP_BYTES_MAX
         for watcher in watchers:
             if watcher.revision < self._history.floor:
@@ -334,10 +335,17 @@ class WatchHub:
                     self._current.add(watcher)
                     continue
             has_more |= not is_full
+            # Revocations go ahead whatever others have used of this call, but each user has a limit for them.
+            if checked_ahead[watcher.user] > _CATCH_UP_EVENTS_MAX:
+                has_more = True
+                continue
             after = max(watcher.revision, watcher.ahead_revision)
             if after not in revocations:
                 revocations[after] = Batch(self._history.revocations_after(after), present, is_ahead=True)
-            self._write(watcher, self._encoded(revocations[after], watcher))
+            ahead = revocations[after]
+            checked_before = ahead.checked_events
+            self._write(watcher, self._encoded(ahead, watcher))
+            checked_ahead[watcher.user] += ahead.checked_events - checked_before
             watcher.ahead_revision = present
         return has_more
 
@@ -379,13 +387,17 @@ class WatchHub:
                     numbers[_Topic(prefix, rights_path(event.path), event.former_members)].append(number)
         topics: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
         examples = {topic: change.events[each[0]] for topic, each in numbers.items()}
-        scope, views = Scope(examples.values(), change.revision), dict[str, View]()
+        scope = Scope(examples.values(), change.revision)
+        if sum(len(self._by_prefix[topic.prefix]) for topic in examples) > _CATCH_UP_EVENTS_MAX:
+            # This runs while the log is applied, so a change with many topics and watchers is left to `catch_up`.
+            for prefix in {topic.prefix for topic in examples}:
+                for watcher in self._by_prefix[prefix] & self._current:
+                    self._fall_behind(watcher, change)
+            return
         for topic, example in examples.items():
             for watcher in self._by_prefix[topic.prefix] & self._current:
                 self._at_once_left -= 1
-                if (view := views.get(watcher.user)) is None:
-                    view = views[watcher.user] = scope.view_of(self._machine.state, watcher.user)
-                if view.may_see(example, change.revision):
+                if scope.view_of(self._machine.state, watcher.user).may_see(example, change.revision):
                     topics[watcher].append(topic)
         watchers: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
         for watcher, seen in topics.items():

@@ -17,6 +17,8 @@ state. So users with equal views see the same, and can share encoded events.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 from state_machine.events import Event
@@ -30,7 +32,8 @@ class _Membership(NamedTuple):
     is_admin: bool
 
 
-class View(NamedTuple):
+@dataclass(frozen=True)
+class View:
     user: str | None  # None if no event is about this user
     sees_all_groups: bool
     known_groups: frozenset[str]  # in which the user is a member, or asks to join
@@ -56,10 +59,12 @@ class View(NamedTuple):
 
     def _was_member(self, group: str, revision: int, *, is_admin: bool = False) -> bool:
         """Whether the present membership had begun at that revision. With `is_admin`, it must be an admin's."""
-        return any(
-            each.group == group and each.since_revision <= revision and (each.is_admin or not is_admin)
-            for each in self.memberships
-        )
+        member = self._by_group.get(group)
+        return member is not None and member.since_revision <= revision and (member.is_admin or not is_admin)
+
+    @cached_property
+    def _by_group(self) -> dict[str, _Membership]:
+        return {membership.group: membership for membership in self.memberships}
 
 
 class Scope:
@@ -70,6 +75,7 @@ class Scope:
         self._groups: set[str] = set()
         self._users: set[str] = set()
         self._has_group_itself = False
+        self._views: dict[str, View] = {}  # by user
         for event in events:
             self._users |= event.former_members
             match event.path.split("/", 4):
@@ -83,6 +89,12 @@ class Scope:
                     self._users.add(user)
 
     def view_of(self, state: State, user: str) -> View:
+        """Return the user's view. It is cached, so use a scope only while the state does not change."""
+        if user not in self._views:
+            self._views[user] = self._new_view(state, user)
+        return self._views[user]
+
+    def _new_view(self, state: State, user: str) -> View:
         groups = frozenset(state.groups_by_user.get(user, {}).keys() & self._groups)
         return View(
             user if user in self._users else None,
