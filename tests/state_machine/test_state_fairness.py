@@ -141,3 +141,14 @@ def test_a_flood_of_requests_does_not_evict_the_cached_responses_of_others(
         assert len(machine.state.requests) == 10
         assert all(request(machine, "own", minted_ms).replayed for minted_ms in (1, 2, 3))
     assert state_digest(restored) == state_digest(world.machine)
+
+
+def test_removing_junk_does_not_keep_an_admin_from_removing_more(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REVOCATIONS_PER_GROUP_MAX", 10)
+    world.ok(c.KickMember("g", "two", "adm", 9, 99))
+    assert all(isinstance(share_and_remove(world, "adm", number), Applied) for number in range(1, 50))
+    revocations = world.state.revocations.rows("g").values()
+    assert len(revocations) <= 20
+    assert [row.user for row in revocations if row.user] == ["two"], "only revocations of files are evicted"
