@@ -152,3 +152,10 @@ def test_removing_junk_does_not_keep_an_admin_from_removing_more(
     revocations = world.state.revocations.rows("g").values()
     assert len(revocations) <= 20
     assert [row.user for row in revocations if row.user] == ["two"], "only revocations of files are evicted"
+
+
+def test_one_member_cannot_take_all_file_names(world: World) -> None:
+    world.ok(c.SetQuota("files_per_group", 100))
+    published = [run(world.machine, publish(f"junk{number}", M0, "mem")) for number in range(100)]
+    assert sum(isinstance(outcome, Applied) for outcome in published) == 89
+    world.ok(publish("wanted", M0, "two"))
