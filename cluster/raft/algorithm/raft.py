@@ -80,7 +80,8 @@ class Raft:
         state = self.state
         if self._applying or state.stopped or state.is_diverged:
             return
-        until = state.runtime.now() + state.settings.apply_slice_seconds
+        started_at = state.runtime.now()
+        until = started_at + state.settings.apply_slice_seconds
         self._applying = True
         try:
             while state.applied_index < state.commit_index and state.runtime.now() <= until:
@@ -97,6 +98,7 @@ class Raft:
                 state.host.answer_applied()
         finally:
             self._applying = False
+            state.replay_seconds += state.runtime.now() - started_at
         if state.applied_index < state.commit_index:
             state.runtime.call_soon(self.apply_committed)
 

@@ -65,6 +65,9 @@ class RaftState(SyncObjAdapter):
         self.settings = settings
         self.runtime = runtime
         self.applied_index = self.first_index
+        self.replay_seconds = (
+            0.0  # spent applying entries since the latest snapshot; a restart would repeat it
+        )
         self.stopped = False
         self.disk_full = False
         self.is_diverged = False  # the replica differs from the majority's, so no entries are applied to it

@@ -18,6 +18,8 @@ from cluster.raft.snapshots.sending import SnapshotSending
 from cluster.raft.storage.snapshot_store import SnapshotStore, SnapshotWriter
 
 _PENDING_BYTES_MAX = 8 << 20
+_REPLAY_SECONDS_MAX = 10.0
+_LOADED_BYTES_PER_SECOND = 4 << 20  # roughly, when a node loads a snapshot
 
 
 class _Writing(NamedTuple):
@@ -52,12 +54,17 @@ class SnapshotCreation:
         return self._writing is not None
 
     def tick(self) -> None:
-        """Begin a snapshot if the log has grown by more than its limit and the size of the latest snapshot."""
-        limit = self._settings.log_bytes_before_snapshot
+        """Begin a snapshot if the log has grown too large, or would take too long to replay.
+
+        Small commands can be expensive, so the size of the log alone does not bound the time that a restart takes. Both
+        limits grow with the latest snapshot, so that a large state is not written all the time.
+        """
         latest = self._store.latest()
-        if latest is not None:
-            limit = max(limit, latest.size_bytes)
-        if self._state.journal.size_bytes - self._log_bytes_before > limit:
+        snapshot_bytes = 0 if latest is None else latest.size_bytes
+        bytes_max = max(self._settings.log_bytes_before_snapshot, snapshot_bytes)
+        seconds_max = max(_REPLAY_SECONDS_MAX, snapshot_bytes / _LOADED_BYTES_PER_SECOND)
+        log_bytes = self._state.journal.size_bytes - self._log_bytes_before
+        if log_bytes > bytes_max or self._state.replay_seconds > seconds_max:
             self.begin()
 
     def begin(self) -> None:
@@ -136,5 +143,6 @@ class SnapshotCreation:
         self._is_suspended = False
 
     def measure_log(self) -> None:
-        """Count the growth of the log from its present size."""
+        """Count the growth of the log, and the time to replay it, from now."""
+        self._state.replay_seconds = 0.0
         self._log_bytes_before = self._state.journal.size_bytes

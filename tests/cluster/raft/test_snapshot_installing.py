@@ -118,3 +118,15 @@ def test_once_there_is_room_again_the_same_snapshot_is_received(node: LoneNode) 
     assert node.core.snapshot_installation.installed == 1
     assert node.core.state.commit_index == 50
     assert not node.fatal
+
+
+def test_a_short_log_that_is_slow_to_apply_is_replaced_by_a_snapshot(node: LoneNode) -> None:
+    def slow_apply(commands: list[bytes]) -> list[int]:
+        node.clock.now += 6.0
+        return [0] * len(commands)
+
+    node.replica.apply = slow_apply
+    for index, previous_term, snapshots in ((2, 0, 0), (3, 1, 1)):
+        node.append([entry(index, 1)], previous=(index - 1, previous_term), commit=index)
+        node.pass_seconds(1.0)
+        assert node.core.snapshot_creation.written == snapshots
