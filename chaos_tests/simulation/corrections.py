@@ -156,7 +156,7 @@ WITHOUT: dict[str, Corrections] = {
     "23-keep_tail": Corrections(
         wrong=(
             (SnapshotCreation, "_on_written", "self._settings.keep_tail_bytes", "0"),
-            (SnapshotCreation, "tick", "latest is not None", "False"),
+            (SnapshotCreation, "tick", "latest is None", "True"),
         )
     ),
     "2-keep_suffix_after_snapshot": Corrections(

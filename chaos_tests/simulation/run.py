@@ -50,6 +50,7 @@ def _run_world(seed: int, seconds: float, corrections: Corrections) -> Result:
         healed = world.clock.now
         while world.clock.now < healed + SETTLE_SECONDS and not final_checks.agreed(world):
             world.clock.run_until(world.clock.now + 0.25)
+            world.network.look()  # the real transport redials a node that has refused it
             world.clients.check()
         final_checks.check(world)
     except ViolationError:

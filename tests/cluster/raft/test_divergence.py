@@ -55,6 +55,7 @@ class FaultyWorld(World):
         while self.clock.now < deadline and not is_done():
             self.clock.run_until(self.clock.now + 0.05)
             self.clients.check()
+            self.network.look()  # the real transport redials a node that has refused it
 
     def settle(self) -> set[int]:
         """End all faults and check that the nodes agree. Return the numbers of errors that they have recorded."""
