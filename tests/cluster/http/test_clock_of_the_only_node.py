@@ -77,7 +77,7 @@ async def test_an_ended_session_stays_ended_and_people_go_on(
 
     await an_hour_ahead_by(40, trackers, clock)
 
-    new = await (trackers.user if end == "user deleted" else trackers.login)("ada")
+    new = await (trackers.user("cy") if end == "user deleted" else trackers.login("ada"))
     assert [await counts(trackers, each) for each in (ended, new, ben)] == [False, True, True]
 
 

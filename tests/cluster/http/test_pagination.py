@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import typing
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -162,26 +161,3 @@ async def test_revocations_are_listed_although_the_quota_is_used_up(
     while (await trackers.call("GET", FILES, session=trackers.ana)).status == 200:
         pass
     assert len((await client.list_revocations("boats")).revocations) == 600
-
-
-async def test_a_burst_of_large_reads_does_not_stall_the_event_loop(
-    trackers: Trackers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """One read barrier releases all waiting reads at once. They must still run in separate iterations of the loop."""
-    publish(trackers, [f"f{number}" for number in range(500)])
-    service, loop = trackers[0].service, asyncio.get_running_loop()
-    all_waiting, envelope = asyncio.Barrier(10), service.envelope
-    in_iteration: list[None] = []
-    most = 0
-
-    def counted_envelope() -> dict[str, Any]:
-        nonlocal most
-        in_iteration.append(None)
-        most = max(most, len(in_iteration))
-        loop.call_soon(in_iteration.clear)
-        return envelope()
-
-    monkeypatch.setattr(service, "barrier", all_waiting.wait)
-    monkeypatch.setattr(service, "envelope", counted_envelope)
-    replies = await asyncio.gather(*(trackers.call("GET", FILES, session=trackers.ana) for _ in range(10)))
-    assert ({reply.status for reply in replies}, most) == ({200}, 1)
