@@ -33,6 +33,7 @@ FILE_KEYS = frozenset(
 COMMAND_LINE_ONLY = frozenset(
     {
         "accept",
+        "allow_secret",
         "device",
         "exec",
         "file_id",
