@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import hashlib
 import json
 import os
 import resource
 import sys
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -109,10 +109,11 @@ async def _tell_when_quiet(machine: StateMachine) -> None:
 
 
 def _tell(machine: StateMachine) -> None:
-    newest = deque(machine.state.requests, maxlen=1)
+    # A rejected request is cached without a new revision, so the newest entry of each queue marks the place in the log.
+    newest = {request.queue: request.key for request in machine.state.requests}
     line = {
         "role": "", "term": 0, "revision": machine.revision, "digest": state_digest(machine).hex(),
-        "remembered": newest[0].key.hex() if newest else "",
+        "remembered": hashlib.sha256(b"".join(newest.values())).hexdigest()[:32],
     }  # fmt: skip
     sys.stderr.write(f"RIG {json.dumps(line)}\n")
     sys.stderr.flush()
