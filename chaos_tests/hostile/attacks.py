@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import secrets
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -135,18 +136,18 @@ async def publish_history(owner: TrackerClient, group: str) -> list[tuple[str, s
     return [("f", version.manifest_id) for version in versions]
 
 
-class Attack:
+class Attack(ABC):
     needs_permission: ClassVar[bool] = True  # in the honest group, so revocation stops the attack
 
     def __init__(self, context: Context) -> None:
         self.context, self.group = context, context.target.group
 
-    async def prepare(self) -> None:
+    async def prepare(self) -> None:  # noqa: B027 - some attacks need no preparation
         """Create the accounts, devices and files that the attack needs."""
 
+    @abstractmethod
     async def strike(self) -> int:
         """Attack once, and return the number of hits. Raises AssertionError for an unexpected response."""
-        raise NotImplementedError
 
 
 class LateRejection(Attack):
@@ -397,9 +398,9 @@ class ManifestAttack(Attack):
 
     prefix: ClassVar[str]  # of the share names
 
+    @abstractmethod
     def directories(self) -> list[str]:
         """Return the empty directories of the next manifest."""
-        raise NotImplementedError
 
     async def prepare(self) -> None:
         self.device = await insist(Device().register, self.context.member)
