@@ -13,29 +13,17 @@ from trimaran.errors import TrimaranError, usage_error
 
 from .arguments import command_first
 from .command_tree import build_app
-
-# Words that people try for commands. The parser itself suggests only names with similar letters.
-_SYNONYMS = {
-    "version": "--version",
-    "list": "files",
-    "ls": "files",
-    "download": "get",
-    "upload": "share",
-    "rm": "remove",
-    "delete": "remove",
-    "kick": "group kick",
-    "accept": "group accept",
-    "members": "group members",
-    "leave": "group leave",
-    "doctor": "tracker doctor",
-    "mv": "rename",
-    "backup": "cluster snapshot save",
-}
+from .renamed import replacement_for
 
 
 def parser_error(error: CycloptsError, arguments: Sequence[str]) -> TrimaranError:
     """The parser's error as a sentence, with the help page to read."""
-    return usage_error(_message(error), " ".join(["See: trimaran", *_command_in(arguments), "--help"]))
+    if renamed := replacement_for(command_first(arguments)):
+        name, replacement = renamed
+        message = f'Unknown command "{name}". Did you mean "{replacement}"?'
+    else:
+        message = _message(error)
+    return usage_error(message, " ".join(["See: trimaran", *_command_in(arguments), "--help"]))
 
 
 def _command_in(arguments: Sequence[str]) -> list[str]:
@@ -67,13 +55,7 @@ def _message(error: CycloptsError) -> str:
         word = error.unused_tokens[0] if error.unused_tokens else ""
         message, _, subcommands = text.partition(" Available commands: ")
         if not error.command_chain:
-            if word.startswith("-"):
-                return "The command is missing."
-            return (
-                f'Unknown command "{word}". Did you mean "{_SYNONYMS[word]}"?'
-                if word in _SYNONYMS
-                else message
-            )
+            return "The command is missing." if word.startswith("-") else message
         if word.startswith("-"):
             return f"`{command}` needs a subcommand: {subcommands}"
         return message if "Did you mean" in message else f"{message} `{command}` has: {subcommands}"

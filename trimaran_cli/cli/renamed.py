@@ -1,0 +1,32 @@
+"""Suggestions for commands that do not exist: former names, and words that people expect from other tools."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+RENAMED = {
+    "accept": "group accept",
+    "backup": "cluster snapshot save",
+    "doctor": "tracker doctor",
+    "kick": "group kick",
+    "leave": "group leave",
+    "members": "group members",
+    # Files and transfers.
+    "delete": "remove",
+    "download": "get",
+    "list": "files",
+    "ls": "files",
+    "mv": "rename",
+    "rm": "remove",
+    "upload": "share",
+    "version": "--version",
+}
+
+
+def replacement_for(words: Sequence[str]) -> tuple[str, str] | None:
+    """Return the longest entry of `RENAMED` with which a command line begins, and its replacement."""
+    for count in range(len(words), 0, -1):
+        name = " ".join(words[:count])
+        if name in RENAMED:
+            return name, RENAMED[name]
+    return None
