@@ -6,7 +6,7 @@
     path = trimaran.get("crew/model", to="models").path
     header = trimaran.open("crew/data@3/x.csv").readline()
     with trimaran.connect() as client:
-        names = [file.name for file in client.files.list("crew")]
+        names = [file.name for file in client.ls("crew")]
 
 The library is a thin client of the peer's process, and imports nothing else of the project. The command line, the menu
 and the page call the same verbs.

@@ -24,9 +24,10 @@ from trimaran.settings import default_options, key_in_environment
 from trimaran.spool import NOTHING_KEPT, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 from trimaran.verbs.account import Account, Peers
-from trimaran.verbs.copies import Copies
-from trimaran.verbs.files import Downloads, Files, GuestLinks, Trash
+from trimaran.verbs.files import Files, Links, Transfers, Trash
 from trimaran.verbs.groups import GroupLinks, Groups, Keys
+from trimaran.verbs.replicas import Replicas
+from trimaran.verbs.sync import Sync
 from trimaran.verbs.verb import AnyPath, Asks, Runs, Subject, verb
 
 P = ParamSpec("P")
@@ -45,14 +46,15 @@ class Client(Subject):
         self._clusters = clusters
         self.home: Path = clusters.first.options.home_folder
         self.account = Account(clusters)
-        self.copies = Copies(clusters)
-        self.downloads = Downloads(clusters)
         self.files = Files(clusters)
         self.groups = Groups(clusters)
         self.group_links = GroupLinks(clusters)
-        self.guest_links = GuestLinks(clusters)
         self.keys = Keys(clusters)
         self.peers = Peers(clusters)
+        self.links = Links(clusters)
+        self.replicas = Replicas(clusters)
+        self.sync = Sync(clusters)
+        self.transfers = Transfers(clusters)
         self.trash = Trash(clusters)
 
     def __enter__(self) -> Self:
@@ -203,7 +205,7 @@ class Client(Subject):
         shared: str,
         to: AnyPath = ".",
         *,
-        only: Sequence[str] = (),
+        include: Sequence[str] = (),
         replace: bool = False,
         checksum: bool = False,
         down_bytes_per_second: int = 0,
@@ -213,13 +215,13 @@ class Client(Subject):
     ) -> r.GetReport:
         """Download into the folder `to`, and return when all is there and verified. A second call fetches what is missing.
 
-        `shared` is GROUP/NAME, GROUP/NAME@N for a version, GROUP/NAME/PATH for a part of a folder, or a link that `send` made. `only` takes just
+        `shared` is GROUP/NAME, GROUP/NAME@N for a version, GROUP/NAME/PATH for a part of a folder, or a link that `send` made. `include` takes just
         the files that match these patterns (as in `.gitignore`). `replace` brings what is there to this version; what it
         replaces goes to the trash, and files that you added stay. `checksum` adds the SHA-256 of a single file. `meeting` says
         where else the peers of a link look for each other.
         """
         choices = r.GetChoices(
-            only=only,
+            only=include,
             replace=replace,
             checksum=checksum,
             down_bytes_per_second=down_bytes_per_second,
@@ -232,8 +234,10 @@ class Client(Subject):
                 shared, to, choices, meeting=meeting, on_progress=on_progress, on_note=on_note
             )
         group, name, path = parse_path_in_group(shared)
-        if path and only:
-            raise usage_error("`only` is for a whole folder.", f"Begin its patterns with /{path}/ instead.")
+        if path and include:
+            raise usage_error(
+                "`include` is for a whole folder.", f"Begin its patterns with /{path}/ instead."
+            )
         if path:
             choices = msgspec.structs.replace(choices, only=(pattern_of(path),))
         return self._get(group, name, to, choices, on_progress)
@@ -252,43 +256,62 @@ class Client(Subject):
         """
         return OpenFile(self.files, self.files.find_file(shared))
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
-    def ps(self) -> list[r.PsRow]:
-        """List the downloads and shares of this peer."""
+    @verb(page=True)
+    def unshare(self, shared: str, *, force: bool = False) -> r.Done:
+        """Stop serving GROUP/NAME from this device. No file is deleted.
 
-    @verb(page=True, repeatable=True)
-    def follow(
-        self,
-        group: str,
-        to: AnyPath | None = None,
-        *,
-        only: Sequence[str] = (),
-        exclude: Sequence[str] = (),
-        max_size_bytes: int = 0,
-        room_bytes: int = 0,
-        from_now: bool = False,
-        command: str = "",
-        mirror: bool = False,
-    ) -> r.FollowReport:
-        """Let the files of a group arrive by themselves, also their new versions. 0 bytes is unlimited.
-
-        Without `to` they arrive where they did before, else in `~/Trimaran/GROUP`. Nothing that you changed there is
-        replaced. Following a group again sets all of its options anew.
-
-        The shell runs `command` after each version is complete, at least once, and also for the files that are there already.
-        It gets `TRIMARAN_EVENT_GROUP`, `_NAME`, `_VERSION` and `_PATH`. If it fails, members can read its last line.
-
-        With `mirror` the group's version wins, and what you change in its files and folders goes to the trash. The folder
-        must not have other things at first (`target-exists`).
+        Without `force`, raises `ConflictError` (`last-copy`) if the trackers know of no other copy.
         """
 
-    @verb(page=True)
-    def unfollow(self, group: str) -> None:
-        """Stop following a group. The files stay."""
+    @verb(repeatable=True)
+    def ls(self, group: str | None = None) -> list[r.SharedFile]:
+        """List the shares of a group, which may be left out if you are in only one."""
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
-    def followed(self) -> list[r.FollowReport]:
-        """List the followed groups, and which files are held back."""
+    @verb(page=True, repeatable=True)
+    def log(self, shared: str) -> list[r.SharedFile]:
+        """List the versions of GROUP/NAME, oldest first."""
+
+    @verb(page=True, repeatable=True)
+    def diff(self, shared: str, other: str | None = None) -> list[r.Difference]:
+        """List the files that differ between two versions (GROUP/NAME@N). `other` defaults to the current version."""
+
+    @verb(page=True, repeatable=True)
+    def mv(self, shared: str, new_name: str) -> r.RenamedFile:
+        """Rename a share within its group (its owner, and admins). Synced folders follow the rename.
+
+        Version numbers are never reused under one name, so the versions may get new numbers; see `renumbered`.
+        """
+
+    @verb(page=True, repeatable=True)
+    def rm(self, shared: str) -> r.Done:
+        """Delete a share from its group (its owner, and admins), or withdraw the earlier version GROUP/NAME@N.
+
+        Working copies stay. Replicas retain a deleted share for 30 days; without a replica it cannot be restored.
+        """
+
+    @verb()
+    def purge(self, shared: str, *, file_id: int | None = None, orphaned: bool = False) -> r.Done:
+        """Let the replicas erase a deleted share now (admins). If several had this name, pass its `file_id`.
+
+        With `orphaned`, erase the versions on this device's replica that the trackers lost in a restore.
+        """
+
+    @verb(page=True, repeatable=True)
+    def restore(
+        self, shared: str, *, message: str = "", file_id: int | None = None, orphaned: bool = False
+    ) -> r.RestoredFile:
+        """Bring back an earlier version or a deleted share.
+
+        GROUP/NAME@N publishes the content of version N as a new version with this `message`. An online device must
+        have all of it. A send-only folder on this device is updated too; if that fails, `warnings` says why.
+
+        GROUP/NAME restores a deleted share with its history (admins): the latest of that name, or the one with
+        `file_id`. With `orphaned`, it publishes the versions on this device's replica that the trackers lost in a restore.
+        """
+
+    @verb(repeatable=True)
+    def verify(self, shared: str) -> r.PsRow:
+        """Check every byte of this device's copy of GROUP/NAME. Raises `IntegrityError` if it has changed."""
 
     @verb(page=True, repeatable=True)
     def rollout(
@@ -308,24 +331,6 @@ class Client(Subject):
         `ConflictError` (`rollout-failed`) when one has failed and none is fetching, `NotFoundError` (`no-followers`) when
         there is none, and `UnfinishedError` after `timeout_seconds`. Their `details` name the computers.
         """
-
-    @verb(page=True, repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
-    def keep(
-        self, group: str, folder: AnyPath | None = None, *, room_bytes: int | None = None
-    ) -> r.KeepReport:
-        """Make this peer a keeper: it holds files of the group with their history, in a folder that is new or empty.
-
-        None leaves a choice as it was: at first `~/Trimaran/GROUP-kept`, and unlimited room, which is 0. The keeper of a
-        plain member waits until an admin accepts it.
-        """
-
-    @verb(page=True)
-    def unkeep(self, group: str) -> None:
-        """Stop keeping a group. Other keepers take this one's place. The files stay."""
-
-    @verb(page=True, repeatable=True, asks=Asks.EACH_CLUSTER)
-    def kept(self) -> list[r.KeepReport]:
-        """List the groups that this peer keeps."""
 
     # --- files for people without an account ----------------------------------------------------
 
@@ -456,8 +461,8 @@ class Client(Subject):
         """Change this peer's bandwidth limits for good, and return them. None leaves a limit as it is; 0 is unlimited."""
 
     @verb(repeatable=True)
-    def open_page(self) -> str:
-        """Return the address of this peer's page. It lets one browser of this computer in, once."""
+    def ui(self) -> str:
+        """Return a single-use URL that opens the web UI in a browser on this device."""
 
     @verb(runs=Runs.APART)
     def _serve(self, is_lasting: bool) -> None:

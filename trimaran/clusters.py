@@ -58,9 +58,12 @@ class Clusters:
         named = arguments.get("group") or arguments.get("shared")
         if "entry" in arguments:
             named = arguments["entry"].group
-        connection = self.of_group(named.partition("/")[0]) if isinstance(named, str) else self.first
+        if not isinstance(named, str):
+            return self.first.call(verb, arguments)
+        group = named.partition("/")[0]
+        connection = self.of_group(group)
         if connection is not self.first and verb.asks is Asks.UNAMBIGUOUS_GROUP:
-            self._refuse_if_ambiguous(arguments["group"], connection)
+            self._refuse_if_ambiguous(group, connection)
         return connection.call(verb, arguments)
 
     def only_group(self) -> str:

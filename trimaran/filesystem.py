@@ -95,7 +95,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         name = unicodedata.normalize("NFC", rest.partition("/")[0])
         if self._pins is not None and group and not has_magic(group) and split_version(name)[1] is None:
             with _translated_errors(self._url):
-                files = self._client.files.list(group)
+                files = self._client.ls(group)
             for file in files:
                 if file.kind == "folder" or file.name == name:
                     pin = f"{group}/{file.name}@{file.version}"
@@ -113,7 +113,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         pins = {pin for share, pin in (self._pins or {}).copy().items() if split_version(share)[1] is None}
         try:
             for group in {pin.partition("/")[0] for pin in pins}:
-                files = self._client.files.list(group)
+                files = self._client.ls(group)
                 pins -= {f"{group}/{file.name}@{file.version}" for file in files}
         except TrimaranError:
             return True
@@ -164,7 +164,7 @@ class TrimaranFileSystem(AbstractFileSystem):
             if "/" in path:
                 return _describe(path, self._reach(path, 0).top)
             if path:
-                self._client.files.list(path)
+                self._client.ls(path)
         return {"name": path, "size": 0, "type": "directory"}
 
     def _reach(self, path: str, depth: int | None) -> Reach:
@@ -182,7 +182,7 @@ class TrimaranFileSystem(AbstractFileSystem):
             own = (each for client in self._client.clusters() for each in client.groups.list(own=True))
             names = {each.name for each in own if each.role}
             return [{"name": name, "size": 0, "type": "directory"} for name in names]
-        files = self._client.files.list(group)
+        files = self._client.ls(group)
         if any(file.as_of for file in files):  # what this peer remembers may be only a part
             raise UnavailableError(
                 f"No tracker answers, so the list of {group} may lack files.",

@@ -17,6 +17,7 @@ from trimaran.values import RATE_MAX
 
 Role = Literal["owner", "admin", "member", "reader"]
 Kind = Literal["file", "folder"]
+SyncMode = Literal["receive-only", "mirror", "send-only"]
 Act = Literal["kick", "demote", "reader", "leave", "delete", "unkeep"]
 
 
@@ -257,15 +258,16 @@ class HeldBack(Struct, frozen=True, kw_only=True):
 
 
 class FollowReport(Struct, frozen=True, kw_only=True):
-    """A followed group: how many of its files are here and coming, and which are held back."""
+    """A synced folder: its options, how many shares are up to date or pending, and which are skipped."""
 
     group: str
     folder: str
-    only: tuple[str, ...]
-    exclude: tuple[str, ...]
-    max_size_bytes: int
-    room_bytes: int
-    mirror: bool = False
+    mode: SyncMode
+    name: str = ""  # of the share, if only one is synced
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    max_size_bytes: int = 0
+    quota_bytes: int = 0
     here: int = 0
     coming: int = 0
     held_back: list[HeldBack] = []
@@ -649,10 +651,10 @@ class RenamedFile(SharedFile, frozen=True, kw_only=True):
     renumbered: list[tuple[int, int]] = []  # the old and the new number of each such version
 
 
-class RevertedFile(SharedFile, frozen=True, kw_only=True):
-    """The new version. A copy that this computer watches goes back with it."""
+class RestoredFile(SharedFile, frozen=True, kw_only=True):
+    """The current version of a share after `restore`."""
 
-    warnings: list[str] = []  # for each such copy that has not: why, and what to do
+    warnings: list[str] = []  # for each send-only folder that could not be updated: why, and what to do
 
 
 class FileInfo(SharedFile, frozen=True, kw_only=True):

@@ -60,12 +60,12 @@ class Computer:
     async def sign_in_if_needed(self) -> None:
         """A session ends with a restore if a tracker has signed it that the snapshot does not know."""
         try:
-            await asyncio.to_thread(self.client.files.list, GROUP)
+            await asyncio.to_thread(self.client.ls, GROUP)
         except TrimaranError:
             await asyncio.to_thread(self.client.account.login, self.peer.name, PASSWORD)
 
     async def keep(self) -> None:
-        await asyncio.to_thread(self.client.keep, GROUP, self.kept)
+        await asyncio.to_thread(self.client.replicas.add, GROUP, self.kept)
 
     def kill(self) -> None:
         self.client.close()

@@ -143,7 +143,7 @@ class Run:
                 return
             if time.monotonic() > deadline:
                 running = [each for each in self._site.keepers.values() if each.peer.is_alive]
-                reports = {each.name: await asyncio.to_thread(each.client.kept) for each in running}
+                reports = {each.name: await asyncio.to_thread(each.client.replicas.local) for each in running}
                 raise Violation(f"after {SECONDS_MAX:.0f} s, {text}. The keepers report: {reports}")
             await asyncio.sleep(LOOK_SECONDS)
 
@@ -189,7 +189,7 @@ class Run:
                 each.name: _digest(each.read_bytes()) for each in Path(report.path).iterdir()
             } != version.digests:
                 raise Violation(f"{version} has arrived with wrong bytes")
-            await asyncio.to_thread(reader.client.files.unshare, shared, force=True)
+            await asyncio.to_thread(reader.client.unshare, shared, force=True)
             shutil.rmtree(folder)
 
     # --- what people do -------------------------------------------------------------------------
@@ -218,7 +218,7 @@ class Run:
 
     async def share(self, name: str = "") -> None:
         await self._share_and_wait(name := name or self._chance.choice(NAMES))
-        await asyncio.to_thread(self._site.sharer.client.files.unshare, f"{GROUP}/{name}", force=True)
+        await asyncio.to_thread(self._site.sharer.client.unshare, f"{GROUP}/{name}", force=True)
 
     async def share_two_versions(self) -> None:
         for _ in range(2):
@@ -264,7 +264,7 @@ class Run:
             await self.rot_a_byte()
             return
         with suppress(IntegrityError):
-            await asyncio.to_thread(keeper.client.downloads.verify, f"{GROUP}/{version.name}")
+            await asyncio.to_thread(keeper.client.verify, f"{GROUP}/{version.name}")
 
     async def kill_a_keeper_at_work(self) -> None:
         """While a version arrives, or while it is put in place."""
@@ -337,9 +337,7 @@ class Run:
                 keeper = next(
                     each for each in reported[version.name, number] if self._disks.holds(each, version)
                 )
-                await asyncio.to_thread(
-                    keeper.client.files.restore, f"{GROUP}/{version.name}", forgotten=True
-                )
+                await asyncio.to_thread(keeper.client.restore, f"{GROUP}/{version.name}", orphaned=True)
 
 
 Step = Callable[[Run], Awaitable[Any]]

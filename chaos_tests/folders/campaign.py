@@ -122,7 +122,7 @@ class Folders(RuleBasedStateMachine):
         self.ana.groups.create(self.group)
         self.ben.groups.join(self.group)
         self.ana.groups.accept(self.group, "ben", "member")
-        self.ben.follow(self.group, self.disk / "followed")
+        self.ben.sync.add(self.group, self.disk / "followed")
         self.publish()
         self.ben_catches_up()
 
@@ -173,7 +173,7 @@ class Folders(RuleBasedStateMachine):
     @rule()
     def ana_renames_the_share(self) -> None:
         name = f"doc{next(self.numbers)}"
-        self.ana.files.rename(f"{self.group}/{self.name}", name)
+        self.ana.mv(f"{self.group}/{self.name}", name)
         self.name = name
 
     # --- Ben ------------------------------------------------------------------------------------
@@ -249,15 +249,15 @@ class Folders(RuleBasedStateMachine):
         while why := self.why_behind(report := self.report()):
             if self.is_full and any(each.why for each in report.held_back):
                 return
-            assert time.monotonic() < deadline, f"{why}; {report}; {self.ben.ps()}"
+            assert time.monotonic() < deadline, f"{why}; {report}; {self.ben.transfers.list()}"
             time.sleep(0.05)
         self.safe |= set(contents(self.followed).values())
 
     def report(self) -> FollowReport:
-        return next(each for each in self.ben.followed() if each.group == self.group)
+        return next(each for each in self.ben.sync.list() if each.group == self.group)
 
     def why_behind(self, report: FollowReport) -> str:
-        rows = [row for row in self.ben.ps() if row.path == str(self.followed)]
+        rows = [row for row in self.ben.transfers.list() if row.path == str(self.followed)]
         current = self.ana.files.info(f"{self.group}/{self.name}").manifest_id
         if report.here != 1 or [row.manifest_id for row in rows] != [current]:
             return "the version has not arrived"
@@ -291,7 +291,7 @@ class Folders(RuleBasedStateMachine):
         finally:
             note(self.world.peers["ben"].log.read_text()[-2000:])
             with suppress(TrimaranError):
-                self.ben.unfollow(self.group)
+                self.ben.sync.remove(self.group)
                 self.ana.groups.delete(self.group)
             self.ana.close()
             self.ben.close()

@@ -78,7 +78,9 @@ class HonestUsers:
         self.seeder = Seeder(ana.peer_id, f"https://{ana.address}", shared.manifest_id, shared.pieces)
         await server.start(environment={"TRIMARAN_KEY": self.ana.keys.create(GROUP, "server").key or ""})
         # Ana must be the only source of the dataset, or Ben could avoid her full swarm.
-        self.server.follow(GROUP, self._folder / "synced", exclude=["dataset"], room_bytes=SERVER_QUOTA_BYTES)
+        self.server.sync.add(
+            GROUP, self._folder / "synced", exclude=["dataset"], quota_bytes=SERVER_QUOTA_BYTES
+        )
 
     def close(self) -> None:
         for client in (self.ana, self.ben, self.server):
@@ -131,7 +133,7 @@ class HonestUsers:
         self.record("download", start)
         assert (folder / "dataset").read_bytes() == self._dataset
         assert report.received_bytes == DATASET_BYTES, report
-        await asyncio.to_thread(self.ben.files.unshare, f"{GROUP}/dataset")
+        await asyncio.to_thread(self.ben.unshare, f"{GROUP}/dataset")
         await asyncio.to_thread(shutil.rmtree, folder)
 
     async def revoke(self) -> None:

@@ -196,7 +196,7 @@ class Scenario:
         """The server must have rejected both kinds of hostile manifests, and kept its home within the quota."""
 
         async def has_skipped_both() -> bool:
-            (report,) = await asyncio.to_thread(self._users.server.followed)
+            (report,) = await asyncio.to_thread(self._users.server.sync.list)
             prefixes = {skipped.name.partition("-")[0] for skipped in report.held_back}
             return prefixes >= {ExpandingManifests.prefix, IncompressibleManifests.prefix}
 

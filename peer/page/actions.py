@@ -20,7 +20,7 @@ from peer.page.downloads import Agree, Downloads, Get
 from peer.page.local_files import LocalFiles
 from peer.page.previews import Previews
 from peer.page.write_locations import check_directory, check_share_path
-from peer.verbs import conflicts, files, first_steps, own_copies
+from peer.verbs import conflicts, first_steps, own_copies, sync
 from peer.verbs.errors import user_error
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
@@ -91,7 +91,7 @@ class Actions:
                 return await self._downloads.agree(_converted(arguments, Agree))
             case "page.browse":
                 return await browsing.list_shared(self._host, _converted(arguments, browsing.BrowseArguments))
-            case "files.diff":
+            case "client.diff":
                 return await browsing.diff(self._host, _converted(arguments, browsing.DiffArguments))
             case "files.stat":
                 return await browsing.stat(self._host, _converted(arguments, FileArguments).shared)
@@ -106,7 +106,7 @@ class Actions:
                 return await self._share_copy(_converted(arguments, CopyArguments))
             case "page.guest_link":  # the verb can also write files, which the page must not
                 link = msgspec.structs.asdict(_converted(arguments, LinkArguments))
-                return await perform(self._host, "guest_links.create", link, lambda callback, value: None)
+                return await perform(self._host, "links.create", link, lambda callback, value: None)
             case "page.dismiss":
                 return self._downloads.dismiss(_converted(arguments, FileArguments).shared)
             case "page.open_cluster":
@@ -118,9 +118,9 @@ class Actions:
             case "page.get_instead":
                 get = _converted(arguments, Get)
                 return await self._downloads.start(get, await self._local.folder_to_replace_in(get.shared))
-            case "downloads.cancel":
+            case "transfers.cancel":
                 return await self._downloads.cancel(_converted(arguments, FileArguments).shared)
-            case "client.keep" if self._host.lifetime is Lifetime.ON_DEMAND:
+            case "replicas.add" if self._host.lifetime is Lifetime.ON_DEMAND:
                 await first_steps.keep_running(self._host.options)  # a keeper must outlast the tab
             case "client.join":
                 report = await self._perform(action, arguments)
@@ -135,7 +135,7 @@ class Actions:
                 "Reload the page: this peer has another version.",
                 code="no-such-action",
             )
-        if name in ("client.follow", "client.unfollow"):
+        if name in ("sync.add", "sync.remove"):
             await self._refuse_command_and_mirror(arguments)
         arguments = await self._check_destination(name, arguments)
         return await perform(self._host, name, arguments, lambda callback, value: None)
@@ -143,19 +143,19 @@ class Actions:
     async def _check_destination(self, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
         """Check where a verb will write, and return its arguments with that path resolved. Raises TrimaranError."""
         match name:
-            case "client.follow":
-                if arguments.get("to") is not None:
-                    directory = _converted(arguments["to"], str)
+            case "sync.add":
+                if arguments.get("path") is not None:
+                    directory = _converted(arguments["path"], str)
                 else:
-                    group = _converted(arguments.get("group"), str)
+                    group = _converted(arguments.get("shared"), str)
                     followed = await conflicts.followed(self._host, group)
                     directory = followed.folder if followed else f"~/{DOWNLOADS_FOLDER}/{group}"
-                return arguments | {"to": str(await check_directory(directory))}
-            case "client.keep" if arguments.get("folder") is not None:
+                return arguments | {"path": str(await check_directory(directory))}
+            case "replicas.add" if arguments.get("folder") is not None:
                 return arguments | {
                     "folder": str(await check_directory(_converted(arguments["folder"], str)))
                 }
-            case "files.revert":  # A revert also updates the watched working copies.
+            case "client.restore":  # A revert also updates the watched working copies.
                 group, typed = parse_shared_name(_converted(arguments.get("shared"), str))
                 share_name, _ = split_version(typed)
                 for copy in (await self._host.engine()).catalog.find(group, share_name):
@@ -165,8 +165,12 @@ class Actions:
 
     async def _refuse_command_and_mirror(self, arguments: dict[str, Any]) -> None:
         """The page cannot set them. So it does not take them away either: it could not put them back. Raises TrimaranError."""
-        groups = [each.group for each in await files.followed(self._host) if each.command or each.mirror]
-        if "command" in arguments or "mirror" in arguments or arguments.get("group") in groups:
+        groups = [
+            each.group
+            for each in await sync.list_folders(self._host)
+            if each.command or each.mode == "mirror"
+        ]
+        if "command" in arguments or "mode" in arguments or arguments.get("shared") in groups:
             raise usage_error(
                 "The page cannot begin, change or stop a follow that runs a command or is a mirror. Nothing was done.",
                 "Do it in a terminal.",

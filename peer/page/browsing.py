@@ -59,7 +59,7 @@ async def stat(host: Host, shared: str) -> Entry:
 
 
 async def diff(host: Host, asked: DiffArguments) -> list[Difference]:
-    """Return what `files.diff` does, or raise `still-fetching`. Raises TrimaranError."""
+    """Return what `client.diff` does, or raise `still-fetching`. Raises TrimaranError."""
     with translated_errors():
         return await versions.compare(host, asked.shared, asked.other, WAIT_SECONDS_MAX)
 

@@ -52,4 +52,4 @@ class ClusterDocuments:
         if Path(home) not in self._homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")
         with Client(Clusters(Connection(options_of_home(Path(home))))) as client:
-            return await asyncio.to_thread(client.open_page)
+            return await asyncio.to_thread(client.ui)

@@ -3,7 +3,7 @@
     group/GROUP       name, owner, role, `requested`, `members`, and for admins the `requests` to join; `changes`
                       counts its events that concern no file, and `newest` is its latest version as NAME@N;
                       `is_key` says that an access key is signed in; writers get the settings `editors` and `guest_links`
-    file/GROUP/NAME   a file of a group, as `files.list` describes it, with `may_replace` and `may_manage`
+    file/GROUP/NAME   a file of a group, as `client.ls` describes it, with `may_replace` and `may_manage`
     trackers          the nodes, and whether changes are possible; with `error` while none answers
     account           the signed-in user; with `as_of` while the groups are only those that the peer knew
 

@@ -52,7 +52,7 @@ async def keep_reading_transfers(board: Board, host: Host) -> None:
 async def keep_reading_followed(board: Board, host: Host) -> None:
     async for _ in _rounds(FOLLOWED_SECONDS):
         documents = {}
-        for report in await files.followed(host):
+        for report in await (await host.session()).followed():
             found = sorted(await conflicts.obstacles(host, report), key=lambda each: not each.remedy)
             more = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
             documents[f"followed/{report.group}"] = msgspec.to_builtins(report) | more

@@ -45,13 +45,13 @@ async def _copies(host: Host, report: FollowReport) -> dict[str, Copy]:
 async def obstacles(host: Host, report: FollowReport) -> list[Obstacle]:
     """Return the conflicts, and then the files that are held back although the user wants them."""
     copies = await _copies(host, report)
-    may_change = not (report.mirror or report.command)
+    may_change = not (report.mode == "mirror" or report.command)
     found = [
         Obstacle(
             name=copy.name,
             path=path,
             why=why,
-            remedy="choose" if not report.mirror and _has_two_sides(copy, path) else "",
+            remedy="choose" if report.mode != "mirror" and _has_two_sides(copy, path) else "",
             is_here=True,
         )
         for copy in copies.values()
@@ -82,7 +82,7 @@ def _held_back(held: HeldBack, copy: Copy | None, *, may_change: bool) -> Obstac
 async def settle(host: Host, group: str, name: str, path: str, keep: Literal["mine", "group"]) -> None:
     """End the conflict at a path. The other side goes to the trash. Raises TrimaranError and OSError."""
     engine, report = await host.engine(), await followed(host, group)
-    copy = (await _copies(host, report)).get(name) if report is not None and not report.mirror else None
+    copy = (await _copies(host, report)).get(name) if report is not None and report.mode != "mirror" else None
     ended = NotFoundError("This conflict has ended already. Nothing was changed.", code="no-conflict")
     if copy is None:
         raise ended

@@ -34,8 +34,8 @@ from trimaran.formatting import format_count, format_names, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.values import parse_shared_name
-from trimaran.verbs.copies import Copies
 from trimaran.verbs.files import Files
+from trimaran.verbs.replicas import Replicas
 
 WAIT_SECONDS: Final = 0.25  # between two questions of `share --wait` to the trackers, at first
 WAIT_SECONDS_MAX: Final = 2.0
@@ -47,9 +47,9 @@ NODE_SECONDS_MAX: Final = 2.0
 # --- this peer as a keeper ----------------------------------------------------------------------
 
 
-@performs(Client.keep)
+@performs(Replicas.add)
 async def keep(
-    host: Host, group: str, folder: Path | None, room_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
+    host: Host, group: str, folder: Path | None, quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
 ) -> r.KeepReport:
     engine = await host.engine()
     await groups.read(host, lambda _: engine.agent.ensure_token(group))
@@ -59,14 +59,19 @@ async def keep(
     await engine.keepers.check_folder(key, folder)
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)  # before the group counts on it
     await groups.write(host, ("keep", group), lambda at, key: at.put_keeper(group, engine.peer_id, key=key))
-    if room_bytes is None:
+    if quota_bytes is None:
         before = engine.keepers.by_group.get(group)
-        room_bytes = before.keeping.room_bytes if before is not None else 0
-    return await engine.keepers.keep(key, folder, room_bytes)
+        quota_bytes = before.keeping.room_bytes if before is not None else 0
+    return await engine.keepers.keep(key, folder, quota_bytes)
 
 
-@performs(Client.unkeep)
-async def unkeep(host: Host, group: str) -> None:
+@performs(Replicas.remove)
+async def remove_replica(host: Host, group: str, device: str | None) -> None:
+    if device is not None:
+        peer_id = await _find_keeper(host, group, device)
+        action = ("remove-keeper", group, peer_id)
+        await groups.write(host, action, lambda at, key: at.remove_keeper(group, peer_id, key=key))
+        return
     engine = await host.engine()
     if group not in engine.keepers.by_group:
         raise NotFoundError(
@@ -81,7 +86,7 @@ async def unkeep(host: Host, group: str) -> None:
     await engine.keepers.unkeep(group)
 
 
-@performs(Client.kept)
+@performs(Replicas.local)
 async def kept(host: Host) -> list[r.KeepReport]:
     return await (await host.session()).kept()
 
@@ -89,12 +94,12 @@ async def kept(host: Host) -> list[r.KeepReport]:
 # --- the keepers of a group ---------------------------------------------------------------------
 
 
-@performs(Copies.keepers)
+@performs(Replicas.list)
 async def keepers(host: Host, group: str) -> t.KeepersAnswer:
     return await groups.read(host, lambda at: at.list_keepers(group))
 
 
-@performs(Copies.set)
+@performs(Replicas.set)
 async def set_copies(
     host: Host, group: str, copies: Annotated[int, msgspec.Meta(ge=1, le=KEEPERS_PER_GROUP_MAX)]
 ) -> t.Done:
@@ -122,18 +127,11 @@ async def _find_keeper(host: Host, group: str, typed: str) -> str:
     return found[0].peer_id
 
 
-@performs(Copies.accept_keeper)
-async def accept_keeper(host: Host, group: str, keeper: str) -> t.Done:
-    peer_id = await _find_keeper(host, group, keeper)
+@performs(Replicas.approve)
+async def accept_keeper(host: Host, group: str, device: str) -> t.Done:
+    peer_id = await _find_keeper(host, group, device)
     action = ("accept-keeper", group, peer_id)
     return await groups.write(host, action, lambda at, key: at.accept_keeper(group, peer_id, key=key))
-
-
-@performs(Copies.remove_keeper)
-async def remove_keeper(host: Host, group: str, keeper: str) -> t.Done:
-    peer_id = await _find_keeper(host, group, keeper)
-    action = ("remove-keeper", group, peer_id)
-    return await groups.write(host, action, lambda at, key: at.remove_keeper(group, peer_id, key=key))
 
 
 def _name(keeper: t.KeeperView | t.HolderView) -> str:
@@ -143,7 +141,7 @@ def _name(keeper: t.KeeperView | t.HolderView) -> str:
 # --- what could be lost -------------------------------------------------------------------------
 
 
-@performs(Copies.last)
+@performs(Replicas.last_copies)
 async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
     if computer == "this":
         computer = (await (await host.session()).status()).peer_id
@@ -231,7 +229,7 @@ def _host_of(node: t.NodeView) -> str:
     return urlsplit(node.address).hostname or node.address
 
 
-@performs(Copies.safety)
+@performs(Replicas.redundancy)
 async def safety(host: Host, group: str) -> r.Safety:
     async with host.account() as account:
         trackers = account.trackers.within(RISK_SECONDS_MAX)
@@ -479,19 +477,17 @@ async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -
 # --- removed files ------------------------------------------------------------------------------
 
 
-@performs(Files.removed)
+@performs(Files.deleted)
 async def removed(host: Host, group: str) -> list[t.RemovedView]:
     return [
         each for each in (await groups.read(host, lambda at: at.list_removed(group))).files if not each.purged
     ]
 
 
-@performs(Files.restore)
-async def restore(
-    host: Host, shared: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, forgotten: bool
+async def restore_deleted(
+    host: Host, group: str, name: str, file_id: int | None, orphaned: bool
 ) -> t.FileView:
-    group, name = parse_shared_name(shared)
-    if forgotten:
+    if orphaned:
         own = (await host.engine()).keepers
         return await own.publish_forgotten(own.forgotten(group, name))
     action = ("restore", group, f"{name}/{file_id}")
@@ -502,12 +498,12 @@ async def restore(
     ).file
 
 
-@performs(Files.purge)
+@performs(Client.purge)
 async def purge(
-    host: Host, shared: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, forgotten: bool
+    host: Host, shared: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
 ) -> r.Done:
     group, name = parse_shared_name(shared)
-    if forgotten:
+    if orphaned:
         own = (await host.engine()).keepers
         await own.delete_forgotten(own.forgotten(group, name))
         return r.Done(revision=None)

@@ -17,7 +17,6 @@ from cluster.client.errors import TrackerError
 from peer.download.manager import Wish
 from peer.home.records import Mode, Selection
 from peer.patterns import Patterns
-from peer.settings import FollowOptions
 from peer.sharing.choices import Given
 from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.secret_files import secrets_found, why_secret
@@ -37,7 +36,7 @@ from trimaran.errors import (
 from trimaran.hints import command_line
 from trimaran.protocol import Lifetime
 from trimaran.values import parse_shared_name, split_version
-from trimaran.verbs.files import Downloads, Files, GuestLinks
+from trimaran.verbs.files import Files, Links, Transfers
 
 REVISION_SECONDS_MAX: Final = 1.0
 Count = Annotated[int, msgspec.Meta(ge=0)]
@@ -106,7 +105,7 @@ def check_message(message: str) -> None:
         raise usage_error(f"{fault.capitalize()}. Nothing was changed.", "Write one short line.")
 
 
-@performs(Files.unshare)
+@performs(Client.unshare)
 async def unshare(host: Host, shared: str, force: bool) -> r.Done:
     engine = await host.engine()
     group, name = parse_shared_name(shared)
@@ -140,7 +139,7 @@ async def find_file(host: Host, group: str, name: str) -> t.FileView | None:
         return None
 
 
-@performs(Files.remove)
+@performs(Client.rm)
 async def remove(host: Host, shared: str) -> t.Done:
     group, typed = parse_shared_name(shared)
     name, version = split_version(typed)
@@ -159,14 +158,14 @@ async def announce_all_versions(host: Host, group: str, name: str) -> None:
         await engine.publisher.flush_announcements()
 
 
-@performs(Files.versions)
+@performs(Client.log)
 async def versions(host: Host, shared: str) -> list[t.FileView]:
     group, name = parse_shared_name(shared)
     await announce_all_versions(host, group, name)
     return (await groups.read(host, lambda at: at.list_versions(group, name, copies=True))).versions
 
 
-@performs(Files.list)
+@performs(Client.ls)
 async def list_or_recall(host: Host, group: str) -> Sequence[t.FileView | r.SharedFile]:
     return await offline.ask_or_recall(
         host, lambda: list_files(host, group), lambda known: known.files(group)
@@ -253,22 +252,22 @@ async def _gives_up(host: Host) -> bool:
     return host.lifetime is Lifetime.ON_DEMAND or not (await host.session()).is_serving
 
 
-@performs(Client.ps)
+@performs(Transfers.list)
 async def ps(host: Host) -> list[r.PsRow]:
     return await (await host.session()).ps()
 
 
-@performs(Downloads.pause)
+@performs(Transfers.pause)
 async def pause(host: Host, shared: str) -> r.Done:
     return await _done(host, (await host.engine()).downloads.pause(*parse_shared_name(shared)))
 
 
-@performs(Downloads.resume)
+@performs(Transfers.resume)
 async def resume(host: Host, shared: str) -> r.Done:
     return await _done(host, (await host.engine()).downloads.resume(*parse_shared_name(shared)))
 
 
-@performs(Downloads.cancel)
+@performs(Transfers.cancel)
 async def cancel(host: Host, shared: str) -> r.Done:
     return await _done(host, (await host.engine()).downloads.cancel(*parse_shared_name(shared)))
 
@@ -283,7 +282,7 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
     return r.Done(revision=revision)
 
 
-@performs(Downloads.verify)
+@performs(Client.verify)
 async def verify(host: Host, shared: str) -> r.PsRow:
     engine = await host.engine()
     await engine.keepers.verify(*parse_shared_name(shared))
@@ -305,52 +304,10 @@ async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_sec
     )
 
 
-# --- followed groups ----------------------------------------------------------------------------
-
-
-@performs(Client.follow)
-async def follow(
-    host: Host,
-    group: str,
-    to: Path | None,
-    only: tuple[str, ...],
-    exclude: tuple[str, ...],
-    max_size_bytes: Count,
-    room_bytes: Count,
-    from_now: bool,
-    command: str,
-    mirror: bool,
-) -> r.FollowReport:
-    follower = (await host.engine()).follower
-    present = {report.group: report.folder for report in await follower.reports()}
-    options = FollowOptions(
-        only=only,
-        exclude=exclude,
-        max_size_bytes=max_size_bytes,
-        room_bytes=room_bytes,
-        from_now=from_now,
-        command=command.strip(),
-        mirror=mirror,
-    )
-    return await follower.follow(
-        group, to or Path(present.get(group, f"~/Trimaran/{group}")).expanduser(), options
-    )
-
-
-@performs(Client.unfollow)
-async def unfollow(host: Host, group: str) -> None:
-    await (await host.engine()).follower.unfollow(group)
-
-
-@performs(Client.followed)
-async def followed(host: Host) -> list[r.FollowReport]:
-    return await (await host.session()).followed()
-
-
 # --- guest links --------------------------------------------------------------------------------
 
 
-@performs(GuestLinks.create)
+@performs(Links.create)
 async def create_link(
     host: Host,
     shared: str,
@@ -382,12 +339,12 @@ async def create_link(
     return engine.guest_links.report(link)
 
 
-@performs(GuestLinks.list)
+@performs(Links.list)
 async def list_links(host: Host) -> list[r.GuestLinkReport]:
     return await (await host.session()).guest_links()
 
 
-@performs(GuestLinks.end)
+@performs(Links.revoke)
 async def end_link(host: Host, link: str) -> r.GuestLinkReport:
     links = (await host.engine()).guest_links
     return links.report(await links.end(link))

@@ -241,7 +241,7 @@ async def trackers(host: Host) -> t.StatusAnswer:
             return await client.within(TRACKER_SECONDS_MAX).status()
 
 
-@performs(Client.open_page)
+@performs(Client.ui)
 async def open_page(host: Host) -> str:
     return await host.open_page()
 

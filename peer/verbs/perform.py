@@ -24,6 +24,7 @@ from peer.verbs import (  # noqa: F401
     pipes,
     rollout,
     saved_copies,
+    sync,
     versions,
 )
 from peer.verbs.errors import user_error

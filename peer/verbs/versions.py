@@ -6,7 +6,7 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -22,29 +22,33 @@ from peer.sharing.publisher import other_version
 from peer.storage.index import TrashRow, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
-from peer.verbs import groups
+from peer.verbs import copies, groups
 from peer.verbs.files import announce_all_versions, check_message
 from peer.verbs.host import Host, performs
 from state_machine.timestamps import rfc3339
 from trimaran import reports as r
+from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError, usage_error
 from trimaran.hints import command_line
 from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs import files as declared
-from trimaran.verbs.files import Files
 
 # So long `revert` waits for a watched copy. Then that goes back in the background.
 TAKE_BACK_SECONDS: Final = 10.0
 
 
-@performs(Files.revert)
-async def revert(host: Host, shared: str, message: str) -> r.RevertedFile:
+@performs(Client.restore)
+async def restore_share(
+    host: Host, shared: str, message: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
+) -> t.FileView | r.RestoredFile:
     group, typed = parse_shared_name(shared)
     name, version = split_version(typed)
-    if version is None:
+    if version is None and not message:
+        return await copies.restore_deleted(host, group, name, file_id, orphaned)
+    if version is None or file_id is not None or orphaned:
         raise usage_error(
-            f"Name the version to go back to, as in {shared}@3.",
-            f"To list them: {command_line('versions', shared)}",
+            "--message is for an earlier version (NAME@N). --file-id and --orphaned are for a deleted share (NAME).",
+            f"To list the versions: {command_line('log', f'{group}/{name}')}",
         )
     check_message(message)
     await announce_all_versions(host, group, name)
@@ -54,7 +58,7 @@ async def revert(host: Host, shared: str, message: str) -> r.RevertedFile:
         lambda at, key: at.revert_file(group, name, version, message=message, key=key),
     )
     warnings = await _take_watched_back(host, answer.file)
-    return replace(msgspec.convert(answer.file, r.RevertedFile, from_attributes=True), warnings=warnings)
+    return replace(msgspec.convert(answer.file, r.RestoredFile, from_attributes=True), warnings=warnings)
 
 
 async def _take_watched_back(host: Host, file: t.FileView) -> list[str]:
@@ -101,7 +105,7 @@ async def _take_back(engine: Engine, copy: Copy, file: t.FileView) -> str:
     return f"The watch of {copy.path} has stopped, because that cannot go back. {why} {other_version(copy, file).hint}"
 
 
-@performs(Files.rename)
+@performs(Client.mv)
 async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     group, name = parse_shared_name(shared)
     new_name = new_name.removeprefix(f"{group}/")
@@ -135,7 +139,7 @@ async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
     return sorted(answer.versions, key=lambda each: each.version)
 
 
-@performs(Files.diff)
+@performs(Client.diff)
 async def diff(host: Host, shared: str, other: str | None) -> list[r.Difference]:
     return await compare(host, shared, other)
 

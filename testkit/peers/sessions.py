@@ -8,8 +8,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from msgspec.structs import asdict
-
 from peer.home.state_db import StateDatabase
 from peer.process.serving import ServingHost
 from peer.session.local import LocalSession
@@ -76,10 +74,10 @@ class Session(LocalSession):
         return await (await self.start_engine()).downloads.verify(group, name)
 
     async def follow(self, group: str, folder: Path, options: FollowOptions) -> FollowReport:
-        return await files.follow(host_of(self), group, folder, **asdict(options))
+        return await (await self.start_engine()).follower.follow(group, folder, options)
 
     async def unfollow(self, group: str) -> None:
-        await files.unfollow(host_of(self), group)
+        await (await self.start_engine()).follower.unfollow(group)
 
     async def make_guest_link(
         self,

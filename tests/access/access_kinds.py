@@ -216,7 +216,7 @@ async def guest_link(world: World) -> Probe:
     async def unlink() -> None:
         with suppress(TrimaranError), CommandClient(options_of(world.ben.settings)) as command:
             await asyncio.to_thread(
-                command.guest_links.end, link.link_id
+                command.links.revoke, link.link_id
             )  # signing out may have ended it already
 
     async def probe() -> bool | None:

@@ -76,7 +76,9 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         stack.callback(slow.stop)
         wait_until(lambda: peer_lifetime(pod.home) is not None, 60, "its peer", [slow])
         with trimaran.connect(pod.home) as its_peer:
-            wait_until(lambda: any(row.peers for row in its_peer.ps()), 60, "the transfer", [slow])
+            wait_until(
+                lambda: any(row.peers for row in its_peer.transfers.list()), 60, "the transfer", [slow]
+            )
         wait_until(
             lambda: [key.running for key in owner.keys.list("crew") if key.name == "ci"] == [2],
             60,

@@ -351,7 +351,7 @@ def test_an_open_file_and_a_url_stay_at_their_version(
     with pickle.loads(unused) as on_worker:
         assert on_worker.read() == b"old a"
 
-    trimaran.connect(ana.home).files.remove("crew/parts@1")
+    trimaran.connect(ana.home).rm("crew/parts@1")
     with pytest.raises(TrimaranError):
         of_url.exists("crew/parts/b")
     of_url.invalidate_cache()

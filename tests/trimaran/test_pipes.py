@@ -199,7 +199,7 @@ def test_a_nightly_share_keeps_one_copy_and_all_versions(ana: Person) -> None:
     assert client.open("crew/log.txt@1").read() == b"1"
 
     def take_the_name(_: object) -> None:
-        if "late" not in [file.name for file in client.files.list()]:
+        if "late" not in [file.name for file in client.ls()]:
             client.share(folder / "log.txt", name="late")
 
     with pytest.raises(ConflictError) as refused:

@@ -99,7 +99,7 @@ size: int = trimaran.share("model", group="crew", on_progress=seen.append).size_
 path: str = trimaran.get("crew/model", to=Path("models")).path
 assert trimaran.get("crew/large").received_bytes == 8 << 20
 with trimaran.connect() as client:
-    files: list[SharedFile] = client.files.list()
+    files: list[SharedFile] = client.ls()
     assert {file.name: file.size_bytes for file in files}["model"] == size
     try:
         client.groups.kick("crew", client.account.whoami().user)
@@ -206,7 +206,7 @@ import trimaran
 try:
     trimaran.get("crew/large", down_bytes_per_second=1 << 19, on_progress=lambda at: at.done_bytes and print(flush=True))
 except KeyboardInterrupt:
-    print(trimaran.connect().ps()[0].state, trimaran.get("crew/large").reused_bytes > 0)
+    print(trimaran.connect().transfers.list()[0].state, trimaran.get("crew/large").reused_bytes > 0)
 """)
     assert process.stdout is not None
     process.stdout.readline()
@@ -242,7 +242,7 @@ assert not client.share("model", "lab").is_group_new
 
 
 def test_follow_keeps_a_peer_that_the_library_has_started(ben: Programmer) -> None:
-    ben.run("import trimaran; trimaran.connect().ps()")
+    ben.run("import trimaran; trimaran.connect().transfers.list()")
     ben.person.answer("follow", "crew", str(ben.folder / "crew"))
     assert is_kept_running(ben.person.home)
 
@@ -254,7 +254,7 @@ import trimaran
 
 trimaran.__version__ = "9.0.0"
 try:
-    trimaran.connect().ps()
+    trimaran.connect().transfers.list()
     raise AssertionError
 except trimaran.errors.ConflictError as error:
     assert error.code == "other-version" and "9.0.0" in error.message and error.hint.endswith("trimaran start")

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from trimaran.reports import PsRow, State
-from trimaran_cli.client import CommandClient
+from trimaran.verbs.files import Transfers
 from trimaran_cli.commands import downloads
 from trimaran_cli.commands.downloads import print_rows
 from trimaran_cli.common_options import CommonOptions
@@ -102,13 +102,13 @@ def test_watching_prints_the_list_whenever_it_changes(
     first, second = [row("tree", "a", "/ana/tree")], [row("tree", "b", "/ana/tree")]
     answers = iter([first, first, second])
 
-    def ps(_: CommandClient) -> list[PsRow]:
+    def ps(_: Transfers) -> list[PsRow]:
         try:
             return next(answers)
         except StopIteration:
             raise KeyboardInterrupt from None
 
-    monkeypatch.setattr(CommandClient, "ps", ps)
+    monkeypatch.setattr(Transfers, "list", ps)
     monkeypatch.setattr(downloads, "WATCH_SECONDS", 0.0)
     downloads.ps(watch=True, common=CommonOptions(json=True))
     printed = [json.loads(line)[0]["manifest_id"][0] for line in capsys.readouterr().out.splitlines()]

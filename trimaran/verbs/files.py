@@ -117,73 +117,21 @@ class Files(Subject):
             yield from found.entries
             offset, total = offset + ENTRIES_MAX, found.total
 
-    @verb(page=True)
-    def unshare(self, shared: str, *, force: bool = False) -> r.Done:
-        """Stop sharing a file from this peer. No copy is deleted.
-
-        Without `force`, it is refused with the code `last-copy` if the trackers know of no other copy.
-        """
-
     @verb(page=True, repeatable=True)
-    def remove(self, shared: str) -> r.Done:
-        """Remove a file from its group (who shared it, and admins). With GROUP/NAME@N, withdraw only that earlier
-        version (also its author). Members' copies stay. Keepers that have it hold it for 30 days; without one there is no undo."""
-
-    @verb(page=True, repeatable=True)
-    def removed(self, group: str) -> list[r.RemovedFile]:
+    def deleted(self, group: str) -> list[r.RemovedFile]:
         """List the removed files of a group with the keepers that hold them, the oldest first. A plain member sees
         only those that were removed since they joined."""
-
-    @verb(page=True, repeatable=True)
-    def restore(self, shared: str, *, file_id: int | None = None, forgotten: bool = False) -> r.SharedFile:
-        """Bring back a removed file with its history: the latest of its name, or the one with `file_id` (admins).
-
-        With `forgotten`, publish the versions that this peer keeps and the trackers have forgotten.
-        """
-
-    @verb()
-    def purge(self, shared: str, *, file_id: int | None = None, forgotten: bool = False) -> r.Done:
-        """Let the keepers delete a removed file now (admins). If several have had its name, give its `file_id`.
-
-        With `forgotten`, let go the versions that this peer keeps and the trackers have forgotten.
-        """
-
-    @verb(page=True, repeatable=True)
-    def versions(self, shared: str) -> list[r.SharedFile]:
-        """List the versions of a file, the oldest first."""
-
-    @verb(page=True, repeatable=True)
-    def diff(self, shared: str, other: str | None = None) -> list[r.Difference]:
-        """List the files in which two versions (GROUP/NAME@N) differ. Without `other`, compare with the current one."""
-
-    @verb(page=True, repeatable=True)
-    def revert(self, shared: str, *, message: str = "") -> r.RevertedFile:
-        """Publish the content of GROUP/NAME@N as a new version. Refused unless a running peer has all of it.
-
-        A copy that this computer watches goes back, too. If it cannot, `warnings` says so.
-        """
-
-    @verb(page=True, repeatable=True)
-    def rename(self, shared: str, new_name: str) -> r.RenamedFile:
-        """Give a file another name in its group (who shared it, and admins). Followers rename their copies.
-
-        Versions get new numbers if the new name has had theirs; see `renumbered`.
-        """
 
     @verb(page=True)
     def forget(self, group: str) -> int:
         """Remove the shares, downloads and following of a group that was deleted, or that you are no member of any
         more. Complete files stay. Return how many were removed."""
 
-    @verb(repeatable=True)
-    def list(self, group: str | None = None) -> list[r.SharedFile]:
-        """List the files of a group. The group may be left out if you are in only one."""
 
-
-class Downloads(Subject):
+class Transfers(Subject):
     @verb(page=True, repeatable=True)
     def pause(self, shared: str) -> r.Done:
-        """Pause a download. Complete pieces are kept, and stay shared."""
+        """Pause a download. Complete pieces are kept and still served."""
 
     @verb(page=True, repeatable=True)
     def resume(self, shared: str) -> r.Done:
@@ -191,11 +139,11 @@ class Downloads(Subject):
 
     @verb(page=True)
     def cancel(self, shared: str) -> r.Done:
-        """Cancel a download, and delete its unfinished file."""
+        """Cancel a download, and delete its partial data."""
 
-    @verb(repeatable=True)
-    def verify(self, shared: str) -> r.PsRow:
-        """Read a share or download again, and check every byte. Raises `IntegrityError` if it has changed."""
+    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    def list(self) -> list[r.PsRow]:
+        """List the downloads and shares of this device."""
 
 
 class Trash(Subject):
@@ -215,7 +163,7 @@ class Trash(Subject):
         """Delete what is in the trash for good, and return it."""
 
 
-class GuestLinks(Subject):
+class Links(Subject):
     @verb()
     def create(
         self,
@@ -234,9 +182,9 @@ class GuestLinks(Subject):
         """
 
     @verb(page=True, asks=Asks.ANY_CLUSTER)
-    def end(self, link: str) -> r.GuestLinkReport:
-        """End a guest link, given by its id or URL, and all transfers that use it."""
+    def revoke(self, link: str) -> r.GuestLinkReport:
+        """Revoke a public link, given by its id or URL, and abort the transfers that use it."""
 
     @verb(page=True, repeatable=True, asks=Asks.EACH_CLUSTER)
     def list(self) -> list[r.GuestLinkReport]:
-        """List the guest links of this peer."""
+        """List the public links of this device."""

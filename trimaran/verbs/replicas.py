@@ -1,34 +1,48 @@
-"""The verbs for the keepers of a group, and for the copies of its files. Brackets name who may call a verb."""
+"""RPC methods for replicas: devices that store a group's files with their history. Parentheses name who may call."""
 
 from __future__ import annotations
 
 from trimaran import reports as r
-from trimaran.verbs.verb import Subject, verb
+from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
 
 
-class Copies(Subject):
-    """A keeper is named as COMPUTER, as USER/COMPUTER, or by its peer's id."""
+class Replicas(Subject):
+    """A `device` is named as DEVICE, as USER/DEVICE, or by its peer id."""
+
+    @verb(page=True, repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    def add(
+        self, group: str, folder: AnyPath | None = None, *, quota_bytes: int | None = None
+    ) -> r.KeepReport:
+        """Store a replica of a group on this device, in a new or empty folder.
+
+        None keeps the previous value. The defaults are `~/Trimaran/GROUP-kept` and no quota, which is 0. The replica of
+        a member who is no admin counts only after `approve`.
+        """
+
+    @verb(page=True)
+    def remove(self, group: str, device: str | None = None) -> None:
+        """Remove the replica on this device, or on another `device` (its user, and admins). Its files stay on disk."""
 
     @verb(page=True, repeatable=True)
-    def keepers(self, group: str) -> r.Keepers:
-        """List the keepers of a group, and how many of them should hold each version (members)."""
+    def approve(self, group: str, device: str) -> r.Done:
+        """Let a member's replica count (admins). Other replicas may then delete what it reports to have."""
+
+    @verb(page=True, repeatable=True, asks=Asks.EACH_CLUSTER)
+    def local(self) -> list[r.KeepReport]:
+        """List the replicas on this device."""
 
     @verb(page=True, repeatable=True)
-    def accept_keeper(self, group: str, keeper: str) -> r.Done:
-        """Let the keeper of a member count (admins). Other keepers may then delete what it says that it has."""
-
-    @verb(page=True, repeatable=True)
-    def remove_keeper(self, group: str, keeper: str) -> r.Done:
-        """End a keeper (its user, and admins). Others take its place at once. Its files stay on its disk."""
-
-    @verb(page=True, repeatable=True)
-    def safety(self, group: str) -> r.Safety:
-        """Say whether a group can lose any one computer, as `status` does (members). Raises if no tracker answers."""
+    def redundancy(self, group: str) -> r.Safety:
+        """Report whether a group tolerates the loss of any one device (members). Raises if no tracker answers."""
 
     @verb(repeatable=True)
-    def last(self, group: str, *, computer: str = "this") -> r.LastCopies:
-        """Count what only one `computer` has: "this", a keeper, a peer's id, or "all" of yours together."""
+    def last_copies(self, group: str, *, computer: str = "this") -> r.LastCopies:
+        """Count what only one `computer` has: "this", a device, or "all" of your devices together."""
 
     @verb(repeatable=True)
     def set(self, group: str, copies: int) -> r.Done:
-        """Set how many keepers should hold each version (admins)."""
+        """Set the replication factor of a group (admins)."""
+
+    @verb(page=True, repeatable=True)
+    def list(self, group: str) -> r.Keepers:
+        """List the replicas of a group, with its replication factor (members)."""

@@ -112,7 +112,7 @@ def names(command: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS)
     group, slash, _ = typed.partition("/")
     with CommandClient(common) as client:
         if slash:
-            found = [f"{group}/{each.name}" for each in client.files.list(group)]
+            found = [f"{group}/{each.name}" for each in client.ls(group)]
         else:
             ending = "/" if command in _TAKE_SHARE else ""
             found = [each.name + ending for each in client.groups.list(own=True) if each.role]

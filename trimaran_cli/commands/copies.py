@@ -52,7 +52,9 @@ def keep(
     """
     out = Output.of(common)
     if not group:
-        return show_each_cluster(common, out, Client.kept, lambda reports: _print_reports(out, reports))
+        return show_each_cluster(
+            common, out, lambda client: client.replicas.local(), lambda reports: _print_reports(out, reports)
+        )
     room_bytes = parse_size(room) if room else None
     with CommandClient(common) as client:
         report = start_keeping(client, group, folder or None, room_bytes)
@@ -65,7 +67,7 @@ def start_keeping(
 ) -> KeepReport:
     if not client.has_lasting_peer(group):
         client.start()
-    return client.keep(group, folder, room_bytes=room_bytes)
+    return client.replicas.add(group, folder, quota_bytes=room_bytes)
 
 
 def unkeep(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
@@ -77,7 +79,7 @@ def unkeep(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEF
     with CommandClient(common) as client:
         if warn_of_last_copies(client, out, group):
             confirm(f"Stop keeping {group}?", yes=yes)
-        client.unkeep(group)
+        client.replicas.remove(group)
     out.answer({"group": group}, f"This computer does not keep {group} any more. The files stay.")
 
 
@@ -130,7 +132,7 @@ def offer_to_keep(client: CommandClient, out: Output, report: JoinReport) -> Non
         groups = groups or [each.name for each in own if each.role]
         only_read = {each.name for each in own if each.role == "reader"}
         if not report.home:  # else the name leads to another cluster
-            kept = {each.group for each in client.kept()}
+            kept = {each.group for each in client.replicas.local()}
     if not groups:
         out.note(
             f"When you are in a group, this computer can keep its files: {command_line('keep', 'GROUP')}"
@@ -177,8 +179,8 @@ def copies(
     """
     with CommandClient(common) as client:
         if count is not None:
-            client.copies.set(group, count)
-        listed = client.copies.keepers(group)
+            client.replicas.set(group, count)
+        listed = client.replicas.list(group)
     text = f"{format_count(listed.copies, 'keeper')} should hold each version in {group}."
     if listed.wanted < listed.copies:
         text += f" It has {listed.wanted} now. {_how_to_keep(group)}"
@@ -203,12 +205,12 @@ def keepers(
     out = Output.of(common)
     with CommandClient(common) as client:
         if accept:
-            client.copies.accept_keeper(group, accept)
+            client.replicas.approve(group, accept)
         if remove:
             if warn_of_last_copies(client, out, group, remove):
                 confirm(f"Remove the keeper {remove}?", yes=yes)
-            client.copies.remove_keeper(group, remove)
-        listed = client.copies.keepers(group)
+            client.replicas.remove(group, remove)
+        listed = client.replicas.list(group)
     out.answer_table(
         listed,
         ("KEEPER", "FILES", "STATE"),
@@ -246,7 +248,7 @@ def removed(
     """
     out = Output.of(common)
     with CommandClient(common) as client:
-        listed = client.files.removed(group := group or client.only_group())
+        listed = client.files.deleted(group := group or client.only_group())
     rows = [
         (
             e.name,
@@ -293,8 +295,8 @@ def restore(
     """
     out, (group, _) = Output.of(common), parse_shared_name(shared)
     with CommandClient(common) as client:
-        listed = [] if forgotten else client.files.removed(group)
-        file = client.files.restore(shared, file_id=file_id, forgotten=forgotten)
+        listed = [] if forgotten else client.files.deleted(group)
+        file = client.restore(shared, file_id=file_id, orphaned=forgotten)
     out.answer(file, f"{file.group}/{file.name} is back, as version {file.version}.")
     for each in listed:
         if (
@@ -321,6 +323,6 @@ def purge(
     confirm(f"Nobody can restore {shared} afterwards. Purge it?", yes=yes)
     with CommandClient(common) as client:
         Output.of(common).answer(
-            client.files.purge(shared, file_id=file_id, forgotten=forgotten),
+            client.purge(shared, file_id=file_id, orphaned=forgotten),
             f"{shared} is purged. Members keep their own copies.",
         )

@@ -12,7 +12,6 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.client import Client
 from trimaran.formatting import format_rate, format_size
 from trimaran.hints import command_line
 from trimaran.reports import PsRow, State
@@ -43,14 +42,16 @@ def ps(
     """
     out = Output.of(common)
     if not watch:
-        return show_each_cluster(common, out, Client.ps, lambda rows: print_rows(out, rows))
+        return show_each_cluster(
+            common, out, lambda client: client.transfers.list(), lambda rows: print_rows(out, rows)
+        )
     printed: list[PsRow] | None = None
     with suppress(KeyboardInterrupt):  # the usual end of watching
         while True:
             with CommandClient(
                 common
             ) as client:  # each time, so that other commands can have the home meanwhile
-                rows = client.ps()
+                rows = client.transfers.list()
             if rows != printed:
                 if sys.stdout.isatty() and not out.json:
                     print(CLEAR_SCREEN, end="")
@@ -63,13 +64,13 @@ def ps(
 def pause(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Pause a download. Complete pieces are kept, and stay shared."""
     with CommandClient(common) as client:
-        Output.of(common).answer(client.downloads.pause(shared), f"{shared} is paused.")
+        Output.of(common).answer(client.transfers.pause(shared), f"{shared} is paused.")
 
 
 def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Resume a paused download."""
     with CommandClient(common) as client:
-        Output.of(common).answer(client.downloads.resume(shared), f"{shared} is resumed.")
+        Output.of(common).answer(client.transfers.resume(shared), f"{shared} is resumed.")
 
 
 def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
@@ -77,13 +78,13 @@ def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
     parse_shared_name(shared)  # a wrong name needs no question
     confirm(f"Cancel {shared}, and delete what has arrived of it?", yes=yes)
     with CommandClient(common) as client:
-        Output.of(common).answer(client.downloads.cancel(shared), f"{shared} is cancelled.")
+        Output.of(common).answer(client.transfers.cancel(shared), f"{shared} is cancelled.")
 
 
 def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Read a share or download again, and check every byte. The exit code is 8 if the content has changed."""
     with CommandClient(common) as client:
-        row = client.downloads.verify(shared)
+        row = client.verify(shared)
     Output.of(common).answer(
         row, f"{shared}: {format_size(row.done_bytes)} of {format_size(row.size_bytes)} verified"
     )

@@ -247,14 +247,14 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
             )
         else:
             try:
-                done = client.files.unshare(shared)
+                done = client.unshare(shared)
             except TrimaranError as error:
                 if error.code != "last-copy":
                     raise
                 if not out.json:
                     out.note(error.message)
                 confirm("Nobody else can get it afterwards. Stop sharing it?", yes=yes)
-                done = client.files.unshare(shared, force=True)
+                done = client.unshare(shared, force=True)
             out.answer(done, f"{shared} is no longer shared from this peer.")
 
 
@@ -273,7 +273,7 @@ def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
     )
     with CommandClient(common) as client:
         Output.of(common).answer(
-            client.files.remove(shared),
+            client.rm(shared),
             f"{shared} is removed from the group. Members keep what they have fetched of it.",
         )
 
@@ -312,7 +312,7 @@ def files(
                 folder = "/".join(group.split("/")[:2])
                 out.note(f"To download some of them: {command_line('get', f'{folder}/PATH')}")
             return
-        files, hint = client.files.list(group), f" To share one: {command_line('share', 'PATH', group=group)}"
+        files, hint = client.ls(group), f" To share one: {command_line('share', 'PATH', group=group)}"
         with suppress(TrimaranError):
             if not files and not out.json and client.groups.show(group).role == "reader":
                 hint = ""
@@ -351,7 +351,7 @@ def versions(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None
     but those of `share --watch` are thinned: to one for each hour, and after a day to one for each day.
     """
     with CommandClient(common) as client:
-        listed = client.files.versions(shared)
+        listed = client.log(shared)
     rows = [
         (
             each.version,

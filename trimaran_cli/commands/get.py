@@ -144,7 +144,7 @@ def get(
                     on_progress=display.update,
                 )
                 calls: list[Callable[[], GetReport]] = [
-                    partial(get_one, name, only=patterns) for name, patterns in selected.items()
+                    partial(get_one, name, include=patterns) for name, patterns in selected.items()
                 ]
                 exit_code = _get_all(client, calls, out, display)
         if seed and exit_code == Exit.DONE and not client.has_lasting_peer(group):
@@ -228,7 +228,7 @@ def _get_torrent(
 ) -> None:
     """Download a magnet link or torrent file. With a group, share it there when it is complete."""
     if group:
-        client.files.list(group)  # fails if the user is no member
+        client.ls(group)  # fails if the user is no member
     out.note("BitTorrent is public: everyone who takes part in this download sees this computer's address.")
     with ProgressDisplay(out) as display:
         report = client.get_torrent(source, to, down_bytes_per_second=rate, on_progress=display.update)

@@ -36,7 +36,7 @@ def diff(
     No content is downloaded. But a running peer must have each version, or a part of it.
     """
     with CommandClient(common) as client:
-        found = client.files.diff(shared, other)
+        found = client.diff(shared, other)
     rows = [
         (each.change, f"{each.old_path} -> {each.path}" if each.old_path else each.path, _sizes(each))
         for each in found
@@ -66,7 +66,7 @@ def revert(
     does a copy that this computer watches. Other copies get it with `get --replace`.
     """
     with CommandClient(common) as client:
-        file = client.files.revert(shared, message=message)
+        file = client.restore(shared, message=message)
     out = Output.of(common)
     out.answer(file, f"{file.group}/{file.name} is version {file.version} now, with the content of {shared}.")
     for warning in file.warnings:
@@ -88,7 +88,7 @@ def rename(
     the name of an earlier file, `NAME@2` in a script stops working. The command says when that has happened.
     """
     with CommandClient(common) as client:
-        file = client.files.rename(shared, new_name)
+        file = client.mv(shared, new_name)
     out, renamed = Output.of(common), f"{file.group}/{file.name}"
     lines = [f"{shared} is {renamed} now."]
     if file.renumbered:

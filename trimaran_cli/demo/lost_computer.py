@@ -27,7 +27,7 @@ async def lose_the_sharers_computer(network: Network, narrator: Narrator) -> boo
     sha256 = await asyncio.to_thread(sha256_of, file)
     await network.create_group(GROUP, "ana", ("cho", "dan"))
     await network.call("ana", lambda ana: ana.groups.promote(GROUP, "dan"))
-    await network.call("dan", lambda dan: dan.keep(GROUP, network.folder / "kept-by-dan"))
+    await network.call("dan", lambda dan: dan.replicas.add(GROUP, network.folder / "kept-by-dan"))
     await network.call("ana", lambda ana: ana.share(file, GROUP, wait=True))
     narrator.tell(
         f"In another group, dan's computer is a keeper. ana shares {file.name}, and waits until it has it."

@@ -113,7 +113,7 @@ class Questions:
         return self.files_of(group, several=False)[0]
 
     def files_of(self, group: str, *, several: bool = True) -> list[str]:
-        files = self._fetch(lambda client: client.files.list(group))
+        files = self._fetch(lambda client: client.ls(group))
         titles = [
             f"{file.name}  ({format_size(file.size_bytes)}, {format_count(file.seeders, 'seeder')})"
             for file in files
@@ -135,7 +135,7 @@ class Questions:
     def download(self) -> str:
         """`GROUP/NAME` of a download or share of this peer."""
 
-        names = [f"{row.group}/{row.name}" for row in self._fetch(Client.ps)]
+        names = [f"{row.group}/{row.name}" for row in self._fetch(lambda client: client.transfers.list())]
         return self._pick("Which one", names, "This peer has no downloads and no shares.")
 
     def _fetch(self, call: Callable[[Client], T]) -> T:

@@ -104,7 +104,7 @@ function Here({ group, file, entry, row, onClose }) {
 
 /** `onLook` gets the version to preview, or null for the current one. It is false if there is nothing to preview. */
 function Versions({ file, path, me, old, onLook }) {
-  const { answer: versions, error: problem } = useAnswer("files.versions", { shared: sharedOf(file) }, [file.version, file.seeders]);
+  const { answer: versions, error: problem } = useAnswer("client.log", { shared: sharedOf(file) }, [file.version, file.seeders]);
   const [isAll, setAll] = useState(false), [compared, setCompared] = useState(0), [busy, error, run, forget] = useAction();
   if (!versions) return problem && html`<p class="quiet">The versions cannot be listed: ${problem.message}</p>`;
   if (versions.length < 2) return null;
@@ -113,7 +113,7 @@ function Versions({ file, path, me, old, onLook }) {
     const text = `${what} gets the content of version ${version.version} again, for everybody. The current one stays in the list.`;
     if (!await ask({ title: `Restore version ${version.version}?`, text, yes: "Restore" })) return;
     await run(async () => {
-      const { warnings } = await act("files.revert", { shared: pinned(version), message: `Restored version ${version.version}` });
+      const { warnings } = await act("client.restore", { shared: pinned(version), message: `Restored version ${version.version}` });
       const message = `Version ${version.version} is restored.`;
       if (onLook) onLook(null);
       if (warnings.length) throw { message, hint: warnings.join(" "), is_notice: true }; // it stays until it is read
@@ -144,7 +144,7 @@ function Versions({ file, path, me, old, onLook }) {
 }
 
 function Changes({ before, after }) {
-  const { answer: changes, error } = useAnswer("files.diff", { shared: pinned(before), other: pinned(after) }, null, 0);
+  const { answer: changes, error } = useAnswer("client.diff", { shared: pinned(before), other: pinned(after) }, null, 0);
   if (error) return html`<${Trouble} error=${error}/>`;
   if (!changes?.length) return html`<p class="changes quiet" role="status">${changes ? "No file has changed." : "Comparing…"}</p>`;
   const sizes = (each) => [...new Set([each.old_bytes, each.new_bytes].filter(Number.isFinite).map(sized))].join(" → ");

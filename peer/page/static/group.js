@@ -65,7 +65,7 @@ export function Group({ group, files, rows, problems, localOf, followed, place, 
     ${dialog === "follow" && html`<${Follow} group=${group.name} followed=${followed} onChoose=${() => setDialog("into")}
       onClose=${close}/>`}
     ${dialog === "into" && html`<${Chooser} title=${`Where shall the files of ${group.name} arrive?`} verb="Follow into" onClose=${close}
-      onChosen=${(chosen) => attempt("Following into", chosen, () => act("client.follow", { group: group.name, to: chosen.path }))}/>`}`;
+      onChosen=${(chosen) => attempt("Following into", chosen, () => act("sync.add", { shared: group.name, path: chosen.path }))}/>`}`;
 }
 
 function Path({ group, path }) {
@@ -126,8 +126,8 @@ function FollowButton({ followed, onClick }) {
 /** Whether files arrive by themselves, and which are held back. */
 function Follow({ group, followed, onChoose, onClose }) {
   const [busy, error, run] = useAction(), held = followed?.held_back ?? [];
-  const send = (action) => async () => await run(() => act(action, { group })) && onClose();
-  const isForTerminal = followed && (followed.command || followed.mirror);
+  const send = (action) => async () => await run(() => act(action, { shared: group })) && onClose();
+  const isForTerminal = followed && (followed.command || followed.mode === "mirror");
   return html`<${Dialog} title=${followed ? `You follow ${group}` : `Follow ${group}`} onClose=${onClose}>
     <p>${followed ? html`New files and versions arrive by themselves in <code>${followed.folder}</code>`
       : html`All files, and new ones, arrive by themselves in <code>Trimaran/${group}</code> in your home folder. Your edits stay.`}</p>
@@ -138,7 +138,7 @@ function Follow({ group, followed, onChoose, onClose }) {
     ${error && html`<${Trouble} error=${error}/>`}
     ${isForTerminal ? html`<p class="quiet">It ${followed.command ? "runs a command"
       : "is a mirror"}. To stop it: <code>trimaran unfollow ${quoted(group)}</code></p>`
-      : followed ? html`<div class="buttons"><button disabled=${busy} onClick=${send("client.unfollow")}>Stop following</button></div>`
+      : followed ? html`<div class="buttons"><button disabled=${busy} onClick=${send("sync.remove")}>Stop following</button></div>`
       : html`<div class="buttons"><button onClick=${onChoose}>Another folder…</button>
-        <button class="main" disabled=${busy} onClick=${send("client.follow")}>Get all files, and new ones</button></div>`}<//>`;
+        <button class="main" disabled=${busy} onClick=${send("sync.add")}>Get all files, and new ones</button></div>`}<//>`;
 }

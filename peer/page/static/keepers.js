@@ -11,7 +11,7 @@ const nameOf = (computer) => `${computer.user}/${computer.computer}`;
 
 async function acceptKeeper(group, name, keeper = name) {
   const text = ["Accept only a computer that you trust to hold what it says. Other keepers may delete surplus copies on its word."];
-  if (await ask({ title: `Let ${name} keep ${group}?`, yes: "Accept", text })) await act("copies.accept_keeper", { group, keeper });
+  if (await ask({ title: `Let ${name} keep ${group}?`, yes: "Accept", text })) await act("replicas.approve", { group, device: keeper });
 }
 
 /** End a keeper of the group; without `keeper`, this computer. */
@@ -19,7 +19,7 @@ async function endKeeper(group, keeper) {
   const ending = await act("groups.consequences", { group, act: "unkeep", whom: keeper?.peer_id ?? "" });
   const name = keeper ? nameOf(keeper) : "This computer", text = ["Its files stay on its disk. Other keepers fetch what they lack."];
   if (!await agree({ title: keeper ? `End the keeper ${name}?` : `Stop keeping ${group}?`, yes: "Stop keeping", text, ending })) return;
-  await (keeper ? act("copies.remove_keeper", { group, keeper: keeper.peer_id }) : act("client.unkeep", { group }));
+  await act("replicas.remove", { group, device: keeper?.peer_id ?? null });
   say(`${name} does not keep ${group} any more.`);
 }
 
@@ -28,7 +28,7 @@ function Keep({ group, onClose }) {
   const keep = (event) => {
     event.preventDefault();
     run(async () => {
-      const kept = await act("client.keep", { group: group.name, folder: folder.trim() || null });
+      const kept = await act("replicas.add", { group: group.name, folder: folder.trim() || null });
       onClose();
       say(`${group.name} is kept in ${kept.folder}.`);
     });
@@ -56,10 +56,10 @@ const followerState = ({ off_since, standing, why }) =>
 
 export function GroupComputers({ group, me }) {
   const [run, outcome] = useActs(), [isKeeping, setKeeping] = useState(false), { name, changes, newest } = group;
-  const { answer, error } = useAnswer("copies.keepers", { group: name }, changes);
+  const { answer, error } = useAnswer("replicas.list", { group: name }, changes);
   // The trackers list followers only for a file, and at most 100: first those that need attention.
   const rollout = useAnswer(newest && "client.rollout", { shared: `${name}/${newest}` }, changes).answer;
-  const kept = useAnswer("client.kept", {}, changes).answer, own = kept?.find((each) => each.group === name);
+  const kept = useAnswer("replicas.local", {}, changes).answer, own = kept?.find((each) => each.group === name);
   const followers = new Map((rollout?.followers || []).map((each) => [each.peer_id, each]));
   const unlisted = rollout ? rollout.done + rollout.fetching + rollout.failed + rollout.off + rollout.unwanted - followers.size : 0;
   const keepers = answer?.keepers.map((each) => ({
@@ -84,8 +84,8 @@ export function GroupComputers({ group, me }) {
 /** Whether the group can lose a computer. As in `status`, readers and keys see nothing: they can do nothing for it. */
 export function SafetyLine({ group }) {
   const { name, changes } = group, isShown = canWrite(group);
-  const { answer: safety, error } = useAnswer(isShown && "copies.safety", { group: name }, changes);
-  const kept = useAnswer(safety?.needs_keeper && "client.kept", {}, changes).answer;
+  const { answer: safety, error } = useAnswer(isShown && "replicas.redundancy", { group: name }, changes);
+  const kept = useAnswer(safety?.needs_keeper && "replicas.local", {}, changes).answer;
   const [run, outcome] = useActs(), [shown, show] = useState("");
   if (!isShown) return null;
   const isSafe = safety?.can_lose_computer, waiting = safety?.needs_keeper && safety.waiting_keepers[0];

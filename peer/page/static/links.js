@@ -123,7 +123,7 @@ export function makeGuestLink(file) {
 }
 
 export function GuestLinks({ group: { name: group, role, owner, changes, guest_links: isAllowed } }) {
-  const [run, outcome] = useActs(), { answer, error } = useAnswer("guest_links.list", {}, changes);
+  const [run, outcome] = useActs(), { answer, error } = useAnswer("links.list", {}, changes);
   const isKnown = isAllowed !== undefined; // not while no tracker answers
   const change = async () => {
     const agreed = await (isAllowed
@@ -135,7 +135,7 @@ export function GuestLinks({ group: { name: group, role, owner, changes, guest_l
     key: link.id, label: `guest link to ${link.name}`,
     cells: [link.name, link.reason ? marked(link.reason) : time(link.expires_at), sized(link.fetched_bytes)],
     items: [{ text: "Copy the link", onClick: () => run(() => navigator.clipboard.writeText(link.url).then(() => say("Copied."))) },
-      { text: "End", danger: true, onClick: () => run(() => act("guest_links.end", { link: link.id })) }],
+      { text: "End", danger: true, onClick: () => run(() => act("links.revoke", { link: link.id })) }],
   })) : undefined;
   const button = isKnown && role === "owner"
     && html`<button onClick=${() => run(change)}>${isAllowed ? "Forbid" : "Allow"} guest links</button>`;

@@ -6,7 +6,7 @@ const SILENT_MS_MAX = 12_000; // the peer sends something every 5 seconds
 const RETRY_MS = 1_500;
 // A browser has six connections to the peer. One has the events, one may have a picture or a film, and one must stay free for acts.
 const SLOW_MAX = 3;
-const SLOW_ACTIONS = new Set(["files.diff", "files.stat", "page.browse", "page.preview"]); // they wait for another member's computer
+const SLOW_ACTIONS = new Set(["client.diff", "files.stat", "page.browse", "page.preview"]); // they wait for another member's computer
 
 export class PeerError extends Error {
   constructor({ message, hint = "", code = "", outcome = "definite", details = [] }) {

@@ -63,7 +63,7 @@ export const situationOf = (item, local) => (item.entry ? MARKS[item.mark] : sit
 export const escaped = (text) => text.replace(/[\\*?[\]!#\s]/g, "\\$&");
 export const patternOf = (entry) => `/${escaped(entry.path)}${entry.kind === "folder" ? "/**" : ""}`;
 export const get = (file, only = []) => act("page.get", { shared: sharedOf(file), only });
-export const remove = (file) => act("files.remove", { shared: sharedOf(file) });
+export const remove = (file) => act("client.rm", { shared: sharedOf(file) });
 
 export function askToRemove(group, files) {
   const isOne = files.length === 1, unkept = files.filter((file) => !file.copies?.kept).map((file) => file.name);
@@ -77,11 +77,11 @@ export function askToRemove(group, files) {
 
 const rename = (file) => ask({
   title: `Rename ${file.name}`, yes: "Rename", field: { label: "New name", value: file.name },
-  work: (name) => name === file.name || act("files.rename", { shared: sharedOf(file), new_name: name }),
+  work: (name) => name === file.name || act("client.mv", { shared: sharedOf(file), new_name: name }),
 });
 
 async function unshare(row) {
-  const send = (force) => act("files.unshare", { shared: sharedOf(row), force });
+  const send = (force) => act("client.unshare", { shared: sharedOf(row), force });
   await attempt("Unsharing", row, () => send(false).catch(async (refusal) => {
     if (refusal.code !== "last-copy") throw refusal;
     const text = `${refusal.message} Nobody else can get it afterwards.`;
@@ -99,7 +99,7 @@ function menuOf({ item, local: { row }, now, group, onOpen, onGet }) {
   if (row?.is_group_lost && !item.entry) return [{ text: `Remove the rows of ${row.group}`, onClick: () => forget(row) }];
   const { file, entry } = item, share = file ?? row, isShare = !entry;
   const download = (text, verb) => ({ text, onClick: () =>
-    attempt(text, share, () => act(`downloads.${verb}`, { shared: sharedOf(share) })) });
+    attempt(text, share, () => act(`transfers.${verb}`, { shared: sharedOf(share) })) });
   const isManaged = isShare && group && file?.may_manage, isStopped = ["paused", "failed"].includes(row?.state);
   const isOnDisk = isShare ? now.isHere || row?.state === "complete" : item.mark;
   return [

@@ -62,11 +62,11 @@ const Head = ({ why }) => html`<thead><tr><th>Name</th><th class="why wide-only"
 
 function Removed({ group }) {
   const [isAll, setAll] = useState(false), [busy, error, run, forget] = useAction();
-  const { answer: files, error: problem } = useAnswer("files.removed", { group: group.name }, busy);
+  const { answer: files, error: problem } = useAnswer("files.deleted", { group: group.name }, busy);
   if (problem) return html`<p class="quiet">The files that were removed from ${group.name} cannot be listed: ${problem.message}</p>`;
   if (!files?.length) return null;
   const restore = ({ name, file_id }) => run(async () => {
-    await act("files.restore", { shared: sharedOf({ group: group.name, name }), file_id });
+    await act("client.restore", { shared: sharedOf({ group: group.name, name }), file_id });
     say(`${name} is in ${group.name} again.`);
   });
   const shown = [...files].reverse().slice(0, isAll ? files.length : REMOVED_MAX);
@@ -119,7 +119,7 @@ function Conflict({ group, name, path, why, remedy, is_here }) {
       ${button("Keep mine", () => settle("mine", `Your ${lastPart(path)} stays. The group's is in the trash.`))}
       ${button("Take the group's", () => settle("group", `Your ${lastPart(path)} is in the trash.`))}`}
     ${remedy === "replace" && button("Take the group's", replace)}
-    ${remedy === "resume" && button("Continue", () => end("downloads.resume", { shared }, `Getting ${name}…`))}
+    ${remedy === "resume" && button("Continue", () => end("transfers.resume", { shared }, `Getting ${name}…`))}
     ${is_here && button("Show in folder", () => showInFolder(group, name, path.split("/").slice(1).join("/")))}</span>
     ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}</li>`;
 }

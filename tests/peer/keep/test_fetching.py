@@ -56,7 +56,7 @@ async def test_a_false_entry_with_the_manifest_of_a_file_does_not_hold_that_back
     await client.announce(
         engine.peer_id, t.AnnounceBody(addresses=engine.agent.announcer.addresses, facts=[fact])
     )
-    await crew.keeper("ben", room_bytes=1 << 20)  # for now, only the alias fits
+    await crew.keeper("ben", quota_bytes=1 << 20)  # for now, only the alias fits
 
     async def has_failed() -> bool:
         return "alias" in [each.name for each in (await crew.report("ben")).held_back]
@@ -93,7 +93,7 @@ async def test_a_slow_version_holds_back_no_earlier_one_of_another_member(crew: 
 async def test_a_slow_file_that_is_renamed_leaves_its_name_to_another(crew: Crew) -> None:
     await crew.keeper("ben")
     await trickle(crew, "report")
-    await crew.do("eve", "files.rename", shared="boats/report", new_name="junk")
+    await crew.do("eve", "client.mv", shared="boats/report", new_name="junk")
     await crew.share(report := write(crew.folder / "report", data=b"two"), timeout_seconds=60)
     await crew.rounds("ben")
     await kept_as(crew, report)

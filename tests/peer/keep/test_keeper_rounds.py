@@ -25,7 +25,7 @@ async def test_the_keeper_of_an_empty_group_learns_how_often_it_must_look(tmp_pa
             session = await peers.open("ana")
             engine = await session.start_engine(resume=True)
             arguments = {"group": "boats", "folder": str(tmp_path / "kept")}
-            await perform(host_of(session), "client.keep", arguments, lambda *_: None)
+            await perform(host_of(session), "replicas.add", arguments, lambda *_: None)
             patience_seconds = trackers[0].service.census("boats").patience_ms / 1000
             assert await engine.keepers.by_group["boats"].try_round() < patience_seconds
         finally:
@@ -36,7 +36,7 @@ async def test_a_keeper_whose_session_has_ended_says_how_to_sign_in(peers: Peers
     session = await peers.open("ana")
     engine = await session.start_engine(resume=True)
     arguments = {"group": "boats", "folder": str(tmp_path / "kept")}
-    await perform(host_of(session), "client.keep", arguments, lambda *_: None)
+    await perform(host_of(session), "replicas.add", arguments, lambda *_: None)
     assert isinstance(engine.client, TrackerClient)
     keep_account(tmp_path / "ana", KeptAccount("ana", PASSWORD))
     await engine.client.logout()
@@ -53,7 +53,7 @@ async def test_a_keeper_signs_in_by_itself_if_the_trackers_have_forgotten_the_ke
     monkeypatch.setattr("peer.process.serving.SIGN_IN_SECONDS", 0.1)
     session = await peers.open("ana")
     arguments = {"group": "boats", "folder": str(tmp_path / "kept")}
-    await perform(host_of(session), "client.keep", arguments, lambda *_: None)
+    await perform(host_of(session), "replicas.add", arguments, lambda *_: None)
     keep_account(tmp_path / "ana", KeptAccount("ana", PASSWORD))
     await peers.close(session)
     session = await peers.open("ana")

@@ -82,7 +82,7 @@ async def test_a_released_file_waits_for_a_day_and_for_ten_minutes_without_a_bre
     away.rename(folder / ".trimaran/replica")
     assert await stays(), "its rounds have failed"
 
-    await crew.do("ana", "copies.set", group="boats", copies=2)
+    await crew.do("ana", "replicas.set", group="boats", copies=2)
     await until(lambda: (folder / "model").exists(), what="a new claim ends the release")
 
 
@@ -100,7 +100,7 @@ async def test_a_release_that_is_refused_releases_nothing(
 
     monkeypatch.setattr(ben.client, "change_claims", refuse)
     async with cho.keepers.by_group["boats"].lock:
-        await crew.do("ana", "copies.set", group="boats", copies=1)
+        await crew.do("ana", "replicas.set", group="boats", copies=1)
         await crew.rounds("ben")
         assert (folder / "model").exists()
 
@@ -121,14 +121,14 @@ async def test_the_30_days_of_a_removed_file_are_never_cut_short(
         await crew.rounds("ben")
         return all_bytes(folder) == [b"1"]
 
-    await crew.do("ana", "files.remove", shared="boats/model")
+    await crew.do("ana", "client.rm", shared="boats/model")
     await crew.rounds("ben")
     await crew.age("ben", 29 * DAY_SECONDS)
-    await crew.do("ana", "files.restore", shared="boats/model")
+    await crew.do("ana", "client.restore", shared="boats/model")
     await crew.until_kept("model", 1)
 
     assert await stays(-31)
-    await crew.do("ana", "files.remove", shared="boats/model")
+    await crew.do("ana", "client.rm", shared="boats/model")
     assert await stays(-31)
     crew.age_removed_files(31 * DAY_MS)
     await crew.age("ben", 2 * DAY_SECONDS)
@@ -148,7 +148,7 @@ async def test_a_withdrawal_takes_no_file_of_another_version_and_a_purge_none_of
     await crew.share(write(model, common=b"common", notes=b"1"))
     await crew.share(write(model, notes=b"2"))
     await crew.share(write(model, common=None, notes=b"3"))
-    await crew.do("ana", "files.remove", shared="boats/model@1")
+    await crew.do("ana", "client.rm", shared="boats/model@1")
 
     async def is_emptied() -> bool:
         await crew.do("ben", "trash.empty")
@@ -157,12 +157,12 @@ async def test_a_withdrawal_takes_no_file_of_another_version_and_a_purge_none_of
     await until(is_emptied)
     assert all_bytes(folder) == [b"2", b"3", b"common"]
 
-    await crew.do("ana", "files.remove", shared="boats/model")
+    await crew.do("ana", "client.rm", shared="boats/model")
     await crew.rounds("ben")
     (notes,) = folder.glob(".trimaran-kept-*/notes")
     notes.chmod(0o644)
     notes.write_bytes(b"edited here")
-    await crew.do("ana", "files.purge", shared="boats/model")
+    await crew.do("ana", "client.purge", shared="boats/model")
     await crew.rounds("ben")
     assert all_bytes(folder) == [b"edited here"]
 
@@ -172,11 +172,11 @@ async def test_a_withdrawn_version_that_is_still_in_place_stays_with_its_removed
     await crew.share(model := write(crew.folder / "model", notes=b"1"))
     await crew.off("ben")
     await crew.share(write(model, notes=b"2"), wait=False)
-    await crew.do("ana", "files.unshare", shared="boats/model", force=True)
-    await crew.do("ana", "files.remove", shared="boats/model@1")
+    await crew.do("ana", "client.unshare", shared="boats/model", force=True)
+    await crew.do("ana", "client.rm", shared="boats/model@1")
     await crew.on("ben")
     await crew.rounds("ben")
-    await crew.do("ana", "files.remove", shared="boats/model")
+    await crew.do("ana", "client.rm", shared="boats/model")
     await crew.rounds("ben")
     assert all_bytes(folder) == [b"1"]
 

@@ -44,12 +44,12 @@ async def test_status_asks_for_two_keepers_and_names_those_that_wait(crew: Crew)
     await says(crew, "only ben/ben keeps it", "trimaran keep boats")
     for user, machine in (("dan", "ben"), ("cho", "cho")):  # dan would not help
         await crew.on(user, machine)
-        await crew.do(user, "client.keep", group="boats", folder=crew.kept(user))
-    await crew.do("ana", "copies.set", group="boats", copies=1)
+        await crew.do(user, "replicas.add", group="boats", folder=crew.kept(user))
+    await crew.do("ana", "replicas.set", group="boats", copies=1)
     await says(crew, "trimaran group keepers boats --accept cho/cho")
-    await crew.do("ana", "copies.accept_keeper", group="boats", keeper="cho/cho")
+    await crew.do("ana", "replicas.approve", group="boats", device="cho/cho")
     await says(crew, "trimaran group copies boats 2")
-    await crew.do("ana", "copies.set", group="boats", copies=2)
+    await crew.do("ana", "replicas.set", group="boats", copies=2)
     assert (await says(crew, YES)).waiting_keepers == ["dan/ben"]
 
 
@@ -80,7 +80,7 @@ async def test_status_looks_at_each_version_that_a_computer_has(crew: Crew) -> N
     await says(crew, "no computer has model", "trimaran revert boats/model@3")
     third = swarm_key("boats", "model", state.history("boats", "model")[2].manifest_id)
     await until(lambda: state.swarm_count(third).seeders == 2)
-    await crew.do("ana", "files.revert", shared="boats/model@3")
+    await crew.do("ana", "client.restore", shared="boats/model@3")
     await says(crew, "boats can lose any one computer, but 1 earlier version is lost already.")
 
     await crew.off("ben")
@@ -103,7 +103,7 @@ async def test_yes_rests_only_on_keepers_that_run_and_an_admin_can_end_each_no(c
     await crew.off("cho")
     for user in ("ben", "cho"):
         await says(crew, f"--remove {user}/{user}")
-        await crew.do("ana", "copies.remove_keeper", group="boats", keeper=user)
+        await crew.do("ana", "replicas.remove", group="boats", device=user)
     await crew.keeper("ana")
     await says(crew, "boats can lose any one computer, but 1 earlier version is lost already.")
 
@@ -123,9 +123,9 @@ async def test_an_admin_can_give_up_what_only_a_lost_computer_has(crew: Crew) ->
     for user in ("ben", "cho"):
         await crew.on(user)
     await says(crew, "Switch eve/eve on", "trimaran revert boats/model@1")
-    await crew.do("ana", "files.revert", shared="boats/model@1")
+    await crew.do("ana", "client.restore", shared="boats/model@1")
     await says(crew, "Switch eve/eve on", "trimaran remove boats/model@2")
-    await crew.do("ana", "files.remove", shared="boats/model@2")
+    await crew.do("ana", "client.rm", shared="boats/model@2")
     await says(crew, YES)
 
 
@@ -135,7 +135,7 @@ def holdings_of(state: Any, peer_id: str) -> list[Any]:
 
 @pytest.mark.parametrize("own", ["ana", "ben"])
 async def test_the_one_copy_that_a_group_wants_is_on_another_computer(crew: Crew, own: str) -> None:
-    await crew.do("ana", "copies.set", group="boats", copies=1)
+    await crew.do("ana", "replicas.set", group="boats", copies=1)
     await crew.keeper(own, machine="ana")
     await crew.keeper("cho")
     model = write(crew.folder / "model", weights=b"1")
@@ -157,7 +157,7 @@ async def test_the_one_copy_that_a_group_wants_is_on_another_computer(crew: Crew
 async def test_the_replica_of_a_demoted_admin_keeps_its_files_until_it_is_accepted_again(crew: Crew) -> None:
     await crew.on("ben")
     await crew.do("ana", "groups.promote", group="boats", user="ben")
-    await crew.do("ben", "client.keep", group="boats", folder=crew.kept("ben"))
+    await crew.do("ben", "replicas.add", group="boats", folder=crew.kept("ben"))
     await crew.share(write(crew.folder / "model", weights=b"1"))
 
     await crew.do("ana", "groups.demote", group="boats", user="ben")
@@ -190,7 +190,7 @@ async def test_the_wait_outlasts_trackers_that_are_away(crew: Crew, monkeypatch:
     assert (late.value.exit_code, "is not shared yet" in late.value.message) == (Exit.UNFINISHED, True)
     secret = write(crew.folder / "secret", key=b"1")
     await asyncio.gather(*(crew.share(secret, wait=False) for _ in range(4)))
-    await crew.do("ana", "files.unshare", shared="boats/secret")
+    await crew.do("ana", "client.unshare", shared="boats/secret")
 
     told: list[Any] = []
     arguments = {"path": str(write(crew.folder / "model", weights=b"2")), "group": "boats", "wait": True}

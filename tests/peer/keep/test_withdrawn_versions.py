@@ -34,10 +34,10 @@ async def until_trashed(crew: Crew, *reasons: str) -> None:
 
 
 async def test_a_keeper_is_full_rather_than_delete_a_withdrawn_version(crew: Crew) -> None:
-    folder = await crew.keeper("ben", room_bytes=5 << 20)
+    folder = await crew.keeper("ben", quota_bytes=5 << 20)
     await crew.share(model := write(crew.folder / "model", weights=BIG))
     await crew.share(write(model, weights=BIG[::-1]))
-    await crew.do("ana", "files.remove", shared="boats/model@1")
+    await crew.do("ana", "client.rm", shared="boats/model@1")
     await until(lambda: crew.do("ben", "trash.list"))
     await crew.share(write(crew.folder / "junk", junk=BIG[1:]), wait=False)
 
@@ -92,7 +92,7 @@ async def test_the_manifest_of_a_withdrawn_version_brings_none_of_it_back(
     first, _ = (await engine.client.list_versions("boats", "model")).versions
     manifest = engine.store.manifest(first.manifest_id)
     assert manifest is not None
-    await crew.do("ana", "files.remove", shared="boats/model@1")
+    await crew.do("ana", "client.rm", shared="boats/model@1")
     await until(lambda: not engine.catalog.knows((next(engine.catalog.all_offers()).group, manifest.id)))
     await crew.off("ana")
 

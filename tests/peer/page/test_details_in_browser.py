@@ -238,10 +238,10 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
         await take_picture(page, "page-file")
 
     await close(page)
-    await do(ben, "client.keep", group="boats", folder=str(tmp_path / "kept"))
-    await do(ana, "copies.accept_keeper", group="boats", keeper=ben.identity.peer_id)
+    await do(ben, "replicas.add", group="boats", folder=str(tmp_path / "kept"))
+    await do(ana, "replicas.approve", group="boats", device=ben.identity.peer_id)
     await until(is_kept, 60)
-    await do(ana, "files.remove", shared="boats/notes.txt")
+    await do(ana, "client.rm", shared="boats/notes.txt")
     await page.get_by_role("link", name="Trash").click()
     await page.get_by_role("button", name="Restore notes.txt for the group").click()
     await page.get_by_text("notes.txt is in boats again").wait_for()

@@ -40,7 +40,7 @@ ACT_BESIDE_SLOW_ONES = """async () => {
     const { act } = await import("/peer.js"), stop = new AbortController(), question = { shared: "boats/many", search: "slow" };
     for (let count = 0; count < 8; count += 1) act("page.browse", question, { signal: stop.signal }).catch(() => {});
     await new Promise((resolve) => setTimeout(resolve)); // they go first
-    await act("files.removed", { group: "boats" });
+    await act("files.deleted", { group: "boats" });
     stop.abort();
 }"""
 ROWS_IN_SIGHT = """() => {

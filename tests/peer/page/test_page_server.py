@@ -75,7 +75,7 @@ async def ana(peers: Peers) -> Session:
 
 async def test_a_code_lets_one_browser_in_once(ana: Session, http: aiohttp.ClientSession) -> None:
     first = Client(http, await host_of(ana).open_page())
-    assert (await first.ask("POST", "/api/do/downloads.pause", json={}))[0] == 401
+    assert (await first.ask("POST", "/api/do/transfers.pause", json={}))[0] == 401
     assert await first.enter() == 200
     second = Client(http, f"{first.site}/#{first.code}")
     assert await second.enter() == 403
@@ -220,16 +220,16 @@ def test_the_chooser_lists_a_bounded_part_of_what_can_be_shared(home_folder: Pat
 
 def test_the_page_gets_no_new_right_unnoticed() -> None:
     assert {name for name, verb in VERBS.items() if verb.is_for_page} == {
-        *("client.follow", "client.join", "client.limits", "client.share", "client.unfollow"),
-        *("downloads.cancel", "downloads.pause", "downloads.resume"),
-        *("files.info", "files.stat", "files.unshare", "group_links.create"),
+        *("sync.add", "client.join", "client.limits", "client.share", "sync.remove"),
+        *("transfers.cancel", "transfers.pause", "transfers.resume"),
+        *("files.info", "files.stat", "client.unshare", "group_links.create"),
         *("groups.accept", "groups.create", "groups.join", "groups.kick", "groups.reject"),
-        *("client.rollout", "files.diff", "files.removed", "files.restore", "files.revert", "files.versions"),
-        *("files.forget", "files.remove", "files.rename"),
+        *("client.rollout", "client.diff", "files.deleted", "client.restore", "client.log"),
+        *("files.forget", "client.rm", "client.mv"),
         # for People and Settings; SECURITY.md says what a stolen token of a tab gains by them
-        *("client.keep", "client.kept", "client.rollout", "client.unkeep"),
-        *("copies.accept_keeper", "copies.keepers", "copies.remove_keeper", "copies.safety"),
-        *("group_links.list", "group_links.revoke", "guest_links.end", "guest_links.list"),
+        *("replicas.add", "replicas.local", "client.rollout", "replicas.remove"),
+        *("replicas.approve", "replicas.list", "replicas.redundancy"),
+        *("group_links.list", "group_links.revoke", "links.revoke", "links.list"),
         *("groups.allow_guest_links", "groups.consequences", "groups.delete", "groups.demote"),
         *("groups.leave", "groups.promote", "groups.reject_all", "groups.set_role"),
         "groups.set_editors",
@@ -250,16 +250,16 @@ async def test_the_page_obeys_the_rules_of_the_commands(
         "POST", "/api/do/client.share", json={"path": str(tmp_path / "note"), "group": "new"}
     )
     assert answer["result"]["is_group_new"]
-    mirror = {"group": "boats", "to": str(tmp_path / "mirror"), "mirror": True}
-    assert (await page.ask("POST", "/api/do/client.follow", json=mirror))[0] == 400
-    elsewhere = {"group": "boats", "to": str(tmp_path / "elsewhere")}
-    assert (await page.ask("POST", "/api/do/client.follow", json=elsewhere | {"command": "id"}))[0] == 400
+    mirror = {"shared": "boats", "path": str(tmp_path / "mirror"), "mode": "mirror"}
+    assert (await page.ask("POST", "/api/do/sync.add", json=mirror))[0] == 400
+    elsewhere = {"shared": "boats", "path": str(tmp_path / "elsewhere")}
+    assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere | {"command": "id"}))[0] == 400
     for options in (FollowOptions(command="true"), FollowOptions(mirror=True)):
         await ana.follow("boats", tmp_path / "followed", options)
-        assert (await page.ask("POST", "/api/do/client.follow", json=elsewhere))[0] == 400
-        assert (await page.ask("POST", "/api/do/client.unfollow", json={"group": "boats"}))[0] == 400
+        assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere))[0] == 400
+        assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 400
     await ana.follow("boats", tmp_path / "followed", FollowOptions())
-    assert (await page.ask("POST", "/api/do/client.unfollow", json={"group": "boats"}))[0] == 200
+    assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 200
 
 
 async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_author(
@@ -283,7 +283,7 @@ async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_auth
     await put(ben, "first", replace=False)
     await do(ana, "groups.set_editors", group="boats", editors="all")
     await put(cat, "second", replace=True)
-    assert {each.owner for each in await do(cat, "files.versions", shared="boats/note")} == {"ben"}
+    assert {each.owner for each in await do(cat, "client.log", shared="boats/note")} == {"ben"}
     pages = {each: Client(http, await host_of(each).open_page()) for each in (ben, cat)}
     for session, page in pages.items():
         await page.enter()

@@ -187,7 +187,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await agree(anas, "Accept")
 
     async def is_kept() -> bool:
-        return bool((await do(ana, "files.versions", shared="boats/model"))[0].copies.kept == 2)
+        return bool((await do(ana, "client.log", shared="boats/model"))[0].copies.kept == 2)
 
     await until(is_kept)
 
@@ -209,7 +209,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await button(anas, "Allow guest links").click()
     await agree(anas, "Allow")
     await bens.get_by_text("Members may give files to people outside the group").wait_for()
-    await do(ben, "client.follow", group="boats", to=str(tmp_path / "followed"))
+    await do(ben, "sync.add", shared="boats", path=str(tmp_path / "followed"))
     await button(anas, "Let all members replace files").click()
     await agree(anas, "Let them")
     await bens.get_by_text("Every member may replace every file").wait_for()
@@ -281,7 +281,7 @@ async def test_a_rename_is_a_change_of_both_names(peers: Peers, tmp_path: Path) 
     watching = asyncio.create_task(groups.watch(host_of(ana), changes.append))
     try:
         await until(lambda: changes)
-        await do(ana, "files.rename", shared="boats/old", new_name="new")
+        await do(ana, "client.mv", shared="boats/old", new_name="new")
         await until(lambda: Change(group="boats", name="new") in changes)
         assert Change(group="boats", name="old") in changes
     finally:

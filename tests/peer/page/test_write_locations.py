@@ -35,7 +35,7 @@ async def error_code(web_ui: Client, action: str, **arguments: Any) -> str | Non
     return response["error"]["code"] if "error" in response else None
 
 
-@pytest.mark.parametrize(("action", "parameter"), [("client.follow", "to"), ("client.keep", "folder")])
+@pytest.mark.parametrize(("action", "parameter"), [("sync.add", "path"), ("replicas.add", "folder")])
 async def test_unsafe_directories_cannot_be_chosen(
     web_ui: Client,
     home_folder: Path,
@@ -50,6 +50,7 @@ async def test_unsafe_directories_cannot_be_chosen(
     (home_folder / ".config").symlink_to("dotfiles/config")
     monkeypatch.setenv("PATH", f"{tmp_path}/tools/scripts:{os.environ['PATH']}")
     before = set(home_folder.rglob("*"))
+    group = {"shared" if action == "sync.add" else "group": "boats"}
     for path in (
         "~/.ssh",
         "~",
@@ -67,23 +68,23 @@ async def test_unsafe_directories_cannot_be_chosen(
         str(tmp_path),
         "/proc/trimaran-test",
     ):
-        assert await error_code(web_ui, action, group="boats", **{parameter: path}) == REJECTED, path
+        assert await error_code(web_ui, action, **group, **{parameter: path}) == REJECTED, path
     assert set(home_folder.rglob("*")) == before
     for path in ("~/a\0b", "~no-such-user/x", 7):
-        assert await error_code(web_ui, action, group="boats", **{parameter: path}) in (REJECTED, "usage")
-    assert await error_code(web_ui, action, group="boats", **{parameter: "~/Projects/Campaign"}) is None
+        assert await error_code(web_ui, action, **group, **{parameter: path}) in (REJECTED, "usage")
+    assert await error_code(web_ui, action, **group, **{parameter: "~/Projects/Campaign"}) is None
 
 
 async def test_ordinary_directories_can_be_followed(web_ui: Client, tmp_path: Path) -> None:
     for path in (None, "~/Campaign", f"{tmp_path}/disk/Projects"):
-        assert await error_code(web_ui, "client.follow", group="boats", to=path) is None
+        assert await error_code(web_ui, "sync.add", shared="boats", path=path) is None
 
 
 async def test_a_follow_of_an_unsafe_directory_cannot_be_widened(
     ana: Session, web_ui: Client, home_folder: Path
 ) -> None:
     await ana.follow("boats", home_folder / "bin", FollowOptions(only=("tool",)))
-    assert await error_code(web_ui, "client.follow", group="boats") == REJECTED
+    assert await error_code(web_ui, "sync.add", shared="boats") == REJECTED
 
 
 @pytest.mark.parametrize(("path", "is_allowed"), [(".bashrc", False), ("bin/tool", False), ("notes", True)])
@@ -111,7 +112,7 @@ async def test_a_revert_does_not_write_to_a_watched_file_in_an_unsafe_location(
     for text in ("first", "second"):
         source.write_text(text)
         await share(ana, source, "file", replace=True, watch=True)
-    assert await error_code(web_ui, "files.revert", shared="boats/file@1") == REJECTED
+    assert await error_code(web_ui, "client.restore", shared="boats/file@1") == REJECTED
 
 
 async def test_the_trash_is_not_restored_to_an_unsafe_location(

@@ -335,7 +335,7 @@ async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(peers: P
     # After this answer, the server has also accepted the first connection.
     assert await in_thread(peer_lifetime, peers.folder / "ada") is Lifetime.COMMAND
     await peers.close(ada)
-    writer.write(encode_message(Call("client.ps", {}, build())))
+    writer.write(encode_message(Call("transfers.list", {}, build())))
     assert await reader.read() == b""
     writer.close()
 

@@ -8,7 +8,6 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from peer.settings import PeerOptions
-from trimaran.client import Client
 from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
@@ -93,22 +92,24 @@ def follow(
             "--foreground needs a group.", f"To run the peer as it is: {command_line('peer run')}"
         )
     if not group:
-        return show_each_cluster(common, out, Client.followed, lambda reports: _print_reports(out, reports))
+        return show_each_cluster(
+            common, out, lambda client: client.sync.list(), lambda reports: _print_reports(out, reports)
+        )
     max_size_bytes, room_bytes = parse_size(max_size or "0"), parse_size(room or "0")
 
     def begin() -> None:
         with CommandClient(common) as client:
             if not foreground and not client.has_lasting_peer(group):
                 client.start()
-            report = client.follow(
+            report = client.sync.add(
                 group,
                 folder or None,
-                only=only,
+                include=only,
                 exclude=exclude,
                 max_size_bytes=max_size_bytes,
-                room_bytes=room_bytes,
+                quota_bytes=room_bytes,
                 from_now=from_now,
-                mirror=mirror,
+                mode="mirror" if mirror else "receive-only",
                 command=command,
             )
         out.answer(report, lambda: _print_reports(out, [report]))
@@ -126,7 +127,7 @@ def follow(
 def unfollow(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Stop following a group. The files stay."""
     with CommandClient(common) as client:
-        client.unfollow(group)
+        client.sync.remove(group)
     Output.of(common).answer(
         {"group": group}, f"The files of {group} do not arrive any more. Those here stay."
     )
@@ -140,7 +141,7 @@ def _print_reports(out: Output, reports: list[FollowReport]) -> None:
         held = f", {len(report.held_back)} held back" if report.held_back else ""
         here = f"{format_count(report.here, 'file')} {'here' if report.reason else 'up to date'}"
         out.lines(f"{report.group} in {report.folder}: {here}{coming}{held}.")
-        choices = [*(f"only {each}" for each in report.only), *(f"not {each}" for each in report.exclude)]
+        choices = [*(f"only {each}" for each in report.include), *(f"not {each}" for each in report.exclude)]
         if choices:
             out.lines(f"  which files: {', '.join(choices)}")
         if report.command:
@@ -152,7 +153,7 @@ def _print_reports(out: Output, reports: list[FollowReport]) -> None:
             out.lines(f"  and {more} more; --json lists all")
         if report.why_unlisted:
             out.lines(f"  `rollout` does not show this computer: {report.why_unlisted}")
-        if report.mirror:
+        if report.mode == "mirror":
             out.lines("  a mirror: changes on this computer go to the trash")
         if report.old_versions:
             kept = f"{format_count(report.old_versions, 'file')}, {format_size(report.old_versions_bytes)}"

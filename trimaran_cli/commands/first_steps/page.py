@@ -42,7 +42,7 @@ def open_page(
 
         return welcome(show, lambda name, link: asyncio.to_thread(_begin, common.home_folder, name, link))
     with CommandClient(common) as client:
-        show(client.open_page())
+        show(client.ui())
         if not client.has_lasting_peer():
             out.note(
                 f"It is there until you press Ctrl-C. To keep it without this command: {command_line('start')}"
@@ -64,4 +64,4 @@ def _begin(home: Path, name: str, link: str) -> str:
         else:
             client.start(name=name)
     with CommandClient(options_of_home(home)) as client:  # now with trackers
-        return client.open_page()
+        return client.ui()

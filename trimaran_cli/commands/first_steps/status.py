@@ -46,7 +46,7 @@ def status_lines(status: Status, client: Client) -> list[str]:
         )
         if is_key_user(status.user):
             ended = f"The access key {status.user} was revoked or has expired, so this computer shares and gets nothing. {NEW_KEY}"
-        kept = client.kept()
+        kept = client.replicas.local()
         return [peer, ended, status.trackers_health, *(line for each in kept for line in keeper_lines(each))]
     lines = [
         *filter(
@@ -58,11 +58,11 @@ def status_lines(status: Status, client: Client) -> list[str]:
     ]
     if status.since is None:
         return lines
-    rows = client.ps()
+    rows = client.transfers.list()
     return [
         *lines,
         *_waiting_lines(rows, status.followed),
-        *(line for each in client.kept() for line in keeper_lines(each)),
+        *(line for each in client.replicas.local() for line in keeper_lines(each)),
         *(new_version_line(row) for row in rows if row.has_new_version),
     ]
 

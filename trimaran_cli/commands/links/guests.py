@@ -52,7 +52,7 @@ def link(
     out = Output.of(common)
     with CommandClient(common, PeerOptions(guests=guests.address)) as client:
         with ProgressDisplay(out) as display:
-            made = client.guest_links.create(
+            made = client.links.create(
                 shared,
                 valid_seconds=parse_time(valid, "--for"),
                 torrent=torrent or None,
@@ -107,7 +107,7 @@ def links(*, common: CommonOptions = DEFAULTS) -> int:
         for reason in dict.fromkeys(each.reason for each in found if each.reason):
             out.note(f"Not all links work now: {reason}.")
 
-    return show_each_cluster(common, out, lambda client: client.guest_links.list(), show)
+    return show_each_cluster(common, out, lambda client: client.links.list(), show)
 
 
 def unlink(
@@ -118,5 +118,5 @@ def unlink(
 ) -> None:
     """End a guest link, and the transfers that use it. What was fetched already stays with whoever has it."""
     with CommandClient(common) as client:
-        ended = client.guest_links.end(link)
+        ended = client.links.revoke(link)
     Output.of(common).answer(ended, f"The link to {ended.group}/{ended.name} has ended.")
