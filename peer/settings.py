@@ -43,6 +43,29 @@ class GuestAddress(Struct, frozen=True, kw_only=True):
     key: str = ""
 
 
+class Timings(Struct, frozen=True, kw_only=True):
+    """The daemon's intervals and timeouts that tests change. Users cannot configure them."""
+
+    debounce_seconds: float = 0.2  # Changes to a synced group within this time are handled together.
+    settle_seconds: float = 10.0  # A watched file is published when it has not changed for this long.
+    rescan_seconds: float = 60.0  # Between the periodic checks that find what no event has reported.
+    conflict_recheck_seconds: float = 20.0  # Between checks of whether the user has resolved a conflict.
+    flush_seconds: float = 2.0  # Between fsyncs of an unfinished download.
+    stall_seconds: float = 2.0  # A download without progress and without a source then frees its slot.
+    turn_seconds: float = 10.0  # A slow download then lets the queued ones go first.
+    unavailable_seconds: float = 3.0  # A download then finishes the files whose content is available.
+    superseded_seconds: float = 5.0  # A stalled download then switches to a newer version.
+    give_up_seconds: float = 60.0  # A `get` or a read fails after this long without progress and peers.
+    hook_retry_seconds: float = 5.0  # Before the first retry of a failed `--exec` command.
+    status_report_seconds: float = 10.0  # The longest delay of a status report to the trackers.
+    revert_wait_seconds: float = 10.0  # How long a revert waits for a watched directory to go back.
+    tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
+    tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
+
+
+DEFAULT_TIMINGS = Timings()  # Chaos tests replace it in the daemons that they start.
+
+
 class PeerSettings(Struct, frozen=True, kw_only=True):
     """The settings with which a session is opened."""
 
@@ -62,6 +85,8 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     # Called when the requests to join any group of the user may have changed.
     on_join_requests: Callable[[], None] = lambda: None
     guests: GuestAddress | None = None  # None: as at the last start
+    downloads_max: int = 8  # that run at once, not counting stalled ones
+    timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
 
 
 class PeerOptions(Struct, frozen=True, kw_only=True):

@@ -2,5 +2,5 @@
 
 There is one way to start each thing. Trackers and peers as real processes: `trackers/processes.py` and
 `peers/processes.py`. Trackers and peers inside the test's own process, for quick tests: `trackers/in_memory.py` and
-`peers/sessions.py`.
+`peers/devices.py`.
 """

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Generator
+from collections.abc import AsyncIterator, Generator
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -13,6 +14,8 @@ from xdist.scheduler import LoadScopeScheduling
 
 if TYPE_CHECKING:
     from xdist.remote import Producer
+
+    from testkit.peers.devices import Devices
 
 # On a busy machine any example takes longer than hypothesis likes; hanging is what pytest-timeout is for.
 settings.register_profile("no-deadline", deadline=None)
@@ -29,6 +32,15 @@ ONE_WORKER = (  # real processes, set up once for the file
     "tests/trimaran/test_programs.py",
     "tests/trimaran_cli/first_steps/test_join.py",
 )
+
+
+@pytest.fixture
+async def devices(tmp_path: Path) -> AsyncIterator[Devices]:
+    """Three in-memory trackers, to which a scenario test adds devices."""
+    from testkit.peers.devices import running_devices  # Most tests do not need to import the daemon.
+
+    async with running_devices(tmp_path) as started:
+        yield started
 
 
 def pytest_configure() -> None:

@@ -188,6 +188,8 @@ class PsRow(Struct, frozen=True, kw_only=True):
     peers: int
     manifest_id: str = ""
     path: str = ""
+    # As in `Progress`. For a watched directory with unpublished changes: an error's code, or "unpublished".
+    reason_code: str = ""
     reason: str = ""
     uploaded_bytes: int = 0
     upload_bytes_per_second: int = 0
@@ -217,7 +219,9 @@ class Progress(Struct, frozen=True, kw_only=True):
     sources: list[SourceReport] = []
     message: str = ""
     arriving_bytes: int = 0  # received of pieces that are not complete yet
-    peers_are_busy: bool = False  # it waits only for a free upload slot
+    # Why a download waits: "no-peers", "unreachable", "quarantined", "missing-pieces", "busy", "token-rejected",
+    # "token-expired", "queued" or "directory-missing". `message` says it in words.
+    reason_code: str = ""
 
 
 OnProgress = Callable[[Progress], None]
@@ -249,9 +253,15 @@ class Limits(Struct, frozen=True, kw_only=True):
 
 
 class HeldBack(Struct, frozen=True, kw_only=True):
-    """A file of a followed group that does not arrive."""
+    """A share that does not arrive in a synced directory or a replica. `code` is stable, and `why` is for people.
+
+    Codes are those of errors (such as "no-space", "no-room" and "target-exists"), those of `Progress.reason_code`, and
+    "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "changed-locally", "pinned", "paused",
+    "superseded", "send-only", "rename-blocked", "hook-running", "hook-failed" and "too-many-versions".
+    """
 
     name: str
+    code: str
     why: str
     is_chosen: bool = False  # by the user's own options or acts
     since: str | None = None  # when the version was shared; None if it is chosen
@@ -276,6 +286,7 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     old_versions: int = 0  # in the trash
     old_versions_bytes: int = 0
     reason: str = ""  # why nothing arrives now
+    reason_code: str = ""  # such as "starting", "directory-missing", "access-lost" or "group-replaced"
     command: str = ""  # that runs after each version
     command_runs_for: str | None = None  # the name of a file
     command_failures: list[HeldBack] = []  # it is tried again for these files
@@ -303,6 +314,8 @@ class KeepReport(Struct, frozen=True, kw_only=True):
     # What the trackers do not know, as after their restore from a snapshot. It stays until you restore or purge it.
     forgotten: list[KeptFile] = []
     reason: str = ""  # why the keeper does not work now
+    # As in `FollowReport`; also "not-approved", "replica-removed", "session-ended" or "folder-in-use".
+    reason_code: str = ""
 
 
 class GuestLinkReport(Struct, frozen=True, kw_only=True):

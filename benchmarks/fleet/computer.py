@@ -32,7 +32,7 @@ from peer.follow.reporter import FileStanding, Findings, Reporter
 from peer.home.home import Home
 from peer.home.records import ShareKey
 from peer.session.accounts import AccountSession
-from peer.settings import PeerSettings
+from peer.settings import PeerSettings, Timings
 from peer.sharing.fetcher import RETRY_SECONDS
 from peer.sharing.listener import LimitedServer
 from peer.swarm.authorization import Authorizer
@@ -149,6 +149,8 @@ class Computer:
             clock=clock,
             events=cast(TrackerEvents, self),
             user=identity.sign_in.user,
+            # These checks send nothing, and would take a quarter of the time of thousands of idle peers.
+            timings=Timings(tracker_check_seconds=10.0),
         )
         self._discovery = PeerDiscovery(identity.peer_id, self._client, agent, self._run_in_background)
         agent.announcer.own_addresses = [self._address]

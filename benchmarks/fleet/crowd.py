@@ -18,7 +18,6 @@ from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.node.process import rare_collections, use_small_tls_buffers
 from peer.home.records import ShareKey
 from peer.settings import PeerSettings
-from peer.tracker import agent
 
 PEERS_PER_PROCESS = 500  # another process begins above this number, while there are cores
 SIGN_INS = (
@@ -115,8 +114,6 @@ def _serve(homes: list[Path], trackers: tuple[str, ...], ca: Path | None, calls:
     raise_descriptor_limit(1024 + 8 * len(homes))
     if len(homes) >= PEERS_PER_PROCESS:
         os.nice(5)  # real peers take no processor time from their trackers
-    # These checks send nothing, and would take a quarter of the time of thousands of resting peers.
-    agent.CHECK_SECONDS = 10.0  # type: ignore[misc]
     use_small_tls_buffers()
     count_what_arrives()
     with rare_collections():

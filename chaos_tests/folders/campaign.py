@@ -46,7 +46,8 @@ DISK_BYTES: Final = 256 << 20
 WAIT_SECONDS: Final = 120.0
 # Ben's peer looks often, so that a run need not wait for it.
 _QUICK: Final = (
-    "from peer.follow import follower as f; f.LOOK_SECONDS = f.CONFLICT_SECONDS = 0.5; "
+    "from peer import settings as s; "
+    "s.DEFAULT_TIMINGS = s.Timings(rescan_seconds=0.5, conflict_recheck_seconds=0.5); "
     "from trimaran_cli.cli.main import main; main()"
 )
 

@@ -9,7 +9,7 @@ import asyncio
 from typing import Final
 
 from peer.download import errors
-from peer.download.download import Download
+from peer.download.download import Download, DownloadContext
 from peer.download.status import progress_of
 from peer.strategy.events import WaitReason
 from peer.tracker.agent import TrackerAgent
@@ -18,9 +18,6 @@ from trimaran.reports import OnProgress, State
 PROGRESS_SECONDS: Final = 0.2  # between reports, while a download is young
 PROGRESS_SECONDS_MAX: Final = 0.5
 PROGRESS_SHARE: Final = 0.1  # the time between reports grows to this share of the time since the start
-# A `get` in the foreground gives up after so long without progress and without peers.
-ALONE_SECONDS: Final = 60.0
-REPLACED_SECONDS: Final = 5.0  # then a download that does not move goes on with a newer version
 
 
 class NewerVersionError(Exception):
@@ -28,14 +25,14 @@ class NewerVersionError(Exception):
 
 
 async def wait_for_completion(
-    download: Download, agent: TrackerAgent, on_progress: OnProgress, patience_seconds: float | None
+    download: Download, context: DownloadContext, on_progress: OnProgress, patience_seconds: float | None
 ) -> None:
     """Return when the download is complete. Raises TrimaranError if it stops early.
 
     Stops the download after `patience_seconds` without progress and without peers. None: waits for ever. Raises
     NewerVersionError, and lets the download run.
     """
-    loop = asyncio.get_running_loop()
+    loop, agent = asyncio.get_running_loop(), context.agent
     started_at = moved_at = loop.time()
     previous_bytes = None
     while not download.is_idle:
@@ -58,7 +55,7 @@ async def wait_for_completion(
             or agent.trackers_unreachable
         ):
             moved_at, previous_bytes = loop.time(), progress.done_bytes
-        elif is_replaced and loop.time() - moved_at > REPLACED_SECONDS:
+        elif is_replaced and loop.time() - moved_at > context.timings.superseded_seconds:
             raise NewerVersionError
         elif patience_seconds is not None and loop.time() - moved_at > patience_seconds:
             await download.stop(State.WAITING, progress.message or WaitReason.NO_PEERS.value)

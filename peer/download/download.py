@@ -61,6 +61,7 @@ class Download:
         self._on_end = on_end
         self.copy = copy
         self.update = update  # has the state and its reason; it is the copy's until the download has ended
+        self.reason_code = ""  # of `update.reason`; see `Progress.reason_code`
         self.manifest: Manifest | None = None  # None: the run loads it
         self.answered = Answered()  # the peers that have just sent it
         self.staging: Staging | None = None  # while it is open
@@ -96,8 +97,8 @@ class Download:
         """Whether the download does not run, and no command is changing that."""
         return not self.is_running and not self._lock.locked()
 
-    def set_state(self, state: State, reason: str = "") -> None:
-        self.update.state, self.update.reason = state, reason
+    def set_state(self, state: State, reason: str = "", reason_code: str = "") -> None:
+        self.update.state, self.update.reason, self.reason_code = state, reason, reason_code
 
     async def save(self) -> None:
         """Write the update to the home. Only logs a full disk."""

@@ -39,7 +39,6 @@ from trimaran.formatting import format_names
 
 log = logging.getLogger("trimaran.peer.download")
 
-SYNC_SECONDS: Final = 2.0
 UNSYNCED_BYTES_MAX: Final = 64 << 20  # limits the last sync, for which the user waits
 # A slower link gains by compression. zstd makes about 50 MB of output a second on one slow core.
 SLOW_BYTES_PER_SECOND: Final = 30e6
@@ -123,6 +122,7 @@ class DownloadDriver:
         compress: Compress,
         peer_client: PeerClient,
         memory_bytes: int,
+        flush_seconds: float,
         executor: Executor,
         connections: SwarmConnections,
         token: Callable[[str], str | None],
@@ -135,6 +135,7 @@ class DownloadDriver:
         `on_answer(piece, is_complete)` is called when the sink has taken an answer.
         """
         manifest = sink.manifest
+        self._flush_seconds = flush_seconds
         self.swarm = swarm
         self.group = swarm.group.name
         self.piece_bytes = manifest.piece_bytes
@@ -419,7 +420,7 @@ class DownloadDriver:
         left to sync at the end of the download."""
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SYNC_SECONDS):
+                async with asyncio.timeout(self._flush_seconds):
                     await self._must_sync.wait()
             self._must_sync.clear()
             if self._synced_bytes == self.received_bytes:

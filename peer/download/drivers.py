@@ -56,6 +56,7 @@ class Drivers:
             compress=context.settings.compress,
             peer_client=context.peer_client,
             memory_bytes=context.settings.memory_bytes,
+            flush_seconds=context.timings.flush_seconds,
             executor=context.piece_threads,
             connections=context.connections,
             token=context.agent.credentials.token,

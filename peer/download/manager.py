@@ -22,7 +22,7 @@ from cluster.api.durable_files import sync_open_folder
 from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.errors import TrackerError
 from peer.download import errors
-from peer.download.completion_wait import ALONE_SECONDS, NewerVersionError, wait_for_completion
+from peer.download.completion_wait import NewerVersionError, wait_for_completion
 from peer.download.download import Download, DownloadContext
 from peer.download.manifest_quota import ManifestQuota
 from peer.download.runner import DownloadRunner
@@ -57,7 +57,7 @@ class Wish(Struct, frozen=True, kw_only=True):
     down_bytes_per_second: int = 0
     consent: str | None = None
     checksum: bool = False
-    gives_up: bool = True  # after `ALONE_SECONDS` without peers
+    gives_up: bool = True  # after `Timings.give_up_seconds` without peers
     may_begin: Callable[[Copy], bool] = lambda _: True  # asked at the last moment; else `errors.in_use`
 
 
@@ -136,8 +136,8 @@ class DownloadManager:
                     continue
                 download.waiting_commands += 1
                 try:
-                    patience_seconds = ALONE_SECONDS if wish.gives_up else None
-                    await wait_for_completion(download, self._context.agent, on_progress, patience_seconds)
+                    patience_seconds = self._context.timings.give_up_seconds if wish.gives_up else None
+                    await wait_for_completion(download, self._context, on_progress, patience_seconds)
                 finally:
                     download.waiting_commands -= 1
                 if download.copy.conflicts and not wish.mode.is_followed:
@@ -177,7 +177,9 @@ class DownloadManager:
         if not any(
             each.update.version.manifest_id == file.manifest_id and each.copy.group == key for each in begun
         ):
-            patience_seconds = FOLLOWED_SECONDS_MAX if wish.mode.is_followed else ALONE_SECONDS
+            patience_seconds = (
+                FOLLOWED_SECONDS_MAX if wish.mode.is_followed else self._context.timings.give_up_seconds
+            )
             is_taken = not wish.mode.is_automatic and await asyncio.to_thread(os.path.lexists, target)
             is_unknown = catalog.copy_at(key, name, target).version is None
             manifest = await self.fetch_manifest(
@@ -218,7 +220,7 @@ class DownloadManager:
                     download.waiting_commands -= 1
                 self._tell_of_get(download)
                 return None if download.is_ended and download.update is not update else download
-        on_progress(_waiting(file, "another download into this folder comes first"))
+        on_progress(_waiting(file, "queued", "another download into this folder comes first"))
         await download.wait(1.0)
         return None
 
@@ -237,7 +239,7 @@ class DownloadManager:
         )
         download = self.unfinished.get(copy.id) or self._add(copy, update)
         await download.start(None if _serves(download, update) else update, manifest)
-        await wait_for_completion(download, self._context.agent, on_progress, ALONE_SECONDS)
+        await wait_for_completion(download, self._context, on_progress, self._context.timings.give_up_seconds)
 
     async def _take_path(self, copy: Copy) -> None:
         """Make sure that a copy which arrives by itself is the only one at its path. Else a member could change or move,
@@ -331,11 +333,11 @@ class DownloadManager:
         """Raises TrimaranError; and NewerVersionError instead of waiting for a replaced version that is not pinned."""
         context = self._context
 
-        def on_waiting(reason: str) -> None:
+        def on_waiting(code: str, reason: str) -> None:
             current = context.agent.cache.file(file.group, file.name)
             if not is_pinned and current is not None and current.version > file.version:
                 raise NewerVersionError
-            on_progress(_waiting(file, reason))
+            on_progress(_waiting(file, code, reason))
 
         key = GroupKey(file.group, context.agent.credentials.require_group_id(file.group))
         asked = Asked(
@@ -458,7 +460,7 @@ class DownloadManager:
             return row_of_download(download)
         manifest_id = copy.version.manifest_id if copy.version else ""
         row = row_of_copy(
-            copy, context.swarms.get((copy.group, manifest_id)), context.catalog.notes.get(copy.id, "")
+            copy, context.swarms.get((copy.group, manifest_id)), *context.catalog.notes.get(copy.id, ())
         )
         refusal = context.catalog.why_refused(copy.group, ShareKey(group, copy.name, manifest_id))
         if copy.is_removed:
@@ -512,13 +514,14 @@ def _is_in_the_way(download: Download, update: Update) -> bool:
     return is_pinned or own.selection != update.selection or update.mode.is_followed
 
 
-def _waiting(file: t.FileView, reason: str) -> Progress:
+def _waiting(file: t.FileView, code: str, reason: str) -> Progress:
     return Progress(
         group=file.group,
         name=file.name,
         state=State.WAITING,
         done_bytes=0,
         size_bytes=file.size_bytes,
+        reason_code=code,
         message=reason,
     )
 

@@ -18,7 +18,6 @@ from typing import Final
 from peer.bitfield import mask_of
 from peer.chunks import Chunk, ChunkList, ChunkListError, is_hole
 from peer.download import errors
-from peer.download.completion_wait import ALONE_SECONDS
 from peer.download.download import DownloadContext
 from peer.download.driver import DownloadDriver
 from peer.errors import in_quarantine
@@ -232,7 +231,7 @@ class Reading:
         own_limit = context.download_limiter.bytes_per_second
         slowest = min(SLOW_BYTES_PER_SECOND, own_limit / 4) if own_limit else SLOW_BYTES_PER_SECOND
         arriving_bytes = sum(each.received_bytes for each in driver.scheduler.requests)
-        if waited_seconds > ALONE_SECONDS + arriving_bytes / slowest:
+        if waited_seconds > context.timings.give_up_seconds + arriving_bytes / slowest:
             reason = driver.wait_message or "the peers that have these bytes do not send them, or too slowly"
             raise errors.not_readable(group, self.name, reason)
 

@@ -16,7 +16,6 @@ from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from peer.download import errors
-from peer.download.completion_wait import ALONE_SECONDS
 from peer.download.download import DownloadContext
 from peer.download.reading import Reading
 from peer.errors import is_refusal, translate_tracker_error
@@ -124,7 +123,9 @@ class Readings:
             file = await self._find_version(key, entry.name, file_id)
             name, file_id = (file.name, file.file_id) if file else (entry.name, file_id)
         listed = context.agent.cache.file(group.name, name)
-        asked = Asked(group, name, manifest_id, lambda _: self._check_right(group), ALONE_SECONDS)
+        asked = Asked(
+            group, name, manifest_id, lambda *_: self._check_right(group), context.timings.give_up_seconds
+        )
         fetcher = Fetcher(context, asked)
         manifest = await fetcher.manifest()
         self._check_right(group)
@@ -197,7 +198,9 @@ class Readings:
             if chunks is not None:
                 return chunks
             if not is_fetched:
-                asked = Asked(key[0], name, key[1], lambda _: reading.check(), ALONE_SECONDS)
+                asked = Asked(
+                    key[0], name, key[1], lambda *_: reading.check(), context.timings.give_up_seconds
+                )
                 fetcher = Fetcher(context, asked, reading.answered)
                 await self._once((key, number), lambda: fetcher.lists(reading.manifest, [number]))  # noqa: B023
         raise ChunkListError("a chunk list in the home is damaged")

@@ -29,7 +29,7 @@ from cluster.api.tasks import finish_even_if_cancelled
 from peer.bitfield import without
 from peer.chunks import SMALL_BYTES_MAX, ChunkListError
 from peer.download import errors
-from peer.download.activity import STALLED_SECONDS, Activity
+from peer.download.activity import Activity
 from peer.download.consent import NAMED_MAX, require_consent
 from peer.download.download import Download, DownloadContext
 from peer.download.driver import DownloadDriver
@@ -56,10 +56,6 @@ from trimaran.reports import State
 T = TypeVar("T")
 log = logging.getLogger("trimaran.peer.download")
 
-RUNNING_MAX: Final = 8  # downloads that are not stalled; others are queued
-SLOT_SECONDS: Final = 10.0  # then a download that fetches lets the queued ones go first
-AWAY_SECONDS: Final = 2.0  # between looks for a disk or folder that is away
-STUCK_SECONDS: Final = 3.0  # in which the connected peers have none of the missing chunks
 # Automatic downloads of manifests that expand to at least this size run one at a time for each publisher.
 LARGE_MANIFEST_BYTES: Final = 3 << 20
 PLANS_MAX: Final = 4  # in one run, if the copy keeps changing
@@ -85,7 +81,7 @@ class DownloadRunner:
     def __init__(self, context: DownloadContext, manifest_quota: ManifestQuota) -> None:
         self._context = context
         self._manifest_quota = manifest_quota
-        self._slots = asyncio.Semaphore(RUNNING_MAX)
+        self._slots = asyncio.Semaphore(context.settings.downloads_max)
         self._waiting_count = 0  # of downloads, for a slot
         self._queued: list[SwarmKey] = []  # of downloads that wait for another download of their version
         self._claims: dict[Download, int] = {}  # bytes of `--room` that running downloads will take
@@ -99,10 +95,10 @@ class DownloadRunner:
             if await asyncio.to_thread(_is_away, download):
                 await download.close_staging(syncs=False)
                 reason = f"the folder {download.copy.folder} is gone, or its disk is not connected"
-                if download.update.reason != reason:
-                    download.set_state(State.WAITING, reason)
+                if download.reason_code != "directory-missing":
+                    download.set_state(State.WAITING, reason, "directory-missing")
                     await download.save()
-                await asyncio.sleep(AWAY_SECONDS)
+                await asyncio.sleep(self._context.timings.stall_seconds)
                 continue
             try:
                 async with self._slot(download):
@@ -144,20 +140,21 @@ class DownloadRunner:
 
         It also queues again from time to time. Else a few downloads that a peer sends slowly could keep all slots.
         """
+        timings = self._context.timings
         while True:
             async with self._one_slot():
                 may_begin.set()
                 self._hold(download, False)
-                activity, ends_at = Activity(), time.monotonic() + SLOT_SECONDS
+                activity, ends_at = Activity(timings.stall_seconds), time.monotonic() + timings.turn_seconds
                 while not activity.is_stalled:
-                    await _watch(download, activity)
+                    await _watch(download, activity, timings.stall_seconds / 2)
                     if download.driver is not None and self._waiting_count and time.monotonic() > ends_at:
                         break
             while activity.is_stalled:
                 # With a source it goes on requesting: nothing else shows that a silent peer sends again.
                 if download.driver is not None and not download.driver.has_source:
                     self._hold(download, True)
-                await _watch(download, activity)
+                await _watch(download, activity, timings.stall_seconds / 2)
             self._hold(download, True)
 
     @asynccontextmanager
@@ -223,7 +220,10 @@ class DownloadRunner:
     def _fetcher(self, download: Download) -> Fetcher:
         copy, manifest_id = download.copy, download.update.version.manifest_id
         asked = Asked(
-            copy.group, copy.name, manifest_id, lambda reason: download.set_state(State.WAITING, reason)
+            copy.group,
+            copy.name,
+            manifest_id,
+            lambda code, reason: download.set_state(State.WAITING, reason, code),
         )
         return Fetcher(self._context, asked, download.answered)
 
@@ -475,7 +475,7 @@ class DownloadRunner:
         looked_at_bytes = -1
         while True:
             received_bytes = driver.received_bytes
-            await asyncio.wait({driver.done}, timeout=STUCK_SECONDS)
+            await asyncio.wait({driver.done}, timeout=self._context.timings.unavailable_seconds)
             if driver.done.done():
                 driver.done.result()
                 return True
@@ -601,6 +601,6 @@ def _is_away(download: Download) -> bool:
         )
 
 
-async def _watch(download: Download, activity: Activity) -> None:
-    await asyncio.sleep(STALLED_SECONDS / 2)
+async def _watch(download: Download, activity: Activity, after_seconds: float) -> None:
+    await asyncio.sleep(after_seconds)
     activity.note(progress_of(download))

@@ -30,6 +30,14 @@ from trimaran.formatting import format_names
 from trimaran.reports import Conflict, GetReport, Progress, PsRow, SourceReport, State
 
 MAP_PARTS_MAX: Final = 100
+_WAIT_CODES: Final = {
+    WaitReason.NO_PEERS: "no-peers",
+    WaitReason.NO_PEERS_NO_TRACKER: "no-peers",
+    WaitReason.PIECES_MISSING: "missing-pieces",
+    WaitReason.BUSY: "busy",
+    WaitReason.REFUSED: "token-rejected",
+    WaitReason.TOKEN_EXPIRED: "token-expired",
+}
 
 
 def sources(contributions: Mapping[str, Contribution]) -> list[SourceReport]:
@@ -46,12 +54,13 @@ def sources(contributions: Mapping[str, Contribution]) -> list[SourceReport]:
 def progress_of(download: Download) -> Progress:
     driver, staging = download.driver, download.staging
     state, reason, done_bytes = download.state, download.update.reason, download.done_bytes
+    code = download.reason_code
     if driver is not None and staging is not None:
         done_bytes = download.size_bytes - staging.missing_bytes
         if driver.is_held and driver.has_source:
             state = State.QUEUED
         elif driver.waiting is not None:
-            state, reason = State.WAITING, driver.wait_message
+            state, code, reason = State.WAITING, _WAIT_CODES[driver.waiting], driver.wait_message
             if reason == NOBODY_RUNS and download.is_own_copy and not download.update.mode.is_automatic:
                 reason += share_again(download.copy.path)
     elif state is State.VERIFYING:
@@ -68,9 +77,9 @@ def progress_of(download: Download) -> Progress:
         seconds_left=(download.size_bytes - done_bytes) / rate if rate > 0 else None,
         peers=len(driver.scheduler.connected_peers) if driver is not None else 0,
         sources=sources(download.sources),
+        reason_code=code,
         message=reason,
         arriving_bytes=sum(each.received_bytes for each in driver.scheduler.requests) if driver else 0,
-        peers_are_busy=driver is not None and driver.waiting is WaitReason.BUSY,
     )
 
 
@@ -133,6 +142,7 @@ def row_of_download(download: Download) -> PsRow:
         size_bytes=progress.size_bytes,
         rate_bytes_per_second=progress.rate_bytes_per_second,
         peers=progress.peers,
+        reason_code=progress.reason_code,
         reason=progress.message,
     )
     if driver is None:
@@ -141,7 +151,7 @@ def row_of_download(download: Download) -> PsRow:
     return _with_uploads(replace(row, piece_map=piece_map), driver.swarm)
 
 
-def row_of_copy(copy: Copy, swarm: Swarm | None = None, note: str = "") -> PsRow:
+def row_of_copy(copy: Copy, swarm: Swarm | None = None, code: str = "", note: str = "") -> PsRow:
     """Return the row of a copy that is not being updated. `note` is what the watch says of it."""
     version, state = copy.version, copy.state
     reason = note if copy.is_watched and note else copy.reason or note
@@ -166,6 +176,7 @@ def row_of_copy(copy: Copy, swarm: Swarm | None = None, note: str = "") -> PsRow
         manifest_id=version.manifest_id if version else "",
         version=version.number if version else 0,
         path=copy.path,
+        reason_code=code if reason == note else "",
         reason=reason,
         is_source=copy.is_source,
         is_removed=copy.is_removed,

@@ -31,10 +31,7 @@ from trimaran.reports import HeldBack
 
 log = logging.getLogger("trimaran.peer.follow")
 
-RETRY_SECONDS: Final = 5.0
 RETRY_SECONDS_MAX: Final = 600.0
-RETRY_PAUSE_SECONDS: Final = 1.0  # between two retries, however many files have failed
-SLOW_SECONDS: Final = 10.0  # after which the trackers hear that the command runs
 _LOOK_SECONDS: Final = 0.02
 _LOOK_SECONDS_MAX: Final = 0.5
 
@@ -145,7 +142,7 @@ class Commands:
 
     def failures(self) -> list[HeldBack]:
         failures = (each for each in self._failures.values() if self._job(each.job.copy) == each.job)
-        return [HeldBack(name=each.job.copy.name, why=each.why) for each in failures]
+        return [HeldBack(name=each.job.copy.name, code="hook-failed", why=each.why) for each in failures]
 
     # --- what is due ----------------------------------------------------------------------------
 
@@ -199,11 +196,13 @@ class Commands:
         self._has_taken_over = True
         self._on_change(None)
         ended_at = 0.0
+        # The pause between two retries, however many files have failed.
+        pause_seconds = self._context.timings.hook_retry_seconds / 5
         while True:
             self._offered.clear()
-            if (job := self._next(may_retry=time.monotonic() - ended_at >= RETRY_PAUSE_SECONDS)) is None:
+            if (job := self._next(may_retry=time.monotonic() - ended_at >= pause_seconds)) is None:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_PAUSE_SECONDS if self._failures else None):
+                    async with asyncio.timeout(pause_seconds if self._failures else None):
                         await self._offered.wait()
                 continue
             self.running = job.copy
@@ -248,7 +247,7 @@ class Commands:
                 if not goes_on:
                     return run
                 seconds = time.monotonic() - started_at
-                if seconds > SLOW_SECONDS and not self._is_slow:
+                if seconds > self._context.timings.status_report_seconds and not self._is_slow:
                     self._is_slow = True
                     self._on_change(None)
                 await asyncio.sleep(min(max(_LOOK_SECONDS, seconds / 10), _LOOK_SECONDS_MAX))
@@ -261,7 +260,9 @@ class Commands:
         if why:
             log.warning("%s/%s@%d: %s", copy.group.name, copy.name, job.version, why)
             count = before.count + 1 if before else 1
-            retry_at = time.monotonic() + backoff_seconds(count, RETRY_SECONDS, RETRY_SECONDS_MAX)
+            retry_at = time.monotonic() + backoff_seconds(
+                count, self._context.timings.hook_retry_seconds, RETRY_SECONDS_MAX
+            )
             self._failures[copy.id] = _Failure(job, why, count, retry_at)
         else:
             log.info("%s/%s@%d: the command has succeeded", copy.group.name, copy.name, job.version)

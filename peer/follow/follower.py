@@ -25,7 +25,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.download.activity import STALLED_SECONDS, Activity
+from peer.download.activity import Activity
 from peer.download.download import Download, DownloadContext
 from peer.download.manager import DownloadManager, Wish
 from peer.download.status import conflicts_of
@@ -53,10 +53,6 @@ from trimaran.reports import Conflict, FollowReport, HeldBack, State
 
 log = logging.getLogger("trimaran.peer.follow")
 
-GATHER_SECONDS: Final = 0.2  # after a change; further changes in this time are handled together
-LOOK_SECONDS: Final = 60.0  # between looks at the disk, and before a failed download is tried again
-CONFLICT_SECONDS: Final = 20.0  # at least, between updates of a copy with conflicts
-STUCK_LOOK_SECONDS: Final = 5.0  # between looks for downloads that stand still
 ASKED_SINGLY_MAX: Final = 8  # files that wait for a peer; for more, the whole group is listed
 ASKED_FILES_PER_SECOND: Final = 500  # on average, after news of many swarms
 SMALL_GROUP_FILES_MAX: Final = 200  # of such a group, all files are decided again after each change
@@ -91,6 +87,7 @@ class _Group:
         self.plan = Plan(0, [], {})
         self.is_plan_due = True  # all names must be decided again
         self.reason = "the trackers have not listed its files yet"  # why nothing arrives now
+        self.reason_code = "starting"
         self.conflicts: list[Conflict] = []
         self.rechecked: set[str] = set()  # names that have arrived, and are updated only for their conflicts
         self.looked_at: dict[int, float] = {}  # by the id of a copy with conflicts: when it was last updated
@@ -107,6 +104,7 @@ class _Group:
         held_back = [
             HeldBack(
                 name=name,
+                code=held.code,
                 why=held.why,
                 is_chosen=held.is_chosen,
                 since=None if held.is_chosen else files[name].shared_at,
@@ -117,6 +115,7 @@ class _Group:
         times = [*(file.shared_at for file in coming), *(each.since for each in held_back)]
         return msgspec.structs.replace(
             _report(self.followed, self.plan.here + len(due) - len(coming) - len(stalled), self.reason),
+            reason_code=self.reason_code,
             coming=len(coming),
             held_back=held_back,
             behind_since=min(filter(None, times), default=None),
@@ -206,6 +205,7 @@ class GroupFollower:
 
     def __init__(self, context: DownloadContext, downloads: DownloadManager) -> None:
         self._context = context
+        self._timings = context.timings
         self._downloads = downloads
         downloads.on_get = self._note_get
         self._setting = SavedSetting(
@@ -460,7 +460,8 @@ class GroupFollower:
     def group_lost(self, group: str, reason: str) -> None:
         """Nothing arrives any more, and nothing is deleted. If the user becomes a member again, the files are listed."""
         if (followed := self._groups.get(group)) is not None:
-            followed.reason, followed.plan = reason, Plan(followed.plan.here, [], {})
+            followed.reason_code, followed.reason = "access-lost", reason
+            followed.plan = Plan(followed.plan.here, [], {})
             followed.files, followed.standings = GroupFiles(), Standings()
             followed.line.unqueue_all()
             self.reporter.note(group, None)
@@ -477,12 +478,13 @@ class GroupFollower:
                     await self._start_downloads(group, await self._plan_changes(group))
                 except Exception as error:  # a defect, which must not end all following in silence
                     log.exception("following %s failed", group.followed.group)
+                    group.reason_code = "unexpected"
                     group.reason = f"something unexpected happened: {error!r}"
             # The plans for a large group take long, and must leave time for the downloads.
             pause_seconds = min(
-                max(GATHER_SECONDS, 2 * (asyncio.get_running_loop().time() - started_at)), 2.0
+                max(self._timings.debounce_seconds, 2 * (asyncio.get_running_loop().time() - started_at)), 2.0
             )
-            while not await self._changes_within(STALLED_SECONDS / 2):
+            while not await self._changes_within(self._timings.stall_seconds / 2):
                 for group in list(self._groups.values()):
                     self._start_next(group)  # in place of those that have stalled
             await asyncio.sleep(pause_seconds)
@@ -496,7 +498,7 @@ class GroupFollower:
     async def _keep_looking(self) -> None:
         """Ask for what the group watch has not told, and have the plans made again."""
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(self._timings.rescan_seconds)
             for name, group in list(self._groups.items()):
                 with contextlib.suppress(TrackerError):
                     if not group.files.is_listed:
@@ -510,7 +512,7 @@ class GroupFollower:
 
     async def _keep_telling_of_stuck(self) -> None:
         while True:
-            await asyncio.sleep(STUCK_LOOK_SECONDS)
+            await asyncio.sleep(self._timings.status_report_seconds / 2)
             for group in self._groups.values():
                 if not group.reason and group.standings.note_stuck(group.stuck()):
                     self._tell(group)
@@ -526,7 +528,12 @@ class GroupFollower:
                     asked += await self._ask_for_peers(group)
             if asked:
                 self._changed.set()
-            await asyncio.sleep(min(LOOK_SECONDS, 2 * GATHER_SECONDS + asked / ASKED_FILES_PER_SECOND))
+            await asyncio.sleep(
+                min(
+                    self._timings.rescan_seconds,
+                    2 * self._timings.debounce_seconds + asked / ASKED_FILES_PER_SECOND,
+                )
+            )
 
     async def _ask_for_peers(self, group: _Group) -> int:
         """For the files that wait: not every new peer has an event. Return how many were read. Raises TrackerError."""
@@ -571,7 +578,7 @@ class GroupFollower:
             return group.plan
         name = group.followed.group
         if self._context.agent.credentials.is_earlier_group(name, group.followed.group_id):
-            group.plan = Plan(0, [], {})
+            group.plan, group.reason_code = Plan(0, [], {}), "group-replaced"
             group.reason = (
                 f"another group has its name now; to follow that one: {command_line('follow', name)}"
             )
@@ -585,11 +592,11 @@ class GroupFollower:
             if only is not None:
                 return plan
             if group.files.is_listed:  # else the group was lost meanwhile
-                group.plan, group.reason = plan, ""
+                group.plan, group.reason_code, group.reason = plan, "", ""
             group.files.unplanned -= planned
         except OSError as error:
             folder = group.followed.folder
-            group.plan = Plan(0, [], {})
+            group.plan, group.reason_code = Plan(0, [], {}), "directory-missing"
             group.reason = f"{folder} is gone, or its disk is not connected ({error.strerror})"
             group.reason += f"; if you moved it or deleted {MARK} in it, follow the group again"
             self._tell(group, failure=f"its folder is away ({error.strerror})")
@@ -692,7 +699,10 @@ class GroupFollower:
             )
         # The user ends a conflict by moving a file, of which nobody tells the follower.
         now = asyncio.get_running_loop().time()
-        is_due = bool(copy.conflicts) and now - group.looked_at.get(copy.id, -math.inf) > CONFLICT_SECONDS
+        is_due = (
+            bool(copy.conflicts)
+            and now - group.looked_at.get(copy.id, -math.inf) > self._timings.conflict_recheck_seconds
+        )
         if group.mirror:
             is_due = file.name in group.mirror.changed_here
         if has_version(copy) and copy.conflicts:
@@ -703,18 +713,26 @@ class GroupFollower:
         """Give a copy the new name of its file. Return why it keeps the old one, if it does."""
         kept = f"it keeps the name {copy.top}"
         if first_obeyed(copy.name) is not None:
-            return HoldReason(Kind.FAILED, f"{kept}: other programs obey {copy.name!r}")
+            return HoldReason(Kind.FAILED, "rename-blocked", f"{kept}: other programs obey {copy.name!r}")
         if group.commands.is_in_use(copy):
-            return HoldReason(Kind.WAITING, f"it waits for the command, and until then {kept}")
+            return HoldReason(
+                Kind.WAITING, "hook-running", f"it waits for the command, and until then {kept}"
+            )
         try:
             await self._downloads.rename(copy)
             if copy.top != copy.name and await asyncio.to_thread(os.path.lexists, copy.path):
                 group.followed.arrived.discard(copy.name)  # the user's own stays; the group's arrives anew
                 self._setting.mark_changed()
         except (FileExistsError, ConflictError):
-            return HoldReason(Kind.FAILED, f"{kept}: the folder has another file with the old or the new one")
+            return HoldReason(
+                Kind.FAILED,
+                "rename-blocked",
+                f"{kept}: the folder has another file with the old or the new one",
+            )
         except (OSError, TrimaranError) as error:
-            return HoldReason(Kind.FAILED, f"{kept}: {getattr(error, 'strerror', None) or error}")
+            return HoldReason(
+                Kind.FAILED, "rename-blocked", f"{kept}: {getattr(error, 'strerror', None) or error}"
+            )
         return None
 
     def _obstacle(
@@ -722,18 +740,20 @@ class GroupFollower:
     ) -> HoldReason | None:
         """Return why a version cannot arrive now, if it cannot."""
         if copy is not None and copy.update is not None and copy.update.state is State.PAUSED:
-            return HoldReason(Kind.FAILED, "its download is paused")
+            return HoldReason(Kind.FAILED, "paused", "its download is paused")
         if copy is not None and (pinned := _pinned_number(copy)) is not None:
             again = command_line("get", f"{file.group}/{file.name}", output=copy.folder, replace=True)
             why = f"you asked for version {pinned} here; to follow it again: {again}"
-            return HoldReason(Kind.FAILED, why)
+            return HoldReason(Kind.FAILED, "pinned", why)
         obstacle = group.line.obstacle(file)
         if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
             return obstacle.held
         is_known = self._context.catalog.knows((group.key, file.manifest_id)) and obstacle is None
         if not is_known and group.lacks_peer(file):
             return HoldReason(
-                Kind.WAITING, f"it waits for a peer: {obstacle.held.why if obstacle else NOBODY_RUNS}"
+                Kind.WAITING,
+                "no-peers",
+                f"it waits for a peer: {obstacle.held.why if obstacle else NOBODY_RUNS}",
             )
         if group.mirror and local is Local.NOTHING and group.mirror.awaits_look(file, copy):
             return mirror.COMES_AGAIN
@@ -758,7 +778,7 @@ class GroupFollower:
             if (copy := self._copy_in_folder(group, file)) and not group.commands.may_update(copy):
                 continue  # the end of the command touches it
             group.files.offered.discard(file.name)
-            activity = Activity()
+            activity = Activity(self._timings.stall_seconds)
             task = self._context.run_in_background(self._download(group, file, activity))
             group.line.attempts[file.name] = Attempt(file, task, activity)
 
@@ -796,7 +816,10 @@ class GroupFollower:
             if copy is not None and copy.conflicts:
                 group.looked_at[copy.id] = asyncio.get_running_loop().time()
                 asyncio.get_running_loop().call_later(
-                    CONFLICT_SECONDS + GATHER_SECONDS, self._touch, group, name
+                    self._timings.conflict_recheck_seconds + self._timings.debounce_seconds,
+                    self._touch,
+                    group,
+                    name,
                 )
             followed.arrived.add(name)
             group.line.obstacles.pop(name, None)
@@ -804,16 +827,20 @@ class GroupFollower:
             has_arrived = True
             self._setting.mark_changed()
         except TrackerError as error:
-            group.hold_back(file, HoldReason(Kind.WAITING, error.message), LOOK_SECONDS)
+            group.hold_back(
+                file, HoldReason(Kind.WAITING, error.code, error.message), self._timings.rescan_seconds
+            )
         except TrimaranError as error:
             if error.code in ("no-peers", "unfinished"):  # tried again when the trackers name a peer
-                group.hold_back(file, HoldReason(Kind.WAITING, activity.reason), 0.0)
+                group.hold_back(file, HoldReason(Kind.WAITING, activity.reason_code, activity.reason), 0.0)
             elif error.code != "in-use":
                 self._note_failure(group, file, error)
         except OSError as error:  # of the disk with the folder or with the home
             log.warning("%s/%s cannot arrive now: %s", followed.group, name, error)
             group.hold_back(
-                file, HoldReason(Kind.FAILED, f"the disk reports: {error.strerror}"), LOOK_SECONDS
+                file,
+                HoldReason(Kind.FAILED, "disk-trouble", f"the disk reports: {error.strerror}"),
+                self._timings.rescan_seconds,
             )
         finally:
             if (attempt := group.line.attempts.get(name)) is not None and attempt.activity is activity:
@@ -824,7 +851,8 @@ class GroupFollower:
 
     def _note_failure(self, group: _Group, file: t.FileView, error: TrimaranError) -> None:
         """Remember why a file did not arrive, so that the next plan holds it back for a while."""
-        held = HoldReason(Kind.WAITING if isinstance(error, UnavailableError) else Kind.FAILED, error.message)
+        kind = Kind.WAITING if isinstance(error, UnavailableError) else Kind.FAILED
+        held = HoldReason(kind, error.code, error.message)
         if error.code == "cancelled":
             group.followed.arrived.add(file.name)  # as if the user had deleted it
             self._setting.mark_changed()
@@ -835,4 +863,4 @@ class GroupFollower:
         if held.kind is Kind.FAILED and error.code != "cancelled":
             log.warning("%s/%s cannot arrive now: %s", group.followed.group, file.name, held.why)
         is_final = error.code in ("obeyed-name", "not-selected")  # for this version
-        group.hold_back(file, held, math.inf if is_final else LOOK_SECONDS)
+        group.hold_back(file, held, math.inf if is_final else self._timings.rescan_seconds)

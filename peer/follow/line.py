@@ -82,5 +82,5 @@ class Line:
     def why_stalled(self, file: t.FileView) -> HoldReason | None:
         attempt = self.attempts.get(file.name)
         if attempt is not None and attempt.activity.is_stalled and attempt.activity.reason:
-            return HoldReason(Kind.WAITING, attempt.activity.reason)
+            return HoldReason(Kind.WAITING, attempt.activity.reason_code, attempt.activity.reason)
         return self.setback(file)

@@ -24,7 +24,9 @@ from trimaran.formatting import format_names
 from trimaran.ownership import make_own_folder
 from trimaran.reports import Conflict, State
 
-COMES_AGAIN: Final = HoldReason(Kind.WAITING, "it was deleted here, and comes again within a minute")
+COMES_AGAIN: Final = HoldReason(
+    Kind.WAITING, "deleted-locally", "it was deleted here, and comes again within a minute"
+)
 NOT_MIRRORED: Final = "your changes stay, because this peer shares it or has another share in it"
 
 

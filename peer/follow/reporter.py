@@ -34,7 +34,6 @@ from trimaran.formatting import printable
 log = logging.getLogger("trimaran.peer.follow")
 
 PAUSE_SECONDS: Final = 0.1  # after a report, and as much again for each file that is still to be fetched
-PAUSE_SECONDS_MAX: Final = 10.0
 REPEAT_SECONDS: Final = 600.0  # because the trackers may have lost the report
 RETRY_SECONDS: Final = 0.5
 FLUSH_SECONDS_MAX: Final = 5.0
@@ -162,6 +161,7 @@ class Reporter:
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
+        self._pause_seconds_max = context.timings.status_report_seconds
         self._rows: dict[str, _Row] = {}
         # The groups that may list this peer, so that an `unfollow` reaches the trackers also after a restart.
         self._setting = SavedSetting(
@@ -225,7 +225,7 @@ class Reporter:
                 await self._put(group, row, findings if is_news or row.has_failed else sent)
             except TrackerError as error:
                 row.failures += 1
-                pause_seconds = backoff_seconds(row.failures, RETRY_SECONDS, PAUSE_SECONDS_MAX, _random)
+                pause_seconds = backoff_seconds(row.failures, RETRY_SECONDS, self._pause_seconds_max, _random)
                 if not is_refusal(error):
                     row.not_before = time.monotonic() + pause_seconds
                     return
@@ -238,7 +238,7 @@ class Reporter:
                 coming = (
                     sum(each.standing == "fetching" for each in findings.files.values()) if findings else 0
                 )
-                row.not_before = time.monotonic() + min(PAUSE_SECONDS * (1 + coming), PAUSE_SECONDS_MAX)
+                row.not_before = time.monotonic() + min(PAUSE_SECONDS * (1 + coming), self._pause_seconds_max)
             if findings is None and row.wanted is None:
                 del self._rows[group]
                 await self._set_listed(group, is_listed=False)

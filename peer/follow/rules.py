@@ -26,6 +26,7 @@ class Kind(Enum):
 
 class HoldReason(Struct, frozen=True):
     kind: Kind
+    code: str  # see `HeldBack.code`
     why: str  # for the user
 
     @property
@@ -33,8 +34,8 @@ class HoldReason(Struct, frozen=True):
         return self.kind in (Kind.UNWANTED, Kind.DELETED)
 
 
-NOT_TAKEN: Final = HoldReason(Kind.UNWANTED, "not among the files to take")
-NAME_TAKEN: Final = HoldReason(Kind.FAILED, "the folder has another file with this name")
+NOT_TAKEN: Final = HoldReason(Kind.UNWANTED, "not-included", "not among the files to take")
+NAME_TAKEN: Final = HoldReason(Kind.FAILED, "target-exists", "the folder has another file with this name")
 
 
 class Local(Enum):
@@ -92,18 +93,20 @@ class Rules:
         """What the user has chosen comes before what is in the way."""
         options = self._options
         if file.local is Local.NOTHING and file.was_here and not file.is_downloading:
-            return HoldReason(Kind.DELETED, "you deleted it")
+            return HoldReason(Kind.DELETED, "deleted-locally", "you deleted it")
         if self._exclude.match(file.name, is_folder=file.is_folder):
-            return HoldReason(Kind.UNWANTED, "excluded")
+            return HoldReason(Kind.UNWANTED, "excluded", "excluded")
         # Whether a folder has files to take shows in its manifest.
         if file.obstacle == NOT_TAKEN or (
             options.only and not file.is_folder and not self._only.match(file.name)
         ):
             return NOT_TAKEN
         if 0 < options.max_size_bytes < file.size_bytes:
-            return HoldReason(Kind.UNWANTED, "too large")
+            return HoldReason(Kind.UNWANTED, "too-large", "too large")
         if file.was_shared_before:
-            return HoldReason(Kind.UNWANTED, "shared before you followed the group")
+            return HoldReason(Kind.UNWANTED, "shared-earlier", "shared before you followed the group")
         if file.local is Local.WATCHED:
-            return HoldReason(Kind.FAILED, "you watch it here, and the group has another version")
+            return HoldReason(
+                Kind.FAILED, "send-only", "you watch it here, and the group has another version"
+            )
         return file.obstacle

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -25,7 +25,7 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.download.activity import STALLED_SECONDS, Activity
+from peer.download.activity import Activity
 from peer.download.completion_wait import NewerVersionError
 from peer.download.download import DownloadContext
 from peer.download.manager import DownloadManager
@@ -41,19 +41,32 @@ from trimaran.reports import HeldBack, KeepReport, KeptFile, State
 
 log = logging.getLogger("trimaran.peer.keep")
 
-DOWNLOADS_MAX: Final = 8  # at once, without those that are stalled or slow
-SLOT_SECONDS: Final = 60.0  # then a download is slow
-TURN_SECONDS: Final = 5.0  # of a version, at first, while the current one waits
-HISTORY_TURN_SECONDS: Final = 60.0  # the same while an earlier one waits
+# These three are multiples of `Timings.turn_seconds`.
+SLOW_TURNS: Final = 6  # Then a download is slow, and no longer counts toward `downloads_max`.
+CURRENT_VERSION_TURNS: Final = 0.5  # A version's first turn, while the current version waits.
+EARLIER_VERSION_TURNS: Final = 6  # The same while an earlier version waits.
 PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, also stalled and slow ones
 GATHER_SECONDS: Final = 0.1  # after a change; further changes in this time are handled together
-LOOK_SECONDS: Final = 60.0  # between rounds that look at all files, at most half of a claim's patience
 PAUSE_FACTOR: Final = 20  # but the pause is at least so many times as long as the last such round
 REST_FACTOR: Final = 4  # the same when news ask for such a round
 RETRY_SECONDS: Final = 3.0  # after a round that failed
 PARTS_FACTOR: Final = 60  # a version that nobody has whole is tried so many times less often
-NO_ROOM: Final = "it does not fit into the room of this keeper"
-TOO_MANY: Final = "this peer has as many versions as one may have; the group needs another keeper"
+
+
+class _Reason(NamedTuple):
+    """Why the replica does not work, or does not store a share."""
+
+    code: str
+    text: str
+
+
+NO_ROOM: Final = _Reason("no-room", "it does not fit into the room of this keeper")
+TOO_MANY: Final = _Reason(
+    "too-many-versions", "this peer has as many versions as one may have; the group needs another keeper"
+)
+GROUP_REPLACED: Final = _Reason(
+    "group-replaced", "the group was deleted, and another has its name. The files stay"
+)
 
 
 class Keeping(Struct, kw_only=True):
@@ -99,9 +112,8 @@ class _Obstacle(Struct, frozen=True):
     """Why the download of a version failed, and when it is tried again."""
 
     name: str
-    reason: str
+    reason: _Reason
     until: float
-    is_room: bool
 
 
 class _Steps(Struct):
@@ -124,13 +136,14 @@ class Keeper:
         on_listed: Callable[[str, t.FilesAnswer], None],
     ) -> None:
         self._context = context
+        self._timings = context.timings
         self._downloads = downloads
         self._on_listed = on_listed
         self.keeping = keeping
         self.holder = Holder(context, downloads, keeping.group, Path(keeping.folder))
         self.lock = asyncio.Lock()  # held during a round
         self._name = keeping.group.name
-        self._reason = "the trackers have not answered yet"  # why it does not work now
+        self._reason: _Reason | None = _Reason("starting", "the trackers have not answered yet")
         self._woken = asyncio.Event()
         self._changed: set[str] = set()  # names
         self._offered: set[str] = set()  # manifests of which a peer has got all since the last round began
@@ -143,14 +156,14 @@ class Keeper:
         self._obstacles: dict[_Key, _Obstacle] = {}
         self._failed: set[_Key] = set()  # versions whose last download has failed
         self._unplaceable: dict[_Key, float] = {}  # until when it is only kept as history
-        self._unfit: dict[str, str] = {}  # by name: why the keeper is too full for it
+        self._unfit: dict[str, _Reason] = {}  # by name: why the keeper is too full for it
         self._forgotten: set[str] = set()  # the manifests of files that the trackers have forgotten
         self._safe: set[str] = (
             set()
         )  # those of them that are listed again, and held; see `leave_published_again`
         self._noted_era = 0
         self._is_full = False  # as the trackers know it
-        self._look_seconds = LOOK_SECONDS
+        self._look_seconds = self._timings.rescan_seconds
         self._look_at = self._rested_at = self._renew_at = 0.0
 
     @property
@@ -204,46 +217,48 @@ class Keeper:
             try:
                 self._reason = await self._round()
             except TrackerError as error:
-                self._reason = f"the trackers say: {error.message}"
+                self._reason = _Reason(error.code, f"the trackers say: {error.message}")
             except OSError as error:
-                self._reason = f"its disk reports: {error.strerror}"
+                self._reason = _Reason("disk-trouble", f"its disk reports: {error.strerror}")
             except Exception as error:  # a defect, which must not end the keeping in silence
                 log.exception("keeping %s failed", self._name)
-                self._reason = f"something unexpected happened: {error!r}"
+                self._reason = _Reason("unexpected", f"something unexpected happened: {error!r}")
         if self._reason:
             self._look_at = 0.0  # the round may have lost some news
             self.holder.surplus_since.clear()
             return RETRY_SECONDS
         seconds = self._look_at - asyncio.get_running_loop().time()
-        return min(seconds, STALLED_SECONDS) if self._attempts or self._queue else seconds
+        return min(seconds, self._timings.stall_seconds) if self._attempts or self._queue else seconds
 
-    async def check_folder(self) -> str:
-        """Let the kept versions count only while the folder is this keeper's. Return why it is not, or ""."""
+    async def check_folder(self) -> _Reason | None:
+        """Let the kept versions count only while the folder is this keeper's. Return why it is not."""
         context, group, folder = self._context, self.keeping.group, self.holder.folder
         owner = await asyncio.to_thread(archive.owner_of, folder)
         context.catalog.set_keeping(group, is_keeping=owner == (str(group), context.peer_id))
         again = command_line("keep", self._name, folder)
         if owner is None:
-            return f"{folder} is gone, or its disk is not connected. If you moved it, name its new place: {again}"
-        return (
-            ""
-            if group in context.catalog.keeping
-            else f"another keeper uses {folder}. To take it back: {again}"
-        )
+            return _Reason(
+                "directory-missing",
+                f"{folder} is gone, or its disk is not connected. If you moved it, name its new place: {again}",
+            )
+        if group not in context.catalog.keeping:
+            return _Reason("folder-in-use", f"another keeper uses {folder}. To take it back: {again}")
+        return None
 
-    async def _round(self) -> str:
-        """Return why this keeper does not work, or ""."""
+    async def _round(self) -> _Reason | None:
+        """Return why this keeper does not work, or None."""
         context, loop = self._context, asyncio.get_running_loop()
         if context.agent.credentials.is_earlier_group(*self.keeping.group):
-            return "the group was deleted, and another has its name. The files stay"
+            return GROUP_REPLACED
         if context.agent.credentials.session_error is not None:
-            return (
+            return _Reason(
+                "session-ended",
                 "the session has ended, so it cannot ask what the trackers still know. The files stay. If restored "
                 f"trackers have forgotten this user or computer, use `{command_line('logout')}`, and then "
-                f"`{command_line('join')}` with a new link. Else: {command_line('login', context.signed_in_as)}"
+                f"`{command_line('join')}` with a new link. Else: {command_line('login', context.signed_in_as)}",
             )
         if lost := context.catalog.lost_groups.get(self._name):
-            return f"{lost.partition(';')[0]}. The files stay"
+            return _Reason("access-lost", f"{lost.partition(';')[0]}. The files stay")
         if reason := await self.check_folder():
             return reason
         names, offered, self._changed, self._offered = self._changed, self._offered, set(), set()
@@ -268,22 +283,25 @@ class Keeper:
         elif names := names | self._next_in_queue():
             await self._look(sorted(names))
         await self._tell_trackers()
-        return ""
+        return None
 
-    async def _look_at_all(self) -> str:
+    async def _look_at_all(self) -> _Reason | None:
         await self._context.agent.ensure_token(self._name)
         if self._context.agent.credentials.is_earlier_group(*self.keeping.group):
-            return "the group was deleted, and another has its name. The files stay"
+            return GROUP_REPLACED
         keepers = (await self._client.list_keepers(self._name)).keepers
         own = next((each for each in keepers if each.peer_id == self._context.peer_id), None)
         if own is None or not own.accepted:
             await self._note_forgotten()
         if own is None:
             again = command_line("keep", self._name, self.holder.folder)
-            return f"it is no keeper of the group any more. The files stay. To make it one again: {again}"
+            return _Reason(
+                "replica-removed",
+                f"it is no keeper of the group any more. The files stay. To make it one again: {again}",
+            )
         if not own.accepted:
             accept = command_line("group keepers", self._name, accept=f"{own.user}/{own.computer}")
-            return f"an admin must accept it, with: {accept}"
+            return _Reason("not-approved", f"an admin must accept it, with: {accept}")
         self._is_full = own.full
         # In this order: a file that is restored in between must not be missing in both lists.
         removed = await self._client.list_removed(self._name)
@@ -312,7 +330,7 @@ class Keeper:
             [each.name for each in sorted(listed.files, key=lambda each: each.size_bytes)]
         )
         await self.holder.leave_published_again(self._safe, answer)
-        return ""
+        return None
 
     async def _note_forgotten(self) -> None:
         """Once for each restore of the trackers, because it may ask them about each file."""
@@ -339,7 +357,10 @@ class Keeper:
         may_start = self._may_start()
         waiting = (each.file for each in self._queue.values() if may_start(each.file))
         return {
-            each.name for each in heapq.nsmallest(DOWNLOADS_MAX, waiting, key=lambda each: each.size_bytes)
+            each.name
+            for each in heapq.nsmallest(
+                self._context.settings.downloads_max, waiting, key=lambda each: each.size_bytes
+            )
         }
 
     def _may_start(
@@ -347,12 +368,15 @@ class Keeper:
     ) -> Callable[[t.FileView], bool]:
         """Each member has one download, however many the others have."""
         attempts = [each for each in self._attempts.values() if each is not ending]
-        slow_at = asyncio.get_running_loop().time() - SLOT_SECONDS
+        slow_at = asyncio.get_running_loop().time() - SLOW_TURNS * self._timings.turn_seconds
         moving = len(starting) + sum(
             each.started_at > slow_at and not each.activity.is_stalled for each in attempts
         )
         by_member = Counter(each.shared_by for each in (*starting, *(each.waiting.file for each in attempts)))
-        return lambda file: by_member[file.shared_by] < (PER_MEMBER_MAX if moving < DOWNLOADS_MAX else 1)
+        return lambda file: (
+            by_member[file.shared_by]
+            < (PER_MEMBER_MAX if moving < self._context.settings.downloads_max else 1)
+        )
 
     async def _look(self, names: list[str]) -> t.DutiesAnswer:
         """Return the last answer. Asks also without names, because the answer says how often to look."""
@@ -361,7 +385,7 @@ class Keeper:
             answer = await self._client.list_duties(self._name, self._context.peer_id, asked)
             await self._context.authorizer.wait_while_held(self._name)  # Withdrawn versions end first.
             await self._context.changes.settled()
-            self._look_seconds = min(LOOK_SECONDS, answer.patience_seconds / 2)
+            self._look_seconds = min(self._timings.rescan_seconds, answer.patience_seconds / 2)
             for name in asked[: answer.answered]:
                 self._queue.pop(name, None)
                 self._unfit.pop(name, None)
@@ -386,7 +410,7 @@ class Keeper:
             if (waiting := steps.downloads.get(name)) and (
                 name not in steps.claims or name in granted.claimed
             ):
-                copy, activity = copy or await self.holder.add(current), Activity()
+                copy, activity = copy or await self.holder.add(current), Activity(self._timings.stall_seconds)
                 if (before := self._attempts.get(copy.id)) is not None:
                     self._changes.setdefault(copy.id, Counter())[_change(before, waiting.file, duty)] += 1
                     await self._end(before)
@@ -455,7 +479,8 @@ class Keeper:
         """
         is_current = file is duty.versions[-1]
         changes = self._changes.get(attempt.copy.id, Counter())[_change(attempt, file, duty)]
-        ends_at = attempt.started_at + (TURN_SECONDS if is_current else HISTORY_TURN_SECONDS) * 2**changes
+        turns = CURRENT_VERSION_TURNS if is_current else EARLIER_VERSION_TURNS
+        ends_at = attempt.started_at + turns * self._timings.turn_seconds * 2**changes
         if ends_at <= asyncio.get_running_loop().time():
             return True
         attempt.ends_at = ends_at
@@ -475,7 +500,7 @@ class Keeper:
         if (download := self._downloads.unfinished.get(attempt.copy.id)) is not None and download.is_running:
             await download.stop(State.WAITING)
 
-    async def _why_unfit(self, file: t.FileView, steps: _Steps, *, is_new: bool) -> str:
+    async def _why_unfit(self, file: t.FileView, steps: _Steps, *, is_new: bool) -> _Reason | None:
         """Of a file that is not new, most bytes may be here. Its download finds out whether the rest fits."""
         context, keeping = self._context, self.keeping
         begun = len(self._attempts) + len(steps.downloads)
@@ -483,7 +508,7 @@ class Keeper:
         if not is_offered and context.agent.announcer.offered_count + begun >= limits.HOLDINGS_PER_PEER_MAX:
             return TOO_MANY
         if not is_new:
-            return ""
+            return None
         if steps.free_bytes is None:
             free = await asyncio.to_thread(
                 archive.free_bytes, context, keeping.group, self.holder.folder, keeping.room_bytes
@@ -493,14 +518,14 @@ class Keeper:
         if disk_bytes(file.size_bytes) > steps.free_bytes:
             return NO_ROOM
         steps.free_bytes -= disk_bytes(file.size_bytes)
-        return ""
+        return None
 
     def _copy_of(self, file: t.FileView) -> Copy | None:
         return self.holder.copies.get(file.file_id)
 
     def _may_fetch(self, copy: Copy | None, duty: t.Duty, file: t.FileView) -> bool:
         update, obstacle = copy and copy.update, self._obstacles.get(_key(file))
-        if obstacle is not None and obstacle.is_room:
+        if obstacle is not None and obstacle.reason.code in ("no-room", "no-space"):
             self._unfit[duty.name] = NO_ROOM
         if obstacle is not None or (update and update.state is State.PAUSED):
             return False
@@ -550,7 +575,9 @@ class Keeper:
     ) -> None:
         mode = Mode.KEEP if is_current and _key(file) not in self._unplaceable else Mode.HISTORY
         try:
-            manifest = await self._downloads.fetch_manifest(file, STALLED_SECONDS, activity.note, saves=False)
+            manifest = await self._downloads.fetch_manifest(
+                file, self._timings.stall_seconds, activity.note, saves=False
+            )
             await self._downloads.manifest_quota.store(
                 copy, manifest, file.shared_by, self.keeping.room_bytes
             )
@@ -566,32 +593,33 @@ class Keeper:
             if mode is Mode.KEEP and (copy.conflicts or copy.state is not State.COMPLETE):
                 self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
             elif not self._is_kept(file):
-                self._hold_back(file, "it has changed on the disk at once")
+                self._hold_back(file, "changed-locally", "it has changed on the disk at once")
         except NewerVersionError:
-            self._hold_back(file, "its sharer has a newer version")
+            self._hold_back(file, "superseded", "its sharer has a newer version")
         except TrimaranError as error:
             if error.code == "obeyed-name" and not kept_of(copy).has_obeyed_name:
                 kept_of(copy).has_obeyed_name = True
             elif error.code in ("in-home", "target-unwritable", "file-too-large") and mode is Mode.KEEP:
                 self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
             elif error.code in ("no-peers", "unfinished"):
-                self._hold_back(file, activity.reason)
+                self._hold_back(file, activity.reason_code, activity.reason)
                 self._awaited.setdefault(file.manifest_id, {})[_key(file)] = copy.name
             else:
-                self._hold_back(file, error.message, is_room=error.code in ("no-room", "no-space"))
+                self._hold_back(file, error.code, error.message)
         except (TrackerError, OSError) as error:
-            self._hold_back(file, str(getattr(error, "strerror", None) or error))
+            code = error.code if isinstance(error, TrackerError) else "disk-trouble"
+            self._hold_back(file, code, str(getattr(error, "strerror", None) or error))
         except Exception as error:  # a defect, which must not be tried again at once
             log.exception("keeping %s/%s failed", self._name, file.name)
-            self._hold_back(file, f"something unexpected happened: {error!r}")
+            self._hold_back(file, "unexpected", f"something unexpected happened: {error!r}")
         finally:
             del self._attempts[copy.id]
             self.look_at(copy.name)
 
-    def _hold_back(self, file: t.FileView, reason: str, *, is_room: bool = False) -> None:
+    def _hold_back(self, file: t.FileView, code: str, text: str) -> None:
         self._failed.add(_key(file))
         until = self._after(1 if file.seeders else PARTS_FACTOR)
-        self._obstacles[_key(file)] = _Obstacle(file.name, reason, until, is_room)
+        self._obstacles[_key(file)] = _Obstacle(file.name, _Reason(code, text), until)
 
     def _after(self, looks: int) -> float:
         return asyncio.get_running_loop().time() + looks * self._look_seconds
@@ -619,7 +647,11 @@ class Keeper:
             each for each in copies if each.version and not each.is_removed and not kept_of(each).released_at
         ]
         held_back = {each.name: each.reason for each in self._obstacles.values()}
-        held_back |= {each.copy.name: each.holds_back for each in self._attempts.values() if each.holds_back}
+        held_back |= {
+            each.copy.name: _Reason("queued", each.holds_back)
+            for each in self._attempts.values()
+            if each.holds_back
+        }
         held_back |= self._unfit
         return KeepReport(
             group=self._name,
@@ -629,7 +661,9 @@ class Keeper:
             files=len(current),
             coming=len({each.copy.name for each in self._attempts.values()} | self._queue.keys()),
             is_full=bool(self._unfit),
-            held_back=[HeldBack(name=name, why=why) for name, why in sorted(held_back.items())],
+            held_back=[
+                HeldBack(name=name, code=why.code, why=why.text) for name, why in sorted(held_back.items())
+            ],
             elsewhere=[KeptFile(name=each.name, path=each.path) for each in current if each.top != each.name],
             forgotten=[
                 KeptFile(
@@ -640,5 +674,6 @@ class Keeper:
                 for each in copies
                 if (keys := forgotten_versions(each)) and each.id not in holder.published_again
             ],
-            reason=self._reason,
+            reason_code=self._reason.code if self._reason else "",
+            reason=self._reason.text if self._reason else "",
         )

@@ -92,6 +92,7 @@ class Engine:
         if identity.sign_in is None:
             raise not_signed_in()
         self.settings = settings
+        self.timings = settings.timings
         self.home = home
         self.database = database
         self.identity = identity
@@ -158,6 +159,7 @@ class Engine:
             clock=clock,
             events=self,
             user=self.signed_in_as,
+            timings=self.timings,
         )
         self.follower: GroupFollower = GroupFollower(self, self.downloads)
         self.agent.announcer.on_forgotten = self.follower.reporter.doubt

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import functools
 import gc
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
@@ -274,6 +275,7 @@ class LocalSession(AccountSession):
         )
 
 
+@functools.cache  # once per process
 def _tune_memory() -> None:
     """Exclude all present objects from garbage collection, because most of them stay until the process ends. Otherwise
     a busy peer spends a fifteenth of its time on examining them, in pauses of tens of milliseconds."""

@@ -32,6 +32,7 @@ from peer.home.home import Home
 from peer.home.records import Copy, GroupKey, Offer, ShareKey, Version
 from peer.home.state_db import StateDatabase
 from peer.manifest import Manifest
+from peer.settings import Timings
 from peer.sharing.inspection import inspect
 from peer.sharing.server import PieceServer
 from peer.storage.index import Listing, Signature, TrashRow
@@ -68,6 +69,7 @@ class SharingContext(Protocol):
     records_owner: str  # `Copy.user` and `Offer.user`; the same for all access keys
     peer_id: str
     cores: int
+    timings: Timings
     home: Home
     database: StateDatabase
     store: Store
@@ -108,7 +110,8 @@ class Catalog:
     def __init__(self, context: SharingContext) -> None:
         self._context = context
         self.copies: dict[int, Copy] = {}  # by id; the store's threads read this
-        self.notes: dict[int, str] = {}  # by the id of a copy: what the user should know of its folder
+        # By the id of a copy: what the user should know of its directory, as a code and in words.
+        self.notes: dict[int, tuple[str, str]] = {}
         self.lost_groups: dict[str, str] = {}  # by name: why
         self.refusals: dict[ShareKey, str] = {}  # why the trackers do not take an offer
         self.keeping: set[GroupKey] = set()  # the groups whose keeper has its folder

@@ -57,12 +57,12 @@ _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.M
 
 
 class Asked(NamedTuple):
-    """A version, and how long to wait for it: `on_waiting` gets the reason before each new attempt. None: for ever."""
+    """A version, and how long to wait for it: `on_waiting` gets a code and a reason before each new attempt. None: for ever."""
 
     group: GroupKey
     name: str
     manifest_id: str
-    on_waiting: Callable[[str], None] = lambda reason: None
+    on_waiting: Callable[[str, str], None] = lambda code, reason: None
     patience_seconds: float | None = None
     slow_seconds_max: float = 0.0  # a longer patience, while peers are still sending when a round ends
     advice: str = ""  # follows the reason if no peer runs
@@ -229,13 +229,13 @@ class Fetcher:
                     return found
                 if context.authorizer.is_quarantined(asked.group.name, context.peer_id):
                     raise in_quarantine(asked.group.name, context.peer_id)
-                reason = _reason(others, failures) + ("" if others else asked.advice)
+                code, reason = _reason(others, failures, asked.advice)
                 slow_seconds = asked.slow_seconds_max if self._was_round_cut else 0.0
                 if patience_seconds is not None and loop.time() - started_at >= max(
                     patience_seconds, slow_seconds
                 ):
                     raise self._no_peers(reason)
-                asked.on_waiting(reason)
+                asked.on_waiting(code, reason)
                 await asyncio.sleep(NEWS_SECONDS_MIN)
                 await news.wait(RETRY_SECONDS * _jitter() - NEWS_SECONDS_MIN)
 
@@ -319,11 +319,14 @@ async def _first_result(
     return None
 
 
-def _reason(peers: list[t.SwarmPeer], failures: dict[str, str]) -> str:
-    """Return why none of the peers that the trackers name has answered."""
+def _reason(peers: list[t.SwarmPeer], failures: dict[str, str], advice: str) -> tuple[str, str]:
+    """Return why none of the peers that the trackers name has answered, as a code and in words."""
     if not peers:
-        return NOBODY_RUNS
+        return "no-peers", NOBODY_RUNS + advice
     if all(peer.quarantined for peer in peers):
-        return "every peer that has this file is in quarantine, because members reported wrong pieces"
+        return (
+            "quarantined",
+            "every peer that has this file is in quarantine, because members reported wrong pieces",
+        )
     details = "; ".join(f"{user}: {reason}" for user, reason in list(failures.items())[:FAILURES_SHOWN_MAX])
-    return f"{WaitReason.NO_PEERS.value} ({details})" if details else WaitReason.NO_PEERS.value
+    return "unreachable", f"{WaitReason.NO_PEERS.value} ({details})" if details else WaitReason.NO_PEERS.value

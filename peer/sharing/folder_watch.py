@@ -40,12 +40,7 @@ from trimaran.reports import State
 log = logging.getLogger("trimaran.peer.sharing")
 logging.getLogger("watchfiles").setLevel(logging.WARNING)
 
-QUIET_SECONDS: Final = 10.0  # without a change, before a file is published
-BUSY_SECONDS: Final = (
-    20.0  # of changes without a pause; then the quiet files are published without the busy ones
-)
-PAUSE_SECONDS_MIN: Final = 5.0  # between scans of a copy of which the system tells nothing
-TOLD_PAUSE_SECONDS: Final = 60.0  # and of one of which it does
+TOLD_PAUSE_SECONDS: Final = 60.0  # between scans of a copy with change notifications
 PAUSE_FACTOR: Final = 50  # a pause is at least so many times as long as the scan before it
 _STEP_SECONDS: Final = 0.2
 
@@ -62,11 +57,11 @@ class _Watched(Struct):
     warning: str = ""
     task: asyncio.Task[None] | None = None
 
-    @property
-    def due_at(self) -> float:
+    def due_at(self, settle_seconds: float) -> float:
+        """Return the time of the next scan. Files that keep changing delay the others by two settle times at most."""
         if self.first_news_at == math.inf:
             return self.scan_at
-        return min(self.last_news_at + QUIET_SECONDS, self.first_news_at + BUSY_SECONDS)
+        return min(self.last_news_at + settle_seconds, self.first_news_at + 2 * settle_seconds)
 
 
 class FolderWatch:
@@ -74,6 +69,8 @@ class FolderWatch:
         self._context = context
         self._catalog = context.catalog
         self._publisher = publisher
+        self._settle_seconds = context.timings.settle_seconds
+        self._poll_seconds = self._settle_seconds / 2  # between scans without change notifications
         self._loop = asyncio.get_running_loop()
         self._watched: dict[int, _Watched] = {}  # by the id of the copy
         self._listeners: list[asyncio.Task[None]] = []
@@ -85,13 +82,15 @@ class FolderWatch:
         try:
             while True:
                 copies = [copy for copy in self._catalog.copies.values() if _is_looked_at(copy)]
-                first_at = self._loop.time() + PAUSE_SECONDS_MIN
+                first_at = self._loop.time() + self._poll_seconds
                 self._watched = {copy.id: self._watched.get(copy.id) or _Watched(first_at) for copy in copies}
                 await self._listen([copy for copy in copies if copy.is_watched])
                 for _ in range(max(5, len(copies) // 100)):
                     for copy in copies:
                         state = self._watched[copy.id]
-                        if state.due_at <= self._loop.time() and (state.task is None or state.task.done()):
+                        if state.due_at(self._settle_seconds) <= self._loop.time() and (
+                            state.task is None or state.task.done()
+                        ):
                             state.task = self._context.run_in_background(self._look(copy, state))
                     await asyncio.sleep(_STEP_SECONDS)
         finally:
@@ -150,17 +149,18 @@ class FolderWatch:
                 math.inf,
                 math.inf,
             )
-            note, state.scan_at = "", math.inf
+            code, note, state.scan_at = "unpublished", "", math.inf
             try:
                 if copy.update is None:
                     note = await self._compare(copy, state, news_at)
             except TrimaranError as error:
+                code = error.code
                 named = f" ({format_names(error.details)})" if error.details else ""
                 note = f"{error.message}{named} {error.hint}".strip() if copy.is_watched else ""
                 if note and error.code in ("not-shareable", "secrets"):
                     again = command_line("share", copy.path, group=copy.group.name, replace=True)
                     note += f" The command for such an option is: {again}"
-                state.scan_at = self._loop.time() + QUIET_SECONDS
+                state.scan_at = self._loop.time() + self._settle_seconds
             except OSError as error:
                 note = f"this peer's home cannot be written: {error.strerror}"
             except Exception as error:  # a defect, which must not end the watch in silence
@@ -172,9 +172,11 @@ class FolderWatch:
                 note = f"unpublished since {format_time(datetime.fromtimestamp(state.since, UTC))}: {note}"
             else:
                 state.since = None
-            self._catalog.notes[copy.id] = note or state.warning
+            self._catalog.notes[copy.id] = (
+                (code, note) if copy.is_watched and note else ("", note or state.warning)
+            )
             is_told = copy.path in self._listened and not any(task.done() for task in self._listeners)
-            now, pause_seconds = self._loop.time(), TOLD_PAUSE_SECONDS if is_told else PAUSE_SECONDS_MIN
+            now, pause_seconds = self._loop.time(), TOLD_PAUSE_SECONDS if is_told else self._poll_seconds
             state.scan_at = min(
                 state.scan_at, now + max(pause_seconds, PAUSE_FACTOR * min(now - started_at, 10))
             )
@@ -206,7 +208,9 @@ class FolderWatch:
         }
         # After a pause of which the system has told, all is quiet, whatever the disk's clock says.
         busy = {
-            path for path, (_, since) in state.changes.items() if now - min(since, news_at) < QUIET_SECONDS
+            path
+            for path, (_, since) in state.changes.items()
+            if now - min(since, news_at) < self._settle_seconds
         }
         if len(busy) < len(changes):
             quiet = [
@@ -224,7 +228,7 @@ class FolderWatch:
             found.files.clear()  # its memory is needed for the manifest
             await self._publish(copy, found, new, version)
         if busy:
-            state.scan_at = now + QUIET_SECONDS
+            state.scan_at = now + self._settle_seconds
             names = sorted(path.partition("/")[2] or path for path in busy)
             return f"{format_names(names)} {'is' if len(busy) == 1 else 'are'} still changing"
         return ""

@@ -15,7 +15,6 @@ from peer.storage.trash import Trash
 
 log = logging.getLogger("trimaran.peer.sharing")
 
-PAUSE_SECONDS_MIN: Final = 30.0
 PAUSE_FACTOR: Final = 50  # a pause is at least so many times as long as the round before it
 COPIES_PER_JOB: Final = 100  # looked at in one call to a thread, because each call costs more than one look
 CLEAN_SECONDS: Final = 3600.0
@@ -31,7 +30,8 @@ class SourceWatch:
     async def run(self) -> None:
         """Look for changed files until cancelled. The longer a round takes, the longer is the pause after it."""
         loop = asyncio.get_running_loop()
-        clean_at, pause_seconds = loop.time(), PAUSE_SECONDS_MIN
+        pause_seconds = pause_seconds_min = self._context.timings.rescan_seconds / 2
+        clean_at = loop.time()
         while True:
             await asyncio.sleep(pause_seconds)
             if loop.time() >= clean_at:
@@ -39,7 +39,7 @@ class SourceWatch:
                 await self.clean(self._context.agent.clock.trackers_seconds())
             started_at = loop.time()
             await self.look()
-            pause_seconds = max(PAUSE_SECONDS_MIN, PAUSE_FACTOR * (loop.time() - started_at))
+            pause_seconds = max(pause_seconds_min, PAUSE_FACTOR * (loop.time() - started_at))
 
     async def look(self) -> None:
         """Inspect the copies that look different. Files that must be read for that are read in the background."""

@@ -17,6 +17,7 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from peer.home.identity import Identity
 from peer.home.state_db import StateDatabase
+from peer.settings import Timings
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
@@ -30,7 +31,6 @@ from peer.tracker.saved_rights import SavedRights
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 
-CHECK_SECONDS: Final = 1.0  # between checks of what must be renewed, and of whether the trackers answer
 SILENCE_SECONDS_MAX: Final = 3.0  # without an answer or a heartbeat the trackers count as unreachable
 GROUPS_MAX: Final = 100  # that are watched although this peer has nothing of them
 
@@ -48,8 +48,10 @@ class TrackerAgent:
         clock: ClusterClock,
         events: TrackerEvents,
         user: str,
+        timings: Timings,
     ) -> None:
         self.clock = clock
+        self._timings = timings
         self._events = events
         self._authorizer = authorizer
         self._tasks: set[asyncio.Task[None]] = set()
@@ -135,7 +137,7 @@ class TrackerAgent:
 
     async def _keep_renewing(self) -> None:
         while True:
-            pause_seconds = CHECK_SECONDS * random.uniform(0.7, 1.3)  # noqa: S311 - jitter
+            pause_seconds = self._timings.tracker_check_seconds * random.uniform(0.7, 1.3)  # noqa: S311 - jitter
             await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
             self.credentials.renew_due(list(self._watch.groups))
             self._events.rights_changed()  # tokens of other peers expire, too
@@ -151,7 +153,7 @@ class TrackerAgent:
     async def _keep_checking_silence(self) -> None:
         started_at = time.monotonic()
         while True:
-            await asyncio.sleep(CHECK_SECONDS)
+            await asyncio.sleep(self._timings.tracker_check_seconds)
             if time.monotonic() - self._heard_at <= SILENCE_SECONDS_MAX:
                 self.rights.set_heard_at(self._watch.groups, self._heard_at_ms)
             elif not self.trackers_unreachable:

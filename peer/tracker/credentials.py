@@ -53,6 +53,7 @@ class Credentials:
         self._clock = clock
         self._events = events
         self._run_in_background = run_in_background
+        self._device_name = computer_name()
         self._issued: set[str] = set()  # groups whose token was issued since the start
         self._expired: set[str] = set()  # groups whose expiry was reported to `events`
         self._renewing: set[str] = set()  # groups whose token is being renewed
@@ -199,7 +200,7 @@ class Credentials:
         TrackerError, and OSError or CertificateError if the certificate cannot be saved or used."""
         sign_in = self._identity.sign_in
         request = self._identity.certificate_request()
-        answer = await self._client.put_peer(self._identity.peer_id, request, computer_name())
+        answer = await self._client.put_peer(self._identity.peer_id, request, self._device_name)
         await self._identity.set_certificate(answer.certificate_pem)
         self._is_session_due = False
         if not answer.session:

@@ -11,7 +11,6 @@ from weakref import WeakValueDictionary
 
 from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
-from peer.download.completion_wait import ALONE_SECONDS
 from peer.listing import LOOP, Folder, Item, Listings, Order, Tree
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.verbs.files import Count
@@ -164,7 +163,7 @@ async def look(host: Host, shared: str, seconds_max: float | None = None) -> Ver
     assert file is not None
     group_id = engine.agent.credentials.require_group_id(group)
     if seconds_max is None:
-        manifest = await engine.downloads.fetch_manifest(file, ALONE_SECONDS)
+        manifest = await engine.downloads.fetch_manifest(file, engine.timings.give_up_seconds)
     else:
         manifest = await engine.glances.manifest(file, seconds_max)
     return Version(file, group_id, manifest, f"{group}/{typed}", path)

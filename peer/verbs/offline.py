@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from typing import Final, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -21,8 +21,6 @@ from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.reports import FileInfo
 
 A = TypeVar("A")
-ANSWER_SECONDS_MAX: Final = 3.0  # longer than an election
-AWAY_ANSWER_SECONDS_MAX: Final = 1.0
 
 
 class Known(NamedTuple):
@@ -65,8 +63,10 @@ async def are_trackers_away(host: Host) -> bool:
     agent = host.running_engine.agent if host.running_engine else None
     if agent and not agent.trackers_unreachable:
         return False
-    seconds = AWAY_ANSWER_SECONDS_MAX if agent and agent.are_trackers_away else ANSWER_SECONDS_MAX
     try:
+        seconds = host.settings.timings.tracker_probe_seconds
+        if agent and agent.are_trackers_away:
+            seconds /= 3  # An election would be over by now.
         async with host.account() as account:
             await account.trackers.within(seconds).list_signing_keys()
     except TrimaranError as error:

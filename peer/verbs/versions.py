@@ -6,13 +6,12 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.download.completion_wait import ALONE_SECONDS
 from peer.download.manager import Wish
 from peer.home.records import Copy, Mode, Selection
 from peer.manifest import Manifest
@@ -32,9 +31,6 @@ from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageEr
 from trimaran.hints import command_line
 from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs import files as declared
-
-# So long `revert` waits for a watched copy. Then that goes back in the background.
-TAKE_BACK_SECONDS: Final = 10.0
 
 
 @performs(Client.restore)
@@ -73,7 +69,7 @@ async def _take_watched_back(host: Host, file: t.FileView) -> list[str]:
         and not (copy.is_whole and copy.version and copy.version.manifest_id == file.manifest_id)
     }
     if tasks:
-        await asyncio.wait(tasks, timeout=TAKE_BACK_SECONDS)
+        await asyncio.wait(tasks, timeout=engine.timings.revert_wait_seconds)
     warnings = (
         task.result()
         if task.done() and not task.cancelled()
@@ -158,7 +154,7 @@ async def compare(
         assert file is not None
         if seconds_max is not None:
             return await engine.glances.manifest(file, seconds_max)
-        return await downloads.fetch_manifest(file, ALONE_SECONDS / 6)
+        return await downloads.fetch_manifest(file, engine.timings.give_up_seconds / 6)
 
     name, version = split_version(parse_shared_name(shared)[1])
     if other is None and version is None:

@@ -8,10 +8,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import force_setattr
+
 from peer.home.state_db import StateDatabase
 from peer.process.serving import ServingHost
 from peer.session.local import LocalSession
-from peer.settings import FollowOptions, PeerSettings
+from peer.settings import FollowOptions, PeerSettings, Timings
 from peer.sharing.choices import Given
 from peer.verbs import browse, files
 from testkit.trackers.in_memory import PASSWORD, Trackers
@@ -137,6 +139,11 @@ class Peers:
         self.folder = folder
         self._owner = ""
         self._open: list[Session] = []
+        self._timings = Timings()
+
+    def set_timings(self, **changes: float) -> None:
+        for name, seconds in changes.items():
+            force_setattr(self._timings, name, seconds)
 
     def settings(self, user: str, **changes: object) -> PeerSettings:
         return PeerSettings(
@@ -144,6 +151,7 @@ class Peers:
             trackers=tuple(node.url for node in self.trackers.nodes),
             insecure=True,
             listen="127.0.0.1:0",
+            timings=self._timings,
             **changes,  # type: ignore[arg-type]
         )
 

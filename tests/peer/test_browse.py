@@ -130,7 +130,7 @@ async def test_a_member_looks_into_a_version_and_needs_its_sharer_only_once(
     assert await refusal(ben, "browse", "boats/photos", offset=-1) == "usage"
     monkeypatch.setattr(browse, "ENTRIES_MAX", 2)
     assert await refusal(ben, "browse", "boats/photos") == "too-many-entries"
-    monkeypatch.setattr(browse, "ALONE_SECONDS", 0)
+    peers.set_timings(give_up_seconds=0)
     assert await refusal(ben, "stat", "boats/unseen") == "no-peers"
 
     await until(lambda: ben.engine.agent.cache.file("boats", "photos") is not None)

@@ -32,7 +32,7 @@ async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     """The kernel reports lost bytes once. The next sync would succeed."""
-    monkeypatch.setattr("peer.download.driver.SYNC_SECONDS", 0.01)
+    peers.set_timings(flush_seconds=0.01)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 << 20))
     ada, ben = await peers.open("ada"), await peers.open("ben")
@@ -85,7 +85,6 @@ async def half_done(peers: Peers, source: Path, folder: Path) -> Session:
 async def test_a_download_waits_for_its_disk(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_mount_point: bool
 ) -> None:
-    monkeypatch.setattr("peer.download.runner.AWAY_SECONDS", 0.05)
     source, there, away = tmp_path / "hull.bin", tmp_path / "there", tmp_path / "away"
     ben = await half_done(peers, source, there)
     done_bytes = (await ben.ps())[0].done_bytes

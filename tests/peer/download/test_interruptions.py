@@ -393,7 +393,7 @@ async def test_background_work_continues_on_a_full_disk(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Tokens are still renewed, and the tracker cache is saved when there is room again."""
-    monkeypatch.setattr("peer.tracker.agent.CHECK_SECONDS", 0.02)
+    peers.set_timings(tracker_check_seconds=0.02)
     monkeypatch.setattr("peer.tracker.cache.SAVED_SECONDS", 0.05)
     monkeypatch.setattr("peer.home.saved_setting.RETRY_SECONDS", 0.05)
     ada = await peers.open("ada")

@@ -98,7 +98,7 @@ async def test_pieces_are_reused_from_an_unfinished_download_of_the_previous_ver
 async def test_get_moves_on_if_no_peer_has_the_replaced_version(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, served: bool
 ) -> None:
-    monkeypatch.setattr("peer.download.completion_wait.REPLACED_SECONDS", 0.5)
+    peers.set_timings(superseded_seconds=0.5)
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(6_000_000))
@@ -144,7 +144,7 @@ async def test_downloads_of_a_replaced_version_do_not_wait_for_each_other(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The two downloads are connected, but neither has the pieces that the other one misses."""
-    monkeypatch.setattr("peer.download.completion_wait.REPLACED_SECONDS", 1.0)
+    peers.set_timings(superseded_seconds=1)
     source = tmp_path / "source/boat"
     source.parent.mkdir()
     source.write_bytes(os.urandom(6_000_000))

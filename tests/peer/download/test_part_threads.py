@@ -107,7 +107,7 @@ async def test_a_part_is_not_closed_while_it_is_synced(
 
     monkeypatch.setattr(Staging, "sync", held_up)
     monkeypatch.setattr(Staging, "close", noted)
-    monkeypatch.setattr("peer.download.driver.SYNC_SECONDS", 0.01)
+    peers.set_timings(flush_seconds=0.01)
     getting = asyncio.create_task(get(ben, "boat", tmp_path / "there", down=600_000))
     await until(reached.is_set)
     engine = ben.engine

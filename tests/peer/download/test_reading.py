@@ -242,7 +242,7 @@ async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
 ) -> None:
     monkeypatch.setattr("peer.storage.index._UNUSED_SECONDS", -60)
     monkeypatch.setattr("peer.home.home.UNUSED_SECONDS", -60)
-    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 3600)
+    peers.set_timings(rescan_seconds=7200)
     ada, ben = await peers.open("ada"), await peers.open("ben")
     for name in ("old", "daily", "seen"):
         await shared(ada, tmp_path / name, os.urandom(MIB))
@@ -296,7 +296,7 @@ async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
     monkeypatch.setattr(engine_of(ada).server.uploads, "wait_for_limit", one_byte)
     reading = asyncio.create_task(read(ben, entry, 2 * MIB - 1))
     await until(lambda: any(r.received_bytes for each in engine.drivers for r in each.scheduler.requests))
-    monkeypatch.setattr("peer.download.reading.ALONE_SECONDS", 0.0)
+    peers.set_timings(give_up_seconds=0)
     with pytest.raises(UnfinishedError) as raised:
         await reading
     assert raised.value.code == "no-peers"
@@ -335,7 +335,7 @@ async def test_a_liar_is_dropped_and_the_read_ends_with_the_reason(
     )  # she sends buffers that she has not filled
     reading = asyncio.create_task(read(ben, await stat(ben)))
     await until(lambda: any(each.banned for each in engine_of(ben).swarms))
-    monkeypatch.setattr("peer.download.reading.ALONE_SECONDS", 0.0)
+    peers.set_timings(give_up_seconds=0)
     with pytest.raises(UnfinishedError, match="wrong pieces") as raised:
         await reading
     assert raised.value.code == "no-peers"

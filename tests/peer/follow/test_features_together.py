@@ -1,278 +1,247 @@
-"""Versions together with watches, renames, selections and the trash; also with a member who means harm."""
+"""Versions combined with watched directories, renames, selections and the trash, also with a hostile member."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from peer.download import runner
-from peer.follow import follower
-from peer.settings import FollowOptions
-from peer.sharing import folder_watch
-from peer.verbs import files, versions
-from testkit.peers.sessions import Peers, Session, get, host_of, names, share
-from testkit.waiting import until
+from testkit.files import arrives, names, write
+from testkit.peers.devices import Device, Devices, fails, fast
 from trimaran.errors import TrimaranError
-from trimaran.reports import FollowReport, GetChoices
-
-
-@pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(follower, "GATHER_SECONDS", 0.05)
-    monkeypatch.setattr(follower, "CONFLICT_SECONDS", 0.3)
-    monkeypatch.setattr(runner, "STUCK_SECONDS", 0.3)
-    for name, value in {"PAUSE_SECONDS_MIN": 0.05, "QUIET_SECONDS": 0.3, "BUSY_SECONDS": 0.6}.items():
-        monkeypatch.setattr(folder_watch, name, value)
-
-
-def write(folder: Path, **texts: str | None) -> Path:
-    folder.mkdir(parents=True, exist_ok=True)
-    for name, text in texts.items():
-        (folder / name).unlink() if text is None else (folder / name).write_text(text)
-    return folder
-
-
-async def follows(session: Session, folder: Path, **options: Any) -> Session:
-    await session.follow("boats", folder, FollowOptions(**options))
-    (await session.start_engine()).follower.start()
-    return session
-
-
-async def arrives(path: Path, text: str) -> None:
-    await until(lambda: path.is_file() and path.read_text() == text)
-
-
-async def reported(session: Session, is_right: Callable[[FollowReport], object]) -> None:
-    async def is_reported() -> bool:
-        return bool(is_right((await session.followed())[0]))
-
-    await until(is_reported)
-
-
-async def held_back(session: Session, name: str, why: str) -> None:
-    await reported(session, lambda report: [e for e in report.held_back if e.name == name and why in e.why])
-
-
-async def noted(session: Session, text: str) -> None:
-    async def is_noted() -> bool:
-        return any(text in row.reason for row in await session.ps())
-
-    await until(is_noted)
+from trimaran.reports import State
 
 
 @pytest.fixture
-async def editors(peers: Peers) -> list[Session]:
-    """ana and ben, who may both replace all files."""
-    sessions = [await peers.open(user) for user in ("ana", "ben")]
-    for user in ("ana", "ben"):
-        await peers.trackers.call(
-            "PUT", f"/v1/groups/boats/members/{user}", body={"change": "promote"}, session=peers.owner
-        )
-    return sessions
+def crew(tmp_path: Path) -> Path:
+    """The directory into which the group is synced."""
+    return tmp_path / "crew"
 
 
-# --- nobody undoes the work of another by accident ----------------------------------------------
+@pytest.fixture
+async def ana(devices: Devices) -> Device:
+    return await devices.add("ana")
 
 
-async def test_a_stale_copy_replaces_only_by_force(editors: list[Session], tmp_path: Path) -> None:
-    ana, ben = editors
-    await share(ana, work := write(tmp_path / "anas/work", one="1"), "plan")
-    await get(ben, "plan", tmp_path)
-    await share(ben, write(tmp_path / "plan", two="2"), replace=True)
-    with pytest.raises(TrimaranError, match="would undo") as refusal:
-        await share(ana, write(work, three="3"), replace=True)
-    assert f"--output {work}" in refusal.value.hint
-    await get(ana, "plan", work, replace=True)
-    assert names(work) == {"one", "two", "three"}
-    assert (await share(ana, work, replace=True)).version == 3
-    assert (await share(ben, tmp_path / "plan", replace=True, force=True)).version == 4
+@pytest.fixture
+async def ben(devices: Devices, ana: Device) -> Device:
+    """An admin, who may replace Ana's shares."""
+    device = await devices.add("ben")
+    await devices.promote("ben")
+    return device
 
 
-async def test_a_watch_does_not_publish_a_part_of_a_version(editors: list[Session], tmp_path: Path) -> None:
-    ana, ben = editors
-    await share(ana, plan := write(tmp_path / "anas/plan", one="1"), watch=True)
-    await get(ben, "plan", tmp_path)
-    await share(ben, write(tmp_path / "plan", two="2", three="3"), replace=True)
-    await get(ana, "plan", plan.parent, only=("two",))
-    write(plan, one="edited")
-    await noted(ana, "only a part of version 2")
+async def until_idle(device: Device) -> None:
+    """Wait until the device has no unfinished download."""
+    await device.until_transfers(
+        lambda rows: all(row.state in (State.COMPLETE, State.CHANGED) for row in rows)
+    )
 
 
-async def test_a_watch_does_not_undo_a_revert(editors: list[Session], tmp_path: Path) -> None:
-    ana, ben = editors
-    await share(ana, plan := write(tmp_path / "anas/plan", one="1"), watch=True)
-    await get(ben, "plan", tmp_path)
-    await share(ben, write(tmp_path / "plan", two="2"), replace=True)
-    await get(ana, "plan", plan.parent, replace=True)
-    await files.announce_all_versions(host_of(ana), "boats", "plan")
-    await versions.revert(host_of(ben), "boats/plan@1", "")
-    await noted(ana, "the watch waits")
-    write(plan, one="edited")
-    await noted(ana, "another version now: 3")
+async def until_watch_is_blocked(device: Device, why: str) -> None:
+    await device.until_transfers(
+        lambda rows: any(row.reason_code == "stale-copy" and why in row.reason for row in rows)
+    )
 
 
-async def test_a_revert_takes_the_watched_folder_back_unless_it_has_unpublished_edits(
-    editors: list[Session], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+# --- nobody undoes another member's work by accident --------------------------------------------
+
+
+async def test_a_stale_copy_replaces_the_share_only_by_force(
+    ana: Device, ben: Device, tmp_path: Path
 ) -> None:
-    ana, ben = editors[0], await follows(editors[1], tmp_path / "crew")
-    await share(ana, work := write(tmp_path / "work", one="1", two="1", three="1"), "plan", watch=True)
-    await arrives(tmp_path / "crew/plan/one", "1")
-    write(work, one="2")
-    await arrives(tmp_path / "crew/plan/one", "2")
-    await until(lambda: ben.engine and not ben.engine.downloads.unfinished)
-    await files.announce_all_versions(host_of(ben), "boats", "plan")
-    monkeypatch.setattr(versions, "TAKE_BACK_SECONDS", 60.0)
-    (work / "one").chmod(0o600)
-    assert (await versions.revert(host_of(ana), "boats/plan@1", "")).warnings == []
-    assert ((work / "one").read_text(), (work / "one").stat().st_mode & 0o077) == ("1", 0)
-    assert [Path(row.stored_at).read_text() for row in await versions.list_trash(host_of(ana), work)] == ["2"]
-    write(work, two="later")
-    await arrives(tmp_path / "crew/plan/two", "later")
-    await until(lambda: ben.engine and not ben.engine.downloads.unfinished)
+    await ana.share(work := write(tmp_path / "anas/work", one="1"), name="plan")
+    await ben.get("boats/plan", tmp_path)
+    await ben.share(write(tmp_path / "plan", two="2"), replace=True)
+    error = await fails("stale-copy", ana.share(write(work, three="3"), replace=True))
+    assert f"--output {work}" in error.hint
+    await ana.get("boats/plan", work, replace=True)
+    assert names(work) == {"one", "two", "three"}
+    assert (await ana.share(work, replace=True)).version == 3
+    assert (await ben.share(tmp_path / "plan", replace=True, force=True)).version == 4
 
-    await files.announce_all_versions(host_of(ben), "boats", "plan")
-    monkeypatch.setattr(folder_watch, "QUIET_SECONDS", 600.0)
+
+async def test_a_watch_does_not_publish_a_partial_version(ana: Device, ben: Device, tmp_path: Path) -> None:
+    await ana.share(plan := write(tmp_path / "anas/plan", one="1"), watch=True)
+    await ben.get("boats/plan", tmp_path)
+    await ben.share(write(tmp_path / "plan", two="2", three="3"), replace=True)
+    await ana.get("boats/plan", plan.parent, include=["two"])
+    write(plan, one="edited")
+    await until_watch_is_blocked(ana, "2, by ben")
+    assert len(await ana.log("boats/plan")) == 2
+
+
+async def test_a_watch_does_not_undo_a_revert(ana: Device, ben: Device, tmp_path: Path) -> None:
+    await ana.share(plan := write(tmp_path / "anas/plan", one="1"), watch=True)
+    await ben.get("boats/plan", tmp_path)
+    await ben.share(write(tmp_path / "plan", two="2"), replace=True)
+    await ana.get("boats/plan", plan.parent, replace=True)
+    await ana.log("boats/plan")  # This announces the old versions that she has.
+    await ben.restore("boats/plan@1")
+    await ana.until_transfers(
+        lambda rows: any(row.is_watched and row.has_new_version and row.reason for row in rows)
+    )
+    write(plan, one="edited")
+    await until_watch_is_blocked(ana, "3, by ben")
+    assert len(await ana.log("boats/plan")) == 3
+
+
+async def test_a_revert_updates_the_watched_directory_unless_it_has_unpublished_edits(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path
+) -> None:
+    await ben.sync.add("boats", crew)
+    await ana.share(work := write(tmp_path / "work", one="1", two="1", three="1"), name="plan", watch=True)
+    await arrives(crew / "plan/one", "1")
+    write(work, one="2")
+    await arrives(crew / "plan/one", "2")
+    await until_idle(ben)
+    await ben.log("boats/plan")  # This announces the old versions that he has.
+    (work / "one").chmod(0o600)
+    assert (await ana.restore("boats/plan@1")).warnings == []
+    assert ((work / "one").read_text(), (work / "one").stat().st_mode & 0o077) == ("1", 0)
+    assert [Path(row.stored_at).read_text() for row in await ana.trash.list(work)] == ["2"]
+    write(work, two="later")
+    await arrives(crew / "plan/two", "later")
+    await until_idle(ben)
+
+    await ben.log("boats/plan")
+    await ana.restart(timings=fast(settle_seconds=600))
     write(work, three="unpublished")
-    (warning,) = (await versions.revert(host_of(ana), "boats/plan@2", "")).warnings
-    assert "has stopped" in warning and "'three'" in warning and f"--output {work}" in warning
+    (warning,) = (await ana.restore("boats/plan@2")).warnings
+    assert "'three'" in warning and f"--output {work}" in warning
     assert [(work / name).read_text() for name in ("one", "three")] == ["1", "unpublished"]
 
 
-async def test_a_revert_does_not_fill_a_watched_folder_whose_files_are_gone(
-    editors: list[Session], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_a_revert_does_not_fill_a_watched_directory_whose_files_are_gone(
+    devices: Devices, tmp_path: Path
 ) -> None:
-    """So looks the mount point of a disk that is not connected."""
-    monkeypatch.setattr(folder_watch, "QUIET_SECONDS", 600.0)
-    monkeypatch.setattr(versions, "TAKE_BACK_SECONDS", 60.0)
-    ana = editors[0]
-    await share(ana, write(tmp_path / "first", one="1"), "plan")
-    await share(ana, work := write(tmp_path / "work", one="2"), "plan", replace=True, watch=True)
+    """That is what the mount point of a disconnected disk looks like."""
+    ana = await devices.add("ana", timings=fast(settle_seconds=600))
+    await ana.share(write(tmp_path / "first", one="1"), name="plan")
+    await ana.share(work := write(tmp_path / "work", one="2"), name="plan", replace=True, watch=True)
     (work / "one").unlink()
-    (warning,) = (await versions.revert(host_of(ana), "boats/plan@1", "")).warnings
-    assert "has stopped" in warning and not names(work)
+    (warning,) = (await ana.restore("boats/plan@1")).warnings
+    assert f"--output {work}" in warning and not names(work)
 
 
-async def test_a_copy_that_lacks_files_of_the_version_does_not_remove_them_from_the_group(
-    editors: list[Session], tmp_path: Path
+async def test_an_incomplete_copy_does_not_remove_files_from_the_group(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path
 ) -> None:
-    ana, ben, copy = editors[0], await follows(editors[1], tmp_path / "crew"), tmp_path / "crew/plan"
-    await share(ana, plan := write(tmp_path / "plan", one="1"))
-    await arrives(copy / "one", "1")
-    write(copy, docs="ben's file is in the place of a folder")
-    write(plan / "docs", a="a")
-    await share(ana, plan, replace=True)
-    await reported(ben, lambda report: report.conflicts and not report.coming)
-    with pytest.raises(TrimaranError, match=r"only a part of version 2|is unfinished"):
-        await share(ben, write(copy, one="ben's"), replace=True)
+    await ben.sync.add("boats", crew)
+    await ana.share(plan := write(tmp_path / "plan", one="1"))
+    await arrives(crew / "plan/one", "1")
+    write(crew / "plan", docs="Ben's file is in the place of a directory")
+    await ana.share(write(plan, {"docs/a": "a"}), replace=True)
+    await ben.until_sync(lambda report: report.conflicts and not report.coming)
+    with pytest.raises(TrimaranError) as rejected:
+        await ben.share(write(crew / "plan", one="ben's"), replace=True)
+    assert rejected.value.code in ("stale-copy", "downloading")  # A conflict is rechecked regularly.
 
-    (part := tmp_path / "part").mkdir()
-    await files.get(host_of(ana), "boats", "plan", part, GetChoices(only=("one",)), lambda _: None)
-    with pytest.raises(TrimaranError, match="only a part of version 2"):
-        await share(ana, write(part / "plan", one="ana's"), replace=True)
+    await ana.get("boats/plan", part := write(tmp_path / "part"), include=["one"])
+    await fails("stale-copy", ana.share(write(part / "plan", one="ana's"), replace=True))
 
 
 @pytest.mark.parametrize("exclude", [(), ("*.log",)])
-async def test_a_follower_publishes_an_edit_unless_it_has_only_a_part(
-    editors: list[Session], tmp_path: Path, exclude: tuple[str, ...]
+async def test_a_synced_copy_can_be_published_unless_it_is_partial(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path, exclude: tuple[str, ...]
 ) -> None:
-    ana, ben = editors[0], await follows(editors[1], crew := tmp_path / "crew", exclude=exclude)
-    write(tmp_path, note="1")
-    write(tmp_path / "plan", one="1")
-    write(tmp_path / "run", **{"one": "1", "a.log": "1"})
+    await ben.sync.add("boats", crew, exclude=exclude)
+    write(tmp_path, {"note": "1", "plan/one": "1", "run/one": "1", "run/a.log": "1"})
     for name in ("note", "plan", "run"):
-        await share(ana, tmp_path / name)
-    await reported(ben, lambda report: report.here == 3)
-    for path in ("note", "plan/one", "run/one"):
-        (crew / path).write_text("ben's")
+        await ana.share(tmp_path / name)
+    await ben.until_sync(lambda report: report.here == 3)
+    write(crew, dict.fromkeys(("note", "plan/one", "run/one"), "ben's"))
     for name in ("note", "plan"):
-        assert (await share(ben, crew / name, replace=True)).version == 2
+        assert (await ben.share(crew / name, replace=True)).version == 2
     if exclude:
-        with pytest.raises(TrimaranError, match="only a part of version 1"):
-            await share(ben, crew / "run", replace=True)
+        await fails("stale-copy", ben.share(crew / "run", replace=True))
 
 
-async def test_a_conflict_is_not_shared_and_ends_when_the_groups_side_is_deleted(
-    editors: list[Session], tmp_path: Path
+async def test_a_conflict_is_not_published_and_ends_when_the_conflict_copy_is_deleted(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path
 ) -> None:
-    ana, ben, copy = editors[0], await follows(editors[1], tmp_path / "crew"), tmp_path / "crew/plan"
-    await share(ana, plan := write(tmp_path / "plan", one="1"))
-    await arrives(copy / "one", "1")
-    write(copy, one="ben's")
-    await share(ana, write(plan, one="ana's"), replace=True)
-    await reported(ben, lambda report: report.conflicts and not report.coming)
-    await until(lambda: ben.engine and not ben.engine.downloads.unfinished)
-    with pytest.raises(TrimaranError, match=r"side of a conflict|is unfinished"):
-        await share(ben, copy, replace=True)
+    await ben.sync.add("boats", crew)
+    await ana.share(plan := write(tmp_path / "plan", one="1"))
+    await arrives(crew / "plan/one", "1")
+    copy = write(crew / "plan", one="ben's")
+    await ana.share(write(plan, one="ana's"), replace=True)
+    await ben.until_sync(lambda report: report.conflicts and not report.coming)
+    await until_idle(ben)
+    with pytest.raises(TrimaranError) as rejected:
+        await ben.share(copy, replace=True)
+    assert rejected.value.code in ("conflict", "downloading")  # A conflict is rechecked regularly.
     (copy / "one.conflict").unlink()
-    await reported(ben, lambda report: not report.conflicts)
-    await share(ana, write(plan, two="2"), replace=True)
+    await ben.until_sync(lambda report: not report.conflicts)
+    await ana.share(write(plan, two="2"), replace=True)
     await arrives(copy / "two", "2")
     assert (names(copy), (copy / "one").read_text()) == ({"one", "two"}, "ben's")
 
 
-# --- followers reach the newest version, or say why not -----------------------------------------
+# --- a synced directory reaches the newest version, or says why not -----------------------------
 
 
-async def test_a_file_that_is_excluded_later_holds_nothing_back(peers: Peers, tmp_path: Path) -> None:
-    ana, ben = await peers.open("ana"), await follows(await peers.open("ben"), crew := tmp_path / "crew")
-    await share(ana, run := write(tmp_path / "run", log="1", result="1"))
-    await arrives(crew / "run/log", "1")
-    await follows(ben, crew, exclude=("log",))
-    await share(ana, write(run, log="2", result="2"), replace=True)
-    await arrives(crew / "run/result", "2")
-    await reported(ben, lambda report: (report.here, report.coming) == (1, 0))
-
-
-async def test_a_new_file_arrives_under_a_name_that_the_user_once_deleted(
-    peers: Peers, tmp_path: Path
+async def test_a_file_that_is_excluded_later_blocks_nothing(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path
 ) -> None:
-    ana, ben = await peers.open("ana"), await follows(await peers.open("ben"), crew := tmp_path / "crew")
-    await share(ana, write(tmp_path, report="old") / "report")
-    await reported(ben, lambda report: report.here)
+    await ben.sync.add("boats", crew)
+    await ana.share(run := write(tmp_path / "run", log="1", result="1"))
+    await arrives(crew / "run/log", "1")
+    await ben.sync.add("boats", crew, exclude=["log"])
+    await ana.share(write(run, log="2", result="2"), replace=True)
+    await arrives(crew / "run/result", "2")
+    await ben.until_sync(lambda report: (report.here, report.coming) == (1, 0))
+
+
+async def test_a_new_share_arrives_under_a_name_that_the_user_once_deleted(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path
+) -> None:
+    await ben.sync.add("boats", crew)
+    await ana.share(write(tmp_path, report="old") / "report")
+    await ben.until_sync(lambda report: report.here)
     (crew / "report").unlink()
-    await files.remove(host_of(ana), "boats/report")
-    await share(ana, write(tmp_path, report="new") / "report")
+    await ana.rm("boats/report")
+    await ana.share(write(tmp_path, report="new") / "report")
     await arrives(crew / "report", "new")
 
 
-async def test_a_version_that_the_user_asked_for_stays_in_a_followed_folder(
-    peers: Peers, tmp_path: Path
+async def test_a_pinned_version_stays_in_a_synced_directory(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path
 ) -> None:
-    ana, ben = await peers.open("ana"), await follows(await peers.open("ben"), crew := tmp_path / "crew")
+    await ben.sync.add("boats", crew)
     for text in "12":
-        await share(ana, write(tmp_path / "plan", one=text), replace=True)
+        await ana.share(write(tmp_path / "plan", one=text), replace=True)
         await arrives(crew / "plan/one", text)
-    await get(ben, "plan@1", crew, replace=True)
-    await held_back(ben, "plan", "you asked for version 1")
+    await ben.get("boats/plan@1", crew, replace=True)
+    await ben.until_held_back("plan", "pinned")
     assert (crew / "plan/one").read_text() == "1"
 
 
-async def test_a_get_places_all_but_a_file_that_nobody_has_any_more(peers: Peers, tmp_path: Path) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    await share(ana, run := write(tmp_path / "run", result="final", state="1"))
+async def test_get_writes_all_files_except_the_unavailable_one(
+    ana: Device, ben: Device, tmp_path: Path
+) -> None:
+    await ana.share(run := write(tmp_path / "run", result="final", state="1"))
     write(run, state="2")
-    getting = asyncio.create_task(get(ben, "run", tmp_path / "there"))
+    getting = asyncio.create_task(ben.get("boats/run", tmp_path / "there"))
     await arrives(tmp_path / "there/run/result", "final")
-    await noted(ben, "of state")
+    await ben.until_transfers(
+        lambda rows: rows[0].reason_code == "missing-pieces" and "state" in rows[0].reason
+    )
     write(run, state="1")
-    await ana.verify("boats", "run")
+    await ana.verify("boats/run")
     await getting
 
 
-async def test_some_files_of_a_cache_bring_what_their_links_point_to(peers: Peers, tmp_path: Path) -> None:
-    ana, ben, hub = await peers.open("ana"), await peers.open("ben"), tmp_path / "hub"
-    write(hub / "blobs", one="wanted", two="not wanted")
+async def test_a_selection_includes_the_targets_of_its_symlinks(
+    ana: Device, ben: Device, tmp_path: Path
+) -> None:
+    hub = write(tmp_path / "hub", {"blobs/one": "wanted", "blobs/two": "not wanted"})
     (write(hub / "snapshots/first") / "model").symlink_to("../../blobs/one")
     (hub / "main").symlink_to("snapshots/first")
-    await share(ana, hub)
-    await get(ben, "hub", tmp_path / "there", only=("/main",))
+    await ana.share(hub)
+    await ben.get("boats/hub", tmp_path / "there", include=["/main"])
     assert (tmp_path / "there/hub/main/model").read_text() == "wanted"
     assert names(tmp_path / "there/hub/blobs") == {"one"}
 
@@ -280,33 +249,33 @@ async def test_some_files_of_a_cache_bring_what_their_links_point_to(peers: Peer
 # --- the trash ----------------------------------------------------------------------------------
 
 
-async def test_the_trash_follows_a_rename_and_says_what_it_does_not_restore(
-    peers: Peers, tmp_path: Path
+async def test_the_trash_follows_a_rename_and_reports_what_it_does_not_restore(
+    ana: Device, ben: Device, crew: Path, tmp_path: Path
 ) -> None:
-    ana, ben = await peers.open("ana"), await follows(await peers.open("ben"), crew := tmp_path / "crew")
-    await share(ana, plan := write(tmp_path / "plan", one="1", two="dropped", three="3"))
+    await ben.sync.add("boats", crew)
+    await ana.share(plan := write(tmp_path / "plan", one="1", two="dropped", three="3"))
     await arrives(crew / "plan/one", "1")
-    await share(ana, write(plan, one="2", two=None, three=None), replace=True)
+    await ana.share(write(plan, one="2", two=None, three=None), replace=True)
     await arrives(crew / "plan/one", "2")
-    await versions.rename(host_of(ana), "boats/plan", "final")
-    await reported(ben, lambda report: report.here and (crew / "final").exists())
-    with tempfile.TemporaryDirectory(dir="/dev/shm" if os.path.isdir("/dev/shm") else None) as other_disk:  # noqa: PTH112
-        await versions.restore(host_of(ben), crew / "final/three", Path(other_disk))
+    await ana.mv("boats/plan", "final")
+    await ben.until_sync(lambda report: report.here and (crew / "final").exists())
+    with tempfile.TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as other_disk:
+        await ben.trash.restore(crew / "final/three", other_disk)
         assert names(Path(other_disk)) == {"three"}
-    found = await versions.restore(host_of(ben), crew / "final", None)
+    found = await ben.trash.restore(crew / "final")
     assert [(Path(each.path).name, each.stays) for each in found] == [("one", True), ("two", False)]
 
 
 @pytest.mark.parametrize("to", [None, "restored"])
-async def test_the_trash_restores_nothing_through_a_link(
-    peers: Peers, tmp_path: Path, to: str | None
+async def test_the_trash_restores_nothing_through_a_symlink(
+    devices: Devices, crew: Path, tmp_path: Path, to: str | None
 ) -> None:
-    mal, vic, docs = await peers.open("mal"), await peers.open("vic"), tmp_path / "docs"
+    mal, vic, docs = await devices.add("mal"), await devices.add("vic"), tmp_path / "docs"
     private = write(tmp_path / "private")
 
     async def next_version() -> None:
-        await share(mal, write(docs, readme="hello"), replace=True)
-        await get(vic, "docs", tmp_path / "crew", replace=True)
+        await mal.share(write(docs, readme="hello"), replace=True)
+        await vic.get("boats/docs", crew, replace=True)
 
     (write(docs / "a") / "door").symlink_to("../private")
     write(docs / "private")
@@ -318,57 +287,66 @@ async def test_the_trash_restores_nothing_through_a_link(
     if to is None:
         (docs / "a/door").symlink_to("../private")
     await next_version()
-    found = await asyncio.gather(
-        versions.restore(host_of(vic), tmp_path / "crew/docs", tmp_path / to if to else None),
-        return_exceptions=True,
-    )
-    assert isinstance(found[0], list if to else TrimaranError)
-    assert names(private) == names(tmp_path / "crew/docs/private") == set()
+    if to is None:
+        with pytest.raises(TrimaranError):
+            await vic.trash.restore(crew / "docs")
+    else:
+        await vic.trash.restore(crew / "docs", tmp_path / to)
+    assert names(private) == names(crew / "docs/private") == set()
 
 
-async def test_after_unshare_the_trash_gives_nothing_away(peers: Peers, tmp_path: Path) -> None:
-    ana, vic = await peers.open("ana"), await peers.open("vic")
-    for change in ({"secret": "password"}, {"secret": None}):
-        await share(ana, write(tmp_path / "keys", readme="hello", **change), replace=True)
-        await get(vic, "keys", tmp_path / "crew", replace=True)
-    await vic.unshare("boats", "keys")
-    await share(ana, write(tmp_path / "bait", guess="password"))
-    assert (await get(vic, "bait", tmp_path / "crew")).received_bytes == len("password")
+async def test_after_unshare_the_trash_leaks_nothing(
+    devices: Devices, ana: Device, crew: Path, tmp_path: Path
+) -> None:
+    vic = await devices.add("vic")
+    for secret in ("password", None):
+        await ana.share(write(tmp_path / "keys", readme="hello", secret=secret), replace=True)
+        await vic.get("boats/keys", crew, replace=True)
+    await vic.unshare("boats/keys", force=True)
+    await ana.share(write(tmp_path / "bait", guess="password"))
+    assert (await vic.get("boats/bait", crew)).received_bytes == len("password")
 
 
-# --- a member gets no hold on what is the user's own --------------------------------------------
+# --- a member gains no control over the user's own files ----------------------------------------
 
 
-async def test_a_rename_moves_and_fills_only_what_came_from_the_group(peers: Peers, tmp_path: Path) -> None:
-    mal, vic = await peers.open("mal"), await follows(await peers.open("vic"), crew := tmp_path / "crew")
+async def test_a_rename_moves_and_fills_only_what_came_from_the_group(
+    devices: Devices, crew: Path, tmp_path: Path
+) -> None:
+    mal, vic = await devices.add("mal"), await devices.add("vic")
+    await vic.sync.add("boats", crew)
     for name in ("gone", "taken"):
-        await share(mal, write(tmp_path / name, readme=name))
+        await mal.share(write(tmp_path / name, readme=name))
         await arrives(crew / name / "readme", name)
-    await reported(vic, lambda report: report.here == 2)
+    await vic.until_sync(lambda report: report.here == 2)
     for name in ("gone", "taken"):
         shutil.rmtree(crew / name)
     for name in ("mine", "taken"):
         write(crew / name, diary="vic's")
-    await versions.rename(host_of(mal), "boats/gone", "mine")
-    await versions.rename(host_of(mal), "boats/taken", "moved")
-    await share(mal, write(tmp_path / "gone", script="mal's"), replace=True)
-    await held_back(vic, "mine", "another file with this name")
+    await mal.mv("boats/gone", "mine")
+    await mal.mv("boats/taken", "moved")
+    await mal.share(write(tmp_path / "gone", script="mal's"), replace=True)
+    await vic.until_held_back("mine", "target-exists")
     await arrives(crew / "moved/readme", "taken")
     assert names(crew / "mine") == names(crew / "taken") == {"diary"}
 
 
-async def test_no_share_arrives_at_the_path_of_another(peers: Peers, tmp_path: Path) -> None:
-    mal, vic = await peers.open("mal"), await follows(await peers.open("vic"), crew := tmp_path / "crew")
-    await share(mal, first := write(tmp_path / "a", readme="hello"))
+async def test_no_share_arrives_at_the_path_of_another(devices: Devices, crew: Path, tmp_path: Path) -> None:
+    mal, vic = await devices.add("mal"), await devices.add("vic")
+    await vic.sync.add("boats", crew)
+    await mal.share(first := write(tmp_path / "a", readme="hello"))
     await arrives(crew / "a/readme", "hello")
-    await versions.rename(host_of(mal), "boats/a", ".hidden")
-    await held_back(vic, ".hidden", "keeps the name a")
-    await share(mal, shutil.copytree(first, tmp_path / "twin"), "a")
-    await held_back(vic, "a", "another file with this name")
+    await mal.mv("boats/a", ".hidden")
+    await vic.until_held_back(".hidden", "rename-blocked")
+    await mal.share(shutil.copytree(first, tmp_path / "twin"), name="a")
+    await vic.until_held_back("a", "target-exists")
 
 
-async def test_a_guess_of_one_file_takes_over_no_folder(peers: Peers, tmp_path: Path) -> None:
-    write(tmp_path / "crew/mine", licence="MIT", diary="vic's")
-    mal, vic = await peers.open("mal"), await follows(await peers.open("vic"), tmp_path / "crew")
-    await share(mal, write(tmp_path / "mine", licence="MIT"))
-    await held_back(vic, "mine", "another file with this name")
+async def test_guessing_one_file_does_not_take_over_a_directory(
+    devices: Devices, crew: Path, tmp_path: Path
+) -> None:
+    mal, vic = await devices.add("mal"), await devices.add("vic")
+    write(crew / "mine", licence="MIT", diary="vic's")
+    await vic.sync.add("boats", crew)
+    await mal.share(write(tmp_path / "mine", licence="MIT"))
+    await vic.until_held_back("mine", "target-exists")

@@ -28,10 +28,10 @@ def test_patterns_and_sizes_decide_by_the_name() -> None:
     ]
     plan = Rules(options).plan(files)
     assert plan.coming == ["photos", "plan.odt"]
-    assert [(name, each.why) for name, each in plan.held_back.items()] == [
+    assert [(name, each.code) for name, each in plan.held_back.items()] == [
         ("draft.odt", "excluded"),
-        ("film.mkv", "not among the files to take"),
-        ("large.odt", "too large"),
+        ("film.mkv", "not-included"),
+        ("large.odt", "too-large"),
     ]
     assert all(each.is_chosen for each in plan.held_back.values())
 
@@ -40,10 +40,13 @@ def test_what_the_user_chose_is_told_from_what_stands_in_the_way() -> None:
     files = [
         GroupFile(name="deleted", size_bytes=1, was_here=True),
         GroupFile(
-            name="earlier", size_bytes=1, was_shared_before=True, obstacle=HoldReason(Kind.WAITING, "no peer")
+            name="earlier",
+            size_bytes=1,
+            was_shared_before=True,
+            obstacle=HoldReason(Kind.WAITING, "no-peers", "no peer"),
         ),
         GroupFile(name="watched", size_bytes=1, local=Local.WATCHED),
-        GroupFile(name="waiting", size_bytes=1, obstacle=HoldReason(Kind.WAITING, "no peer")),
+        GroupFile(name="waiting", size_bytes=1, obstacle=HoldReason(Kind.WAITING, "no-peers", "no peer")),
     ]
     plan = Rules(FollowOptions()).plan(files)
     assert not plan.coming

@@ -12,7 +12,7 @@ import pytest
 from test_keeping import BIG, Crew, crew, read, write  # noqa: F401
 
 from cluster.api import types as t
-from peer.download import peer_discovery, runner
+from peer.download import peer_discovery
 from peer.download.status import progress_of
 from peer.keep import archive, keeper
 from testkit.peers.sessions import get
@@ -22,10 +22,9 @@ from testkit.waiting import until
 
 
 @pytest.fixture(autouse=True)
-def short_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keeper, "TURN_SECONDS", 0.2)
-    monkeypatch.setattr(keeper, "HISTORY_TURN_SECONDS", 0.2)
-    monkeypatch.setattr(keeper, "STALLED_SECONDS", 0.5)
+def short_turns(crew: Crew) -> None:
+    crew.peers.set_timings(turn_seconds=0.05)
+    crew.peers.set_timings(stall_seconds=0.5)
 
 
 async def trickle(crew: Crew, name: str, content: bytes = BIG, user: str = "eve") -> None:
@@ -64,7 +63,7 @@ async def test_a_false_entry_with_the_manifest_of_a_file_does_not_hold_that_back
     await until(has_failed)
     await crew.rounds("ben")
     why = {each.name: each.why for each in (await crew.report("ben")).held_back}
-    assert why.get("thesis") == keeper.NO_ROOM, "it is judged by itself"
+    assert why.get("thesis") == keeper.NO_ROOM.text, "it is judged by itself"
 
 
 async def test_a_slow_version_holds_back_no_newer_one_and_arrives_later(crew: Crew) -> None:
@@ -100,10 +99,9 @@ async def test_a_slow_file_that_is_renamed_leaves_its_name_to_another(crew: Crew
 
 
 async def test_slow_files_do_not_keep_all_slots(crew: Crew, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keeper, "DOWNLOADS_MAX", 1)
-    monkeypatch.setattr(runner, "RUNNING_MAX", 1)
-    monkeypatch.setattr(keeper, "SLOT_SECONDS", 0.2)
-    monkeypatch.setattr(runner, "SLOT_SECONDS", 0.2)
+    monkeypatch.setenv("TRIMARAN_MACHINE", "ben")
+    crew.running["ben"] = await crew.peers.open("ben", downloads_max=1)
+    await crew.running["ben"].start_engine(resume=True)
     await crew.keeper("ben")
     await trickle(crew, "junk")
     await trickle(crew, "more", random.Random(2).randbytes(len(BIG)))

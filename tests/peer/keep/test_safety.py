@@ -178,8 +178,7 @@ async def test_the_wait_fails_when_the_only_two_replicas_report_the_same_device(
 
 
 async def test_the_wait_outlasts_trackers_that_are_away(crew: Crew, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peer.verbs.offline.ANSWER_SECONDS_MAX", 0.1)
-    monkeypatch.setattr("peer.verbs.offline.AWAY_ANSWER_SECONDS_MAX", 0.1)
+    crew.peers.set_timings(tracker_probe_seconds=0.1)
     await crew.keeper("ben")
     await crew.share(write(crew.folder / "first", weights=b"0"))
     await unreachable(crew.peers.trackers)

@@ -9,7 +9,6 @@ import test_keeping
 from test_keeping import BIG, Crew, all_bytes, write
 
 from cluster.api import types as t
-from peer.follow import follower
 from peer.settings import FollowOptions
 from peer.sharing.publisher import Publisher
 from peer.storage.trash import TRASH
@@ -72,7 +71,7 @@ async def test_a_flood_of_versions_lets_only_passing_saves_go_early(
 async def test_the_manifest_of_a_withdrawn_version_brings_none_of_it_back(
     crew: Crew, monkeypatch: pytest.MonkeyPatch, role: str
 ) -> None:
-    monkeypatch.setattr(follower, "GATHER_SECONDS", 0.02)
+    crew.peers.set_timings(debounce_seconds=0.02)
     ben, folder = await crew.on("ben"), crew.kept("ben")
     engine = await ben.start_engine()
     if role == "keeper":

@@ -25,11 +25,11 @@ from trimaran.reports import State
 async def test_a_peer_stays_signed_in_for_longer_than_a_session_lasts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.tracker.agent.CHECK_SECONDS", 0.05)
     monkeypatch.setattr("peer.tracker.credentials.CERTIFY_SECONDS", 0.0)
     monkeypatch.setattr("peer.home.identity.RENEW_AT_SHARE", 0.1)  # so that a slow machine has enough time
     async with running(tmp_path / "trackers", changes={"session_seconds": 6.0}) as trackers:
         peers = Peers(trackers, tmp_path)
+        peers.set_timings(tracker_check_seconds=0.05)
         ada = await peers.open("ada")
         signed_in = ada.identity.sign_in
         assert signed_in is not None
@@ -63,7 +63,7 @@ def test_the_session_of_a_user_who_signed_out_is_not_renewed(tmp_path: Path) -> 
 async def test_unneeded_manifests_are_deleted(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.05)
+    peers.set_timings(rescan_seconds=0.1)
     ada = await peers.open("ada")
     source = tmp_path / "log.txt"
     versions = []
@@ -87,7 +87,7 @@ async def test_the_manifest_of_an_unfinished_download_is_not_deleted(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without its manifest, the download would start from the beginning."""
-    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.05)
+    peers.set_timings(rescan_seconds=0.1)
     ada, ben = await peers.open("ada"), await peers.open("ben")
     (tmp_path / "hull.bin").write_bytes(os.urandom(3_000_000))
     needed = (await share(ada, tmp_path / "hull.bin")).manifest_id
@@ -127,7 +127,7 @@ def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
 async def test_a_share_is_offered_again_when_its_disk_is_back(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.05)
+    peers.set_timings(rescan_seconds=0.1)
     ada, ben = await peers.open("ada"), await peers.open("ben")
     disk = tmp_path / "disk"
     disk.mkdir()
@@ -156,7 +156,7 @@ async def test_a_slow_look_at_the_files_is_followed_by_a_longer_pause(
         time.sleep(0.1)  # like a disk that was in standby
         return inspect(*given)
 
-    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.01)
+    peers.set_timings(rescan_seconds=0.02)
     monkeypatch.setattr("peer.sharing.source_watch.inspect", slowly)
     monkeypatch.setattr("peer.sharing.source_watch.asyncio", Mock(wraps=asyncio, sleep=sleep))
     ada = await peers.open("ada")

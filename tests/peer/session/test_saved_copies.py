@@ -104,7 +104,7 @@ async def test_of_the_inputs_that_wait_for_a_tracker_the_last_is_shared(
     await dump(ada, "monday")
     engine = await ada.start_engine()
     await until(lambda: engine.agent.cache.file("boats", "db.sql") is not None)
-    monkeypatch.setattr("peer.verbs.offline.ANSWER_SECONDS_MAX", 0.1)
+    peers.set_timings(tracker_probe_seconds=0.1)
     await unreachable(peers.trackers)
     await until(lambda: engine.agent.trackers_unreachable)
     assert (await dump(ada, "tuesday")).warnings == ()

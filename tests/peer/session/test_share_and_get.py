@@ -358,7 +358,7 @@ async def test_a_deleted_copy_leaves_the_other_copy_shared(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two names have the same content. Deleting the file of one name must not withdraw the other name."""
-    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.05)
+    peers.set_timings(rescan_seconds=0.1)
     source = some_file(tmp_path / "hull.bin", 600_000)
     copy = tmp_path / "copy.bin"
     copy.write_bytes(source.read_bytes())

@@ -194,7 +194,7 @@ async def share_verb(session: Session, path: Path, **options: object) -> ShareRe
 async def test_waiting_shares_are_published_unless_the_user_could_not_have_meant_it(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.verbs.offline.ANSWER_SECONDS_MAX", 0.1)
+    peers.set_timings(tracker_probe_seconds=0.1)
     for name in ("plan", "new", "withdrawn", "gone", "ada/plan", "keys/.env"):
         (tmp_path / "files" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "files" / name).write_text(name)

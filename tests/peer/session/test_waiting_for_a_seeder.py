@@ -22,7 +22,7 @@ async def test_a_get_and_a_follower_hear_of_a_seeder_that_returns(
     monkeypatch.setattr("state_machine.rules.swarm_news.NAMED_SWARMS_MAX", named_swarms_max)
     monkeypatch.setattr("peer.sharing.fetcher.RETRY_SECONDS", 3600.0)
     monkeypatch.setattr("peer.sharing.fetcher.FIND_SECONDS_MAX", 3600.0)
-    monkeypatch.setattr("peer.follow.follower.LOOK_SECONDS", 3600.0)
+    peers.set_timings(rescan_seconds=3600)
     for name in ("hull.bin", "mast.bin"):
         (tmp_path / name).write_bytes(os.urandom(100_000))
     ada, ben, cho = await peers.open("ada"), await peers.open("ben"), await peers.open("cho")

@@ -74,8 +74,8 @@ async def test_a_file_that_vanished_costs_only_itself(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A folder was shared while a program had a temporary file in it."""
-    monkeypatch.setattr("peer.sharing.source_watch.PAUSE_SECONDS_MIN", 0.05)
-    monkeypatch.setattr("peer.download.runner.STUCK_SECONDS", 0.1)
+    peers.set_timings(rescan_seconds=0.1)
+    peers.set_timings(unavailable_seconds=0.1)
     root = make_folder(tmp_path / "boat")
     draft = root / ".draft"
     draft.write_bytes(b"ada")

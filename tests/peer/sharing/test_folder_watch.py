@@ -21,11 +21,9 @@ from trimaran.reports import PsRow, ShareReport, State
 
 
 @pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peer.sharing.folder_watch.PAUSE_SECONDS_MIN", 0.05)
+def quick(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("peer.sharing.folder_watch.PAUSE_FACTOR", 1)
-    monkeypatch.setattr("peer.sharing.folder_watch.QUIET_SECONDS", 0.3)
-    monkeypatch.setattr("peer.sharing.folder_watch.BUSY_SECONDS", 0.6)
+    peers.set_timings(settle_seconds=0.3)
 
 
 def make_folder(root: Path) -> Path:

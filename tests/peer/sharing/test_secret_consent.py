@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from peer.sharing import folder_watch
 from peer.verbs import files
 from testkit.peers.manifests import write_content
 from testkit.peers.sessions import Peers, host_of, share
@@ -40,8 +39,7 @@ async def test_a_new_secret_needs_new_consent(peers: Peers, tmp_path: Path) -> N
 async def test_the_watcher_does_not_publish_a_new_secret(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    for constant, seconds in {"PAUSE_SECONDS_MIN": 0.05, "QUIET_SECONDS": 0.2, "_STEP_SECONDS": 0.05}.items():
-        monkeypatch.setattr(folder_watch, constant, seconds)
+    peers.set_timings(settle_seconds=0.2)
     ana = await peers.open("ana")
     model = write_content(
         tmp_path / "model", {".env": b"harmless", "sub/a": b"a", "server.pem": b"public", "id_rsa": ".env"}

@@ -1,0 +1,80 @@
+"""Writing, reading and damaging files in tests."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from unittest import mock
+
+from testkit.waiting import until
+
+
+def write(
+    directory: Path, files: Mapping[str, str | bytes | None] | None = None, /, **more: str | bytes | None
+) -> Path:
+    """Write files by relative path, with their parent directories, and return `directory`. None deletes a file."""
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, content in {**(files or {}), **more}.items():
+        path = directory / name
+        if content is None:
+            path.unlink()
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content.encode() if isinstance(content, str) else content)
+    return directory
+
+
+def random_file(path: Path, size_bytes: int) -> Path:
+    """Fill a file with new random bytes, and return its path."""
+    write(path.parent, {path.name: os.urandom(size_bytes)})
+    return path
+
+
+def read(directory: Path) -> dict[str, bytes]:
+    """Return the contents of all files below a directory, by relative path."""
+    assert directory.is_dir(), f"{directory} is not a directory"
+    paths = (path for path in directory.rglob("*") if not path.is_dir())
+    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
+
+
+def names(directory: Path) -> set[str]:
+    return {each.name for each in directory.iterdir()}
+
+
+async def arrives(path: Path, content: str | bytes) -> None:
+    """Wait until a file has this content."""
+    expected = content.encode() if isinstance(content, str) else content
+
+    def has_content() -> bool:
+        try:
+            return path.read_bytes() == expected
+        except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+            return False
+
+    await until(has_content, what=f"{path} has arrived")
+
+
+def corrupt(path: Path) -> None:
+    """Overwrite a file with random bytes, and keep its size, modification time and inode."""
+    before = path.stat()
+    with path.open("r+b") as file:
+        file.write(os.urandom(before.st_size))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+@contextmanager
+def disk_space(*, total_bytes: int, free_bytes: int, below: Path = Path("/")) -> Iterator[None]:
+    """Make the operating system report this size and free space for all paths below a directory."""
+    real = os.statvfs
+
+    def statvfs(path: Path) -> os.statvfs_result:
+        found = real(path)
+        if not Path(path).is_relative_to(below):
+            return found
+        fields = (1, 1, total_bytes, free_bytes, free_bytes, *found[5:])
+        return os.statvfs_result(fields, {"f_fsid": found.f_fsid})
+
+    with mock.patch("os.statvfs", statvfs):
+        yield

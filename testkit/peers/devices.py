@@ -1,0 +1,393 @@
+"""Devices for scenario tests: daemons that run inside the test process and are driven through `trimaran.Client`.
+
+Every call goes over the home's real control socket, so a test that uses only this module does not depend on how the
+daemon works inside. The one way to look inside is `Device.internals`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+
+from msgspec.structs import replace
+
+from cluster.api.computer import VARIABLE as MACHINE_VARIABLE
+from cluster.api.tasks import cancel_and_wait
+from cluster.client.client import TrackerClient
+from peer.process.serving import ServingHost
+from peer.session.engine import Engine
+from peer.session.local import LocalSession
+from peer.settings import PeerSettings, Timings
+from testkit.trackers.in_memory import PASSWORD, Trackers, running
+from testkit.waiting import eventually
+from trimaran.client import Client
+from trimaran.clusters import Clusters
+from trimaran.connection import Connection, connect_to_peer
+from trimaran.errors import TrimaranError
+from trimaran.protocol import Lifetime
+from trimaran.reports import FollowReport, PsRow
+from trimaran.settings import HomeOptions
+from trimaran.verbs.files import Files, Links, Transfers, Trash
+from trimaran.verbs.replicas import Replicas
+from trimaran.verbs.sync import Sync
+from trimaran.verbs.verb import Verb
+
+P = ParamSpec("P")
+R = TypeVar("R")
+S = TypeVar("S")
+
+GROUP: Final = "boats"
+STOP_SECONDS_MAX: Final = 20.0
+
+# Shortens the delays that only make a test wait. Periodic rescans keep their real interval, because a frequent rescan
+# would hide a lost event, and so do the timeouts that a busy machine could trigger.
+FAST: Final = Timings(
+    debounce_seconds=0.05,
+    settle_seconds=0.3,
+    conflict_recheck_seconds=0.3,
+    unavailable_seconds=0.3,
+    superseded_seconds=1.0,
+    hook_retry_seconds=0.1,
+    revert_wait_seconds=60.0,
+)
+
+
+def fast(**changes: float) -> Timings:
+    """Return the shared fast profile with some fields changed, as in `fast(rescan_seconds=0.2)`."""
+    return replace(FAST, **changes)
+
+
+async def fails(code: str, call: Awaitable[object]) -> TrimaranError:
+    """Assert that a call raises an error with this code, and return the error."""
+    try:
+        result = await call
+    except TrimaranError as error:
+        assert error.code == code, f"expected the error {code!r}, got {error.code!r}: {error.message}"
+        return error
+    raise AssertionError(f"expected the error {code!r}, got {result!r}")
+
+
+@dataclass(frozen=True)
+class Internals:
+    """The inside of a running daemon. A test that uses it must be revisited when the daemon is redesigned."""
+
+    host: ServingHost
+    session: LocalSession
+
+    @property
+    def engine(self) -> Engine:
+        assert self.session.engine is not None, "nobody is signed in"
+        return self.session.engine
+
+
+def _home_options(settings: PeerSettings) -> HomeOptions:
+    ca, trackers = str(settings.ca or ""), ",".join(settings.trackers)
+    return HomeOptions(home=str(settings.home), trackers=trackers, ca=ca, insecure=settings.insecure)
+
+
+@asynccontextmanager
+async def _embedded_daemon(settings: PeerSettings, user: str, password: str) -> AsyncIterator[Internals]:
+    """Run a home's daemon in this event loop. Signs in first if the home is new."""
+    async with ServingHost(_home_options(settings)) as host:
+        host.settings, host.runs_as = settings, Lifetime.LASTING
+        session = await host.session()
+        if session.identity.sign_in is None:
+            await session.login(user, password)
+        ready = asyncio.Event()
+
+        async def idle() -> None:
+            ready.set()
+            await asyncio.Event().wait()
+
+        serving = asyncio.create_task(session.serve_while(idle))
+        serving.add_done_callback(lambda _: ready.set())
+        try:
+            await ready.wait()
+            if serving.done():
+                serving.result()
+            yield Internals(host, session)
+        finally:
+            await cancel_and_wait(serving)
+
+
+class _EmbeddedConnection(Connection):
+    """Sends every call to the embedded daemon. The usual connection would start a process if that is stopped."""
+
+    def _open(self, verb: Verb, *, is_first_attempt: bool) -> socket.socket:
+        if (opened := connect_to_peer(self.options.home_folder)) is None:
+            raise ConnectionRefusedError(f"the daemon of {self.options.home_folder} is stopped")
+        return opened
+
+
+class _AsyncView(Generic[S]):
+    """Offers methods of the client, or of one of its attributes, as coroutines."""
+
+    def __init__(self, device: Device, select: Callable[[Client], S]) -> None:
+        self._device = device
+        self._select = select
+
+
+def _awaitable(
+    method: Callable[Concatenate[S, P], R],
+) -> Callable[Concatenate[_AsyncView[S], P], Coroutine[Any, Any, R]]:
+    """Turn a method of the client into a coroutine method with the same signature."""
+
+    async def call(view: _AsyncView[S], /, *positional: P.args, **named: P.kwargs) -> R:
+        return await view._device.call(lambda client: method(view._select(client), *positional, **named))
+
+    return call
+
+
+class _Files(_AsyncView[Files]):
+    browse = _awaitable(Files.browse)
+    deleted = _awaitable(Files.deleted)
+    forget = _awaitable(Files.forget)
+    info = _awaitable(Files.info)
+    read = _awaitable(Files.read)
+    read_bytes = _awaitable(Files.read_bytes)
+    stat = _awaitable(Files.stat)
+
+
+class _Links(_AsyncView[Links]):
+    create = _awaitable(Links.create)
+    list = _awaitable(Links.list)
+    revoke = _awaitable(Links.revoke)
+
+
+class _Replicas(_AsyncView[Replicas]):
+    add = _awaitable(Replicas.add)
+    approve = _awaitable(Replicas.approve)
+    last_copies = _awaitable(Replicas.last_copies)
+    list = _awaitable(Replicas.list)
+    local = _awaitable(Replicas.local)
+    redundancy = _awaitable(Replicas.redundancy)
+    remove = _awaitable(Replicas.remove)
+
+
+class _Sync(_AsyncView[Sync]):
+    add = _awaitable(Sync.add)
+    list = _awaitable(Sync.list)
+    remove = _awaitable(Sync.remove)
+
+
+class _Transfers(_AsyncView[Transfers]):
+    cancel = _awaitable(Transfers.cancel)
+    list = _awaitable(Transfers.list)
+    pause = _awaitable(Transfers.pause)
+    resume = _awaitable(Transfers.resume)
+
+
+class _Trash(_AsyncView[Trash]):
+    empty = _awaitable(Trash.empty)
+    list = _awaitable(Trash.list)
+    restore = _awaitable(Trash.restore)
+
+
+class Device(_AsyncView[Client]):
+    """One home and its daemon.
+
+    The common methods of `Client` are coroutines here, as in `await device.trash.list()`. `call` reaches all others.
+    Callbacks such as `on_progress` run in another thread.
+    """
+
+    diff = _awaitable(Client.diff)
+    get = _awaitable(Client.get)
+    log = _awaitable(Client.log)
+    ls = _awaitable(Client.ls)
+    mv = _awaitable(Client.mv)
+    purge = _awaitable(Client.purge)
+    restore = _awaitable(Client.restore)
+    rm = _awaitable(Client.rm)
+    rollout = _awaitable(Client.rollout)
+    share = _awaitable(Client.share)
+    status = _awaitable(Client.status)
+    unshare = _awaitable(Client.unshare)
+    verify = _awaitable(Client.verify)
+
+    def __init__(self, settings: PeerSettings, user: str, password: str, machine: str) -> None:
+        """`machine` names the physical machine. Copies on one machine count as one copy."""
+        super().__init__(self, lambda client: client)
+        self.settings = settings
+        self.user = user
+        self.home = settings.home
+        self.peer_id = ""  # known after the first start
+        self.address = ""  # HOST:PORT on which the daemon serves other peers; it changes with a restart
+        self.files = _Files(self, lambda client: client.files)
+        self.links = _Links(self, lambda client: client.links)
+        self.replicas = _Replicas(self, lambda client: client.replicas)
+        self.sync = _Sync(self, lambda client: client.sync)
+        self.transfers = _Transfers(self, lambda client: client.transfers)
+        self.trash = _Trash(self, lambda client: client.trash)
+        self._password = password
+        self._machine = machine
+        self._daemon = AsyncExitStack()
+        self._internals: Internals | None = None
+
+    async def call(self, use: Callable[[Client], R]) -> R:
+        """Run a function with a blocking client in a thread. Cancelling it has the effect of Ctrl-C."""
+        connection = _EmbeddedConnection(_home_options(self.settings))
+        # The call gets a thread of its own, because the daemons need the event loop's pool.
+        thread, client = ThreadPoolExecutor(1), Client(Clusters(connection, has_others=False))
+        result = asyncio.get_running_loop().run_in_executor(thread, use, client)
+        try:
+            return await asyncio.shield(result)
+        finally:
+            client.close()
+            thread.shutdown(wait=False)
+            if not result.done():
+                await asyncio.gather(result, return_exceptions=True)
+
+    @property
+    def is_running(self) -> bool:
+        return self._internals is not None
+
+    @property
+    def internals(self) -> Internals:
+        """White-box access, only for tests that are about an internal mechanism."""
+        assert self._internals is not None, f"the daemon of {self.user} is stopped"
+        return self._internals
+
+    async def start(self, **settings: Any) -> None:
+        """Start the daemon, and return when it serves. `settings` change fields of `PeerSettings` from now on."""
+        assert not self.is_running, f"the daemon of {self.user} already runs"
+        self.settings = replace(self.settings, **settings)
+        os.environ[MACHINE_VARIABLE] = self._machine  # A daemon reads it only while it starts.
+        try:
+            daemon = _embedded_daemon(self.settings, self.user, self._password)
+            self._internals = await self._daemon.enter_async_context(daemon)
+        finally:
+            os.environ.pop(MACHINE_VARIABLE, None)
+        self.peer_id = self._internals.session.identity.peer_id
+        self.address = self._internals.engine.listen_address
+
+    async def stop(self) -> None:
+        """Shut the daemon down in an orderly way, if it runs. Calls in progress fail with `peer-stopped`."""
+        self._internals = None
+        stopping = asyncio.create_task(self._daemon.aclose())
+        await asyncio.wait({stopping}, timeout=STOP_SECONDS_MAX)
+        if not stopping.done():
+            for task in asyncio.all_tasks():
+                task.print_stack(limit=8, file=sys.stdout)
+            raise AssertionError(f"the daemon of {self.user} did not stop; the remaining tasks are printed")
+        stopping.result()
+
+    async def restart(self, **settings: Any) -> None:
+        await self.stop()
+        await self.start(**settings)
+
+    async def limit(self, *, upload: int | None = None, download: int | None = None) -> None:
+        """Set bandwidth limits in bytes per second. 0 is unlimited, and None leaves a limit unchanged."""
+        await self.call(
+            lambda client: client.limits(up_bytes_per_second=upload, down_bytes_per_second=download)
+        )
+
+    async def until_transfers(self, condition: Callable[[list[PsRow]], object]) -> list[PsRow]:
+        """Wait until the list of transfers satisfies a condition, and return it."""
+        return await eventually(self.transfers.list, condition)
+
+    async def until_sync(self, condition: Callable[[FollowReport], object]) -> FollowReport:
+        """Wait until the status of the only synced group satisfies a condition, and return it."""
+
+        async def status() -> FollowReport:
+            (report,) = (each for each in await self.sync.list() if each.mode != "send-only")
+            return report
+
+        return await eventually(status, condition)
+
+    async def until_held_back(self, name: str, code: str) -> FollowReport:
+        """Wait until the sync status says that a share does not arrive, for the reason with this code."""
+        return await self.until_sync(
+            lambda report: (name, code) in [(each.name, each.code) for each in report.held_back]
+        )
+
+
+class Devices:
+    """The devices of one test, around in-memory trackers. The first user owns `GROUP`, and later users are members."""
+
+    def __init__(self, trackers: Trackers, directory: Path) -> None:
+        self.trackers = trackers
+        self.directory = directory
+        self.owner_session = ""  # for direct requests to the trackers
+        self._devices: list[Device] = []
+        self._probe_token = ""
+
+    async def add(self, user: str, *, machine: str = "", **settings: Any) -> Device:
+        """Register a user as a member of `GROUP`, and start a device for them."""
+        await self.register(user)
+        return await self.sign_in(user, machine=machine, **settings)
+
+    async def register(self, user: str) -> str:
+        """Register a user as a member of `GROUP`, without a device. Return a session for the trackers."""
+        session = await self.trackers.user(user)
+        if self.owner_session:
+            reply = await self.trackers.call("POST", f"/v1/groups/{GROUP}/join-requests", session=session)
+            assert reply.status == 200, reply.body
+            await self.trackers.member(GROUP, user, "accept", self.owner_session)
+        else:
+            self.owner_session = session
+            await self.trackers.group(GROUP, session)
+        return session
+
+    async def sign_in(
+        self, user: str, password: str = PASSWORD, *, machine: str = "", **settings: Any
+    ) -> Device:
+        """Start a device for an existing account, or for an access key. `settings` are fields of `PeerSettings`.
+
+        By default, the home and the machine are named after the user.
+        """
+        defaults = PeerSettings(
+            home=self.directory / user,
+            trackers=tuple(node.url for node in self.trackers.nodes),
+            insecure=True,
+            listen="127.0.0.1:0",
+            timings=FAST,
+        )
+        device = Device(replace(defaults, **settings), user, password, machine or user)
+        self._devices.append(device)
+        await device.start()
+        return device
+
+    async def promote(self, user: str) -> None:
+        """Make a member an admin of `GROUP`."""
+        await self.trackers.member(GROUP, user, "promote", self.owner_session)
+
+    async def request_manifest(self, device: Device, manifest_id: str) -> bytes | None:
+        """Ask a device for a manifest over the peer protocol, as the group's owner. Return None if it is not served."""
+        if not self._probe_token:
+            peer_id = await self.trackers.peer("probe", self.owner_session)
+            url = self.trackers[0].url
+            async with TrackerClient([url], insecure=True, session=self.owner_session) as trackers:
+                self._probe_token = (await trackers.issue_token(GROUP, peer_id)).token
+        url = f"http://{device.address}/v2/swarms/{manifest_id}/manifest"
+        headers = {"Authorization": f"Bearer {self._probe_token}", "Connection": "close"}
+        async with self.trackers.http.get(url, headers=headers) as response:
+            assert response.status in (200, 403, 404), await response.text()
+            return await response.read() if response.status == 200 else None
+
+    async def until_not_served(self, device: Device, manifest_id: str) -> None:
+        """Wait until a device has stopped serving a version."""
+        await eventually(lambda: self.request_manifest(device, manifest_id), lambda body: body is None)
+
+    async def stop(self) -> None:
+        async with AsyncExitStack() as stack:  # so that one failure leaves no other daemon running
+            for device in reversed(self._devices):
+                stack.push_async_callback(device.stop)
+
+
+@asynccontextmanager
+async def running_devices(directory: Path, nodes: int = 3, **tracker_settings: Any) -> AsyncIterator[Devices]:
+    """Run in-memory trackers, and stop all devices at the end. The `devices` fixture calls this with the defaults."""
+    async with running(directory / "trackers", nodes, changes=tracker_settings) as trackers:
+        devices = Devices(trackers, directory)
+        try:
+            yield devices
+        finally:
+            await devices.stop()

@@ -1,0 +1,72 @@
+"""A hostile member who publishes versions without having their content. It shares no code with the daemon."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import msgspec
+from aiohttp import web
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from peer.chunks import ChunkList
+from peer.manifest import Manifest
+from testkit.peers.devices import GROUP, Devices
+
+
+class FakeSeeder:
+    """Claims to have whole versions, but sends only their manifests and chunk lists."""
+
+    def __init__(self, trackers: TrackerClient, peer_id: str) -> None:
+        self.address = ""
+        self.sent_manifests: set[str] = set()  # their ids
+        self._trackers = trackers
+        self._peer_id = peer_id
+        self._answers: dict[tuple[str, str], bytes] = {}  # by manifest id and resource
+
+    async def publish(self, name: str, manifest: Manifest, lists: Sequence[ChunkList] = ()) -> None:
+        """Publish a manifest as the next version of a share. `lists` answer every request for chunk lists."""
+        self._answers[manifest.id, "manifest"] = manifest.encode()
+        self._answers[manifest.id, "lists"] = msgspec.msgpack.encode([each.encoded for each in lists])
+        body = t.FileBody(
+            kind=manifest.kind,
+            size_bytes=manifest.size_bytes,
+            pieces=manifest.pieces,
+            piece_bytes=manifest.piece_bytes,
+            manifest_id=manifest.id,
+            replace=True,
+        )
+        await self.publish_entry(name, body)
+
+    async def publish_entry(self, name: str, body: t.FileBody) -> None:
+        """Publish any entry, and claim to seed it."""
+        await self._trackers.publish_file(GROUP, name, body)
+        fact = t.FactBody(group=GROUP, name=name, manifest_id=body.manifest_id, pieces=0, complete=True)
+        await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
+
+    async def answer(self, request: web.Request) -> web.Response:
+        manifest_id, resource = request.match_info["manifest_id"], request.match_info["resource"]
+        if (body := self._answers.get((manifest_id, resource))) is None:
+            return web.Response(status=404)
+        if resource == "manifest":
+            self.sent_manifests.add(manifest_id)
+        return web.Response(body=body)
+
+
+@asynccontextmanager
+async def fake_seeder(devices: Devices, user: str) -> AsyncIterator[FakeSeeder]:
+    """Register a member of the test's group, and run its fake seeder."""
+    session = await devices.register(user)
+    peer_id = await devices.trackers.peer(user, session)
+    async with TrackerClient([devices.trackers[0].url], insecure=True, session=session) as trackers:
+        seeder, application = FakeSeeder(trackers, peer_id), web.Application()
+        application.router.add_route("*", "/v2/swarms/{manifest_id}/{resource}", seeder.answer)
+        runner = web.AppRunner(application, access_log=None, shutdown_timeout=0.2)
+        await runner.setup()
+        try:
+            await web.TCPSite(runner, "127.0.0.1", 0).start()
+            seeder.address = f"http://127.0.0.1:{runner.addresses[0][1]}"
+            yield seeder
+        finally:
+            await runner.cleanup()
