@@ -15,7 +15,7 @@ _SECRET: Final = re.compile(
       \beyJ[\w.-]{16,}                                      # a session or a token
     | -----BEGIN[A-Z ]*PRIVATE[ ]KEY-----[^-]*
     | (?P<before>
-          /s/ | /announce/                                  # a guest link
+          /s/                                               # a guest link
         | Bearer[ ]                                         # the page's token
         | /\#                                               # the web UI's sign-in code
         | trimaran-\w{1,16}:                                # a link to a group, for a tracker or for a computer

@@ -12,14 +12,12 @@ import os
 import time
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 from xml.etree.ElementTree import Element, SubElement, tostring
 
 from fastbencode import bencode
 
 from cluster.api.durable_files import write_durably
 from peer.guests.links import GuestContext, GuestLink, GuestLinks, path_of
-from peer.guests.seeding import Seeding
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
@@ -30,18 +28,15 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 class Descriptions:
-    def __init__(self, context: GuestContext, links: GuestLinks, seeding: Seeding) -> None:
+    def __init__(self, context: GuestContext, links: GuestLinks) -> None:
         self._context = context
         self._links = links
-        self._seeding = seeding
 
     async def write(
         self,
         link: GuestLink,
         torrent: Path | None,
         metalink: Path | None,
-        *,
-        seed: bool,
         on_progress: OnProgress,
     ) -> None:
         """Write the files that are named, and replace none. Raises TrimaranError and OSError."""
@@ -54,15 +49,9 @@ class Descriptions:
         manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
         if group is None or manifest is None:
             raise _changed(link)
-        if seed:
-            self._seeding.check_is_possible()
         if torrent is not None:
             info = _info(link, manifest, await self._hashes(link, group, manifest, "sha1", on_progress))
-            if seed:
-                await asyncio.to_thread(
-                    write_durably, self._seeding.torrent_file(link), bencode({b"info": info}), mode=0o600
-                )
-            link.torrent, link.info_hash, link.is_seeded = str(torrent), _sha1(bencode(info)).hex(), seed
+            link.torrent, link.info_hash = str(torrent), _sha1(bencode(info)).hex()
             await asyncio.to_thread(write_durably, torrent, _torrent(link, info, url), mode=0o600)
         if metalink is not None:
             hashes = (
@@ -135,13 +124,6 @@ def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
         b"created by": b"Trimaran",
         b"comment": f"A private link, without DHT and peer exchange. If it has ended, ask {link.made_by}.".encode(),
     }
-    if link.is_seeded:
-        trackers = [f"{url}/announce/{link.secret}".encode()]
-        if (
-            url.startswith("http:") and urlsplit(url).port
-        ):  # UDP would show the info hash of an encrypted link
-            trackers.append(f"udp://{urlsplit(url).netloc}/announce".encode())
-        torrent |= {b"announce": trackers[0], b"announce-list": [[each] for each in trackers]}
     return bytes(bencode(torrent))
 
 

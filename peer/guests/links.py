@@ -25,14 +25,14 @@ from msgspec import Struct
 
 from cluster.client.errors import TrackerError
 from peer.errors import is_refusal, translated_errors
-from peer.home.records import Copy, GroupKey, ShareKey
+from peer.home.records import GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
 from peer.settings import GuestAddress, PeerSettings
 from peer.sharing.catalog import Holding, SharingContext
 from state_machine.timestamps import rfc3339
 from trimaran.errors import ConflictError, DeniedError, NoSpaceError, NotFoundError, TrimaranError
 from trimaran.hints import command_line
-from trimaran.reports import GuestLinkReport, Limits, State
+from trimaran.reports import GuestLinkReport, State
 
 log = logging.getLogger("trimaran.peer.guests")
 
@@ -58,7 +58,6 @@ class GuestLink(Struct, kw_only=True):
     torrent: str | None = None  # where this file was written
     metalink: str | None = None
     info_hash: str = ""  # of its torrent, in hex
-    is_seeded: bool = False  # by BitTorrent's own protocol
     grant: str  # see `FileAnswer.guest_grant`
 
     @property
@@ -91,8 +90,6 @@ class GuestContext(SharingContext, Protocol):
     """The parts of the running peer that guest links use. `Engine` implements it."""
 
     settings: PeerSettings
-
-    def limits(self) -> Limits: ...
 
 
 class GuestLinks:
@@ -139,10 +136,6 @@ class GuestLinks:
         ):
             return None
         return group
-
-    def copy_of(self, link: GuestLink) -> Copy | None:
-        """Return a copy that is all of the link's version, and unchanged."""
-        return _whole_copy(self._context, link.key)
 
     def _has_ended(self, link: GuestLink) -> bool:
         catalog = self._context.catalog
@@ -225,7 +218,7 @@ class GuestLinks:
                 hint=f"The owner can allow them: {command_line('group links', group, 'on')}",
             )
         file = answer.file
-        if _whole_copy(context, ShareKey(group, name, file.manifest_id)) is None:
+        if not _has_intact_copy(context, ShareKey(group, name, file.manifest_id)):
             reasons = "".join(f" {copy.reason}" for copy in context.catalog.find(group, name) if copy.reason)
             raise NotFoundError(
                 f"This peer does not share the whole of {group}/{name}.{reasons}",
@@ -263,7 +256,6 @@ class GuestLinks:
         """Save the fields that `descriptions.py` has set. Raises TrimaranError."""
         if not await self._save():
             raise _disk_full("No link was made.")
-        self.on_change()
 
     async def end(self, named: str) -> GuestLink:
         """End the link with this id, secret or URL, and the transfers that use it. Raises TrimaranError."""
@@ -309,13 +301,14 @@ class GuestLinks:
     def report(self, link: GuestLink) -> GuestLinkReport:
         reason = (
             ""
-            if self.copy_of(link)
+            if _has_intact_copy(self._context, link.key)
             else "the file has changed here; guests get only what this peer still has of it"
         )
         return _report(link, self.url, reason if self.served(link) else "it cannot be served now")
 
 
-def _whole_copy(context: GuestContext, key: ShareKey) -> Copy | None:
+def _has_intact_copy(context: GuestContext, key: ShareKey) -> bool:
+    """Return whether this peer has a complete and unmodified copy of the version."""
     for copy in context.catalog.find(key.group, key.name):
         offers = context.catalog.offers(copy.group, copy.name)
         is_whole = any(each.key == key and context.catalog.holding(each) is Holding.WHOLE for each in offers)
@@ -327,8 +320,8 @@ def _whole_copy(context: GuestContext, key: ShareKey) -> Copy | None:
             and not copy.update
             and not copy.conflicts
         ):
-            return copy
-    return None
+            return True
+    return False
 
 
 def saved_guest_links(database: StateDatabase) -> list[GuestLinkReport]:

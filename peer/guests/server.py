@@ -6,7 +6,6 @@ and asks `links.py` about every request and, while it sends, about every right t
     /s/SECRET/NAME             the file; for a browser a page with a button
     /s/SECRET/FOLDER/          a page with the files in a folder
     /s/SECRET/FOLDER/PATH      a file in a folder
-    /announce/SECRET           the other BitTorrent clients of a seeded link; also by UDP, at the same port
 
 The addresses of files are those of a web seed (BEP 19).
 """
@@ -18,7 +17,6 @@ import errno
 import hashlib
 import logging
 import re
-import socket
 import ssl
 from contextlib import suppress
 from typing import Final
@@ -29,11 +27,9 @@ from msgspec.structs import replace
 
 from cluster.api.network.acceptor import network_of
 from peer.guests import pages
-from peer.guests.announces import Announces
 from peer.guests.descriptions import Descriptions
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.guests.ranges import asked_range, content_range
-from peer.guests.seeding import Seeding
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.settings import GuestAddress
@@ -64,11 +60,8 @@ class GuestServer:
         self._runner: web.ServerRunner | None = None
         self._http: LimitedServer | None = None
         self._opening = asyncio.Lock()
-        self._host, self._port = "", 0  # where it listens
-        self._seeding = Seeding(context, links)
-        self._announces = Announces(self._seeding)
-        self._udp: asyncio.DatagramTransport | None = None
-        self.descriptions = Descriptions(context, links, self._seeding)
+        self._port = 0
+        self.descriptions = Descriptions(context, links)
         links.on_change = self._links_changed
 
     # --- start and stop -------------------------------------------------------------------------
@@ -108,7 +101,7 @@ class GuestServer:
         runner = web.ServerRunner(http, shutdown_timeout=0.5)
         await runner.setup()
         try:
-            self._host, self._port = await http.listen(host.strip("[]"), int(port or 0))
+            _, self._port = await http.listen(host.strip("[]"), int(port or 0))
         except OSError as error:
             await runner.cleanup()
             in_use = error.errno == errno.EADDRINUSE
@@ -120,12 +113,6 @@ class GuestServer:
                 hint="Choose another address with --guests HOST:PORT. Links that were sent already then no longer work.",
             ) from error
         self._http, self._runner = http, runner
-        try:
-            self._udp, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-                lambda: self._announces, local_addr=(self._host, self._port)
-            )
-        except OSError as error:
-            log.warning("BitTorrent clients can announce themselves only by HTTP: %s", error)
         if tls is not None:
             self._context.run_in_background(_keep_reading_certificate(tls, address))
 
@@ -140,17 +127,11 @@ class GuestServer:
             local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_OUTSIDE])
             url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
         await self._links.save_address(replace(address, listen=f"{host}:{self._port}"), url)
-        with suppress(OSError):
-            _, _, hosts = await asyncio.to_thread(socket.gethostbyname_ex, urlsplit(url).hostname or "")
-            self._announces.own_hosts = hosts
 
     async def stop(self) -> None:
         if self._http is not None:
             await self._http.stop_listening()
         self._links.on_change = lambda: None
-        await self._seeding.stop()
-        if self._udp is not None:
-            self._udp.close()
         for transport in list(self._transfers):
             reset(transport)
         if self._runner is not None:
@@ -158,9 +139,7 @@ class GuestServer:
         await self._links.stop()
 
     def _links_changed(self) -> None:
-        """End the transfers whose link has ended, or may not be served now. Seed the other links."""
-        if self._http is not None:
-            self._seeding.update(self._host)
+        """End the transfers whose link has ended, or may not be served now."""
         for transport, link in list(self._transfers.items()):
             if self._links.served(link) is None:
                 reset(transport)
@@ -172,8 +151,6 @@ class GuestServer:
         if request.method not in ("GET", "HEAD"):
             return _plain(405, "Only GET and HEAD are possible.")
         path, _, query = request.raw_path.partition("?")
-        if path.startswith("/announce/") and (link := self._links.find(path.removeprefix("/announce/"))):
-            return web.Response(body=self._announces.answer_http(link.info_hash, query, request.remote or ""))
         try:
             _, kind, secret, name, *parts = [unquote(part, errors="strict") for part in path.split("/")]
         except ValueError:  # too few parts, or no UTF-8

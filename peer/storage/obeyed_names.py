@@ -40,7 +40,7 @@ _OBEYED: Final = re.compile(
     re.VERBOSE,
 )
 _HARMLESS: Final = frozenset({".gitignore", ".gitattributes", ".gitkeep", ".editorconfig"})
-_FOLDERS_OF_A_HOME: Final = frozenset({"manifests", "maps", "links", "clusters", "tracker", "guest-torrents"})
+_FOLDERS_OF_A_HOME: Final = frozenset({"manifests", "maps", "links", "clusters", "tracker"})
 
 
 def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:

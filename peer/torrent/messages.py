@@ -25,16 +25,6 @@ class Download(Struct, frozen=True, kw_only=True):
     up_bytes_per_second: int = 0
 
 
-class Seed(Struct, frozen=True, kw_only=True):
-    """The request to `seeder.py`: the paths of a torrent file, and of the file or folder that it describes."""
-
-    torrent: str
-    path: str
-    host: str  # the IP address to listen on
-    is_encrypted: bool  # refuse connections that would show the info hash on the network
-    up_bytes_per_second: int = 0
-
-
 class Running(Struct, frozen=True, kw_only=True, tag=True):
     """The state of the download. `size_bytes` is 0 until the list of files has arrived."""
 

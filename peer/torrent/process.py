@@ -27,29 +27,20 @@ async def download(request: Download, on_progress: Callable[[Running], None]) ->
 
     Raises TrimaranError, also if libtorrent is not installed.
     """
-    process = await start_program("peer.torrent.downloader")
-    try:
-        return await _result(process, request, on_progress)
-    finally:
-        await _end(process)
-
-
-def require_libtorrent() -> None:
     if find_spec("libtorrent") is None:
         raise _not_installed()
-
-
-async def start_program(module: str) -> Process:
-    """Start one of the programs that use libtorrent. Raises TrimaranError if that is not installed."""
-    require_libtorrent()
-    return await asyncio.create_subprocess_exec(
-        *module_command(module),
+    process = await asyncio.create_subprocess_exec(
+        *module_command("peer.torrent.downloader"),
         stdin=PIPE,
         stdout=PIPE,
         stderr=DEVNULL,
         limit=LINE_BYTES_MAX,
         **child_options(),
     )
+    try:
+        return await _result(process, request, on_progress)
+    finally:
+        await _end(process)
 
 
 async def _result(process: Process, request: Download, on_progress: Callable[[Running], None]) -> Complete:

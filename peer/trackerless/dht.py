@@ -13,18 +13,19 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from fastbencode import bdecode, bencode
 
 from cluster.api.network.addresses import host_and_port
-from peer.torrent.compact import Address, unpack_address
 from peer.tracker.local_addresses import url_of
 from peer.trackerless.keys import FileLinkKeys
 from peer.trackerless.meeting import Found
 
 log = logging.getLogger("trimaran.peer.dht")
+
+Address: TypeAlias = tuple[str, int]
 
 PUBLIC_NODES: Final = (
     ("dht.libtorrent.org", 25401),
@@ -108,11 +109,11 @@ async def _look_up(
         distances[node] = distance(answer.id)
         if answer.token:
             tokens[node] = answer.token
-        peers = map(unpack_address, answer.values[:PEERS_PER_ANSWER_MAX])
+        peers = map(_unpack_address, answer.values[:PEERS_PER_ANSWER_MAX])
         found([url_of("https", *peer) for peer in peers if peer and _may_name(node, peer)])
         nodes, size = (answer.nodes, 26) if family == socket.AF_INET else (answer.nodes6, 38)
         for at in range(0, len(nodes) - size + 1, size):
-            other = unpack_address(nodes[at + _ID_BYTES : at + size])
+            other = _unpack_address(nodes[at + _ID_BYTES : at + size])
             if other is not None and other not in asked and _may_name(node, other):
                 distances[other] = distance(nodes[at : at + _ID_BYTES])
 
@@ -166,3 +167,11 @@ class _Queries(asyncio.DatagramProtocol):
             message = bdecode(data[:_DATAGRAM_BYTES_MAX])
             answer = msgspec.convert({name.decode(): value for name, value in message[b"r"].items()}, _Answer)
             self._open.pop((addr[:2], message[b"t"])).set_result(answer)
+
+
+def _unpack_address(packed: bytes) -> Address | None:
+    """Decode a compact address (BEP 23, BEP 7). Return None unless it is a valid unicast address with a port."""
+    if len(packed) not in (6, 18):
+        return None
+    host, port = ip_address(packed[:-2]), int.from_bytes(packed[-2:])
+    return (str(host), port) if port and not host.is_multicast and not host.is_unspecified else None

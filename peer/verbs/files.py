@@ -314,12 +314,9 @@ async def create_link(
     valid_seconds: t.ValidSeconds,
     torrent: Path | None,
     metalink: Path | None,
-    seed: bool,
     on_progress: r.OnProgress,
 ) -> r.GuestLinkReport:
     group, name = parse_shared_name(shared)
-    if seed and torrent is None:
-        raise usage_error("--seed needs a torrent.", "Add: --torrent FILE")
     engine = await host.engine()
     if is_key_user(engine.signed_in_as):
         raise DeniedError(
@@ -329,9 +326,7 @@ async def create_link(
     link = await engine.guest_links.make(group, name, valid_seconds)
     try:
         await engine.guest_server.open()
-        await engine.guest_server.descriptions.write(
-            link, torrent, metalink, seed=seed, on_progress=on_progress
-        )
+        await engine.guest_server.descriptions.write(link, torrent, metalink, on_progress)
     except BaseException:
         with suppress(TrimaranError):
             await engine.guest_links.end(link.link_id)

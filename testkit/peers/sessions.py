@@ -89,11 +89,10 @@ class Session(LocalSession):
         *,
         torrent: Path | None = None,
         metalink: Path | None = None,
-        seed: bool = False,
         on_progress: OnProgress = ignore,
     ) -> GuestLinkReport:
         return await files.create_link(
-            host_of(self), f"{group}/{name}", valid_seconds, torrent, metalink, seed, on_progress
+            host_of(self), f"{group}/{name}", valid_seconds, torrent, metalink, on_progress
         )
 
     async def end_guest_link(self, link: str) -> GuestLinkReport:

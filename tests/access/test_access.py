@@ -10,7 +10,7 @@ import itertools
 import os
 import shutil
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -20,7 +20,6 @@ import pytest
 from access_kinds import KINDS, Probe, is_served
 from access_table import ACTS, STATES, TABLE, markdown
 from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
-from fastbencode import bdecode
 
 from peer.home.identity import load_sign_in
 from testkit.peers.piece_requester import PieceRequester
@@ -121,30 +120,6 @@ async def test_a_refused_peer_cuts_its_running_transfers(world: World) -> None:
         with pytest.raises(aiohttp.ClientError):
             await asyncio.wait_for(guest.read(), WAIT_SECONDS)
     await until(lambda: member.cut and member.refused, WAIT_SECONDS)
-
-
-async def test_a_refused_peer_seeds_no_torrent(world: World) -> None:
-    pytest.importorskip("libtorrent")
-    link = await world.ben.session.make_guest_link(
-        GROUP, FILE, 3600, torrent=world.folder / "torrent", seed=True
-    )
-    announce = link.url.rpartition("/")[0].replace("/s/", "/announce/")
-
-    async def seeders_port() -> int:
-        async with world.http.get(announce) as answer:
-            return int.from_bytes(bdecode(await answer.read())[b"peers"][4:])
-
-    async def is_closed() -> bool:
-        with suppress(ConnectionError):
-            (await asyncio.open_connection("127.0.0.1", port))[1].close()
-            return False
-        return True
-
-    await until(seeders_port, WAIT_SECONDS)
-    port = await seeders_port()
-    assert not await is_closed()
-    await world.act("disable")
-    await until(is_closed, WAIT_SECONDS)
 
 
 async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world: World) -> None:

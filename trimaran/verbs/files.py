@@ -172,13 +172,11 @@ class Links(Subject):
         valid_seconds: int = WEEK_SECONDS,
         torrent: AnyPath | None = None,
         metalink: AnyPath | None = None,
-        seed: bool = False,
         on_progress: r.OnProgress | None = None,
     ) -> r.GuestLinkReport:
         """Make a guest link: a URL under which anybody can fetch a file from this peer. The owner must allow that.
 
-        `torrent` and `metalink` are new files that describe the link for download programs. With `seed`, the peer also
-        serves the torrent by BitTorrent's own protocol.
+        `torrent` and `metalink` are new files that describe the link for download programs.
         """
 
     @verb(page=True, asks=Asks.ANY_CLUSTER)

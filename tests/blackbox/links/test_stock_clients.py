@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -13,7 +12,6 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from fastbencode import bdecode, bencode
 
 from testkit.network_namespaces import LOOPBACK, Host, hosts_or_loopback
 from testkit.people import Person
@@ -127,30 +125,6 @@ def test_a_description_is_enough(
     if client == "qbittorrent" and hosts[1] is LOOPBACK:
         pytest.skip("qBittorrent would talk to this machine's network")
     fetch([command_of(client, link[kind], tmp_path / "copy") for link in links], hosts[1], tmp_path / "copy")
-
-
-@pytest.mark.parametrize(("client", "tracker"), [("aria2", b"http"), ("libtorrent", b"udp")])
-def test_a_seeded_link_needs_no_web_seed_and_ends_when_it_is_withdrawn(
-    client: str, tracker: bytes, ana: Person, hosts: list[Host], tmp_path: Path
-) -> None:
-    pytest.importorskip("libtorrent")
-    made = [
-        ana.answer("link", f"crew/{name}", "--seed", "--torrent", str(tmp_path / f"{name}.torrent"))
-        for name in (FILE, FOLDER)
-    ]
-    for link in made:
-        torrent = bdecode(Path(link["torrent"]).read_bytes())
-        (url,) = [url for (url,) in torrent[b"announce-list"] if url.startswith(tracker)]
-        Path(link["torrent"]).write_bytes(bencode({b"info": torrent[b"info"], b"announce": url}))
-    fetch(
-        [command_of(client, link["torrent"], tmp_path / "copy") for link in made], hosts[1], tmp_path / "copy"
-    )
-    list_seeders = ["pgrep", "-P", str(ana.answer("status")["pid"]), "-f", "peer.torrent.seeder"]
-    assert len(subprocess.check_output(list_seeders).split()) == 2
-    for link in made:
-        ana.answer("unlink", link["id"])
-    wait_until(lambda: not subprocess.run(list_seeders, capture_output=True).stdout, 2, "the seeders end")
-    assert b" 404 " in subprocess.check_output([*hosts[1].prefix, "curl", "-sI", made[0]["url"]])
 
 
 def test_a_description_replaces_no_file_and_then_leaves_no_link(ana: Person) -> None:

@@ -59,7 +59,6 @@ async def test_malformed_requests_leave_nothing_in_the_log(
     "quoted",
     [
         "http://host:1/s/{}/film",
-        "http://host:1/announce/{}",
         "http://127.0.0.1:7080/#{}",
         "trimaran:film/{}",
         "trimaran-join:crew/where/{}/pin",

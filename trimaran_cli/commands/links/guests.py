@@ -35,9 +35,6 @@ def link(
     metalink: Annotated[
         str, Parameter(metavar="FILE", help="Also write a .meta4, for programs like aria2.")
     ] = "",
-    seed: Annotated[
-        bool, Parameter(help="Also seed the torrent with libtorrent, and let its guests help each other.")
-    ] = False,
     guests: GuestOptions = NO_GUEST_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -57,7 +54,6 @@ def link(
                 valid_seconds=parse_time(valid, "--for"),
                 torrent=torrent or None,
                 metalink=metalink or None,
-                seed=seed,
                 on_progress=display.update,
             )
         out.answer(made, lambda: _print_link(out, made))
