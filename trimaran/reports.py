@@ -335,7 +335,6 @@ class GuestLinkReport(Struct, frozen=True, kw_only=True):
     fetched_bytes: int = 0
     reason: str = ""  # why it cannot be used now
     torrent: str | None = None  # where this file was written
-    metalink: str | None = None
     info_hash: str | None = None  # of its torrent, in hex
 
 

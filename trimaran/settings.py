@@ -24,7 +24,7 @@ FILE_KEYS = frozenset(
     address advertise all ask at_login base_port ca ca_key checksum count data_dir dereference dht dht_nodes
     down exclude file for from_now group guest_cert guest_key guest_url guests home http http_listen
     if_needed insecure interval_seconds invitation join json keep key_fingerprint kill lan lift limit list
-    listen log_level map_port max_size metalink name node_id new_ca new_link nodes only operator output
+    listen log_level map_port max_size name node_id new_ca new_link nodes only operator output
     password_stdin peers picture port print quiet raft raft_listen read_only replace revoke room seed
     torrent tracker trackers up uses valid_seconds watch with_keys
     """.split()  # noqa: SIM905 - easier to read than a word on each line

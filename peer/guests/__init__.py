@@ -4,6 +4,6 @@ The engine (`session/engine.py`) makes `GuestLinks`, and asks it to check all li
 
     server.py         answers the requests of guests: the page of a link, and files with ranges
     pages.py          the pages that a browser shows
-    descriptions.py   writes the .torrent and the .meta4 of a link
+    torrent_file.py   writes the .torrent of a link
     links.py          which links there are, how long each counts, and what ends it
 """

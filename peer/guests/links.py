@@ -56,7 +56,6 @@ class GuestLink(Struct, kw_only=True):
     expires_ms: int
     fetched_bytes: int = 0
     torrent: str | None = None  # where this file was written
-    metalink: str | None = None
     info_hash: str = ""  # of its torrent, in hex
     grant: str  # see `FileAnswer.guest_grant`
 
@@ -253,7 +252,7 @@ class GuestLinks:
         return link
 
     async def save_changes(self) -> None:
-        """Save the fields that `descriptions.py` has set. Raises TrimaranError."""
+        """Save changes to the fields of a link. Raises TrimaranError."""
         if not await self._save():
             raise _disk_full("No link was made.")
 
@@ -355,7 +354,6 @@ def _report(link: GuestLink, url: str, reason: str) -> GuestLinkReport:
         fetched_bytes=link.fetched_bytes,
         reason=reason,
         torrent=link.torrent,
-        metalink=link.metalink,
         info_hash=link.info_hash or None,
     )
 

@@ -27,7 +27,6 @@ from msgspec.structs import replace
 
 from cluster.api.network.acceptor import network_of
 from peer.guests import pages
-from peer.guests.descriptions import Descriptions
 from peer.guests.links import GuestContext, GuestLink, GuestLinks
 from peer.guests.ranges import asked_range, content_range
 from peer.home.records import GroupKey
@@ -61,7 +60,6 @@ class GuestServer:
         self._http: LimitedServer | None = None
         self._opening = asyncio.Lock()
         self._port = 0
-        self.descriptions = Descriptions(context, links)
         links.on_change = self._links_changed
 
     # --- start and stop -------------------------------------------------------------------------

@@ -15,6 +15,7 @@ import msgspec
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.download.manager import Wish
+from peer.guests.torrent_file import write_torrent
 from peer.home.records import Mode, Selection
 from peer.patterns import Patterns
 from peer.sharing.choices import Given
@@ -313,7 +314,6 @@ async def create_link(
     shared: str,
     valid_seconds: t.ValidSeconds,
     torrent: Path | None,
-    metalink: Path | None,
     on_progress: r.OnProgress,
 ) -> r.GuestLinkReport:
     group, name = parse_shared_name(shared)
@@ -326,7 +326,8 @@ async def create_link(
     link = await engine.guest_links.make(group, name, valid_seconds)
     try:
         await engine.guest_server.open()
-        await engine.guest_server.descriptions.write(link, torrent, metalink, on_progress)
+        if torrent is not None:
+            await write_torrent(engine, engine.guest_links, link, torrent, on_progress)
     except BaseException:
         with suppress(TrimaranError):
             await engine.guest_links.end(link.link_id)

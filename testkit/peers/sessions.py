@@ -88,12 +88,9 @@ class Session(LocalSession):
         valid_seconds: int,
         *,
         torrent: Path | None = None,
-        metalink: Path | None = None,
         on_progress: OnProgress = ignore,
     ) -> GuestLinkReport:
-        return await files.create_link(
-            host_of(self), f"{group}/{name}", valid_seconds, torrent, metalink, on_progress
-        )
+        return await files.create_link(host_of(self), f"{group}/{name}", valid_seconds, torrent, on_progress)
 
     async def end_guest_link(self, link: str) -> GuestLinkReport:
         return await files.end_link(host_of(self), link)

@@ -171,12 +171,11 @@ class Links(Subject):
         *,
         valid_seconds: int = WEEK_SECONDS,
         torrent: AnyPath | None = None,
-        metalink: AnyPath | None = None,
         on_progress: r.OnProgress | None = None,
     ) -> r.GuestLinkReport:
         """Make a guest link: a URL under which anybody can fetch a file from this peer. The owner must allow that.
 
-        `torrent` and `metalink` are new files that describe the link for download programs.
+        `torrent` is the path of a new .torrent file to write, which has the link as its web seed.
         """
 
     @verb(page=True, asks=Asks.ANY_CLUSTER)

@@ -51,19 +51,16 @@ def ana(hosts: list[Host], tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 @pytest.fixture(scope="module")
 def links(ana: Person) -> list[dict[str, str]]:
-    return [
-        ana.answer("link", f"crew/{name}", "--torrent", f"{name}.torrent", "--metalink", f"{name}.meta4")
-        for name in (FILE, FOLDER)
-    ]
+    return [ana.answer("link", f"crew/{name}", "--torrent", f"{name}.torrent") for name in (FILE, FOLDER)]
 
 
-def command_of(client: str, description: str, target: Path) -> list[str]:
+def command_of(client: str, torrent: str, target: Path) -> list[str]:
     port, web_port = free_ports(2)
     profile = f"{target}-{port}"
     if client == "libtorrent":
         if not find_spec("libtorrent"):
             pytest.skip("libtorrent is not installed")
-        return [sys.executable, "-m", "trimaran", "get", description, "-o", str(target), "--home", profile]
+        return [sys.executable, "-m", "trimaran", "get", torrent, "-o", str(target), "--home", profile]
     if client == "qbittorrent":
         settings = Path(profile, "qBittorrent/config/qBittorrent.conf")
         settings.parent.mkdir(parents=True)
@@ -75,13 +72,13 @@ def command_of(client: str, description: str, target: Path) -> list[str]:
             f"--profile={profile}",
             f"--webui-port={web_port}",
             f"--save-path={target}",
-            description,
+            torrent,
         ]
     if client == "transmission":
         Path(profile).mkdir()
         Path(profile, "settings.json").write_text('{"dht-enabled": false}')
-        return ["transmission-cli", "-M", "-p", str(port), "-g", profile, "-w", str(target), description]
-    return [*ARIA2, f"--dir={target}", description]
+        return ["transmission-cli", "-M", "-p", str(port), "-g", profile, "-w", str(target), torrent]
+    return [*ARIA2, f"--dir={target}", torrent]
 
 
 def fetch(commands: list[list[str]], host: Host, target: Path) -> None:
@@ -112,22 +109,20 @@ def test_curl(links: list[dict[str, str]], hosts: list[Host], tmp_path: Path) ->
     fetch(commands, hosts[1], tmp_path / "copy")
 
 
-@pytest.mark.parametrize(
-    ("client", "kind"),
-    [
-        ("aria2", "metalink"),
-        *((each, "torrent") for each in ("aria2", "transmission", "libtorrent", "qbittorrent")),
-    ],
-)
-def test_a_description_is_enough(
-    client: str, kind: str, links: list[dict[str, str]], hosts: list[Host], tmp_path: Path
+@pytest.mark.parametrize("client", ["aria2", "transmission", "libtorrent", "qbittorrent"])
+def test_a_torrent_downloads_from_its_web_seed(
+    client: str, links: list[dict[str, str]], hosts: list[Host], tmp_path: Path
 ) -> None:
     if client == "qbittorrent" and hosts[1] is LOOPBACK:
         pytest.skip("qBittorrent would talk to this machine's network")
-    fetch([command_of(client, link[kind], tmp_path / "copy") for link in links], hosts[1], tmp_path / "copy")
+    fetch(
+        [command_of(client, link["torrent"], tmp_path / "copy") for link in links],
+        hosts[1],
+        tmp_path / "copy",
+    )
 
 
-def test_a_description_replaces_no_file_and_then_leaves_no_link(ana: Person) -> None:
+def test_a_torrent_replaces_no_file_and_then_leaves_no_link(ana: Person) -> None:
     before = len(ana.answer("links"))
     assert ana.refusal("link", f"crew/{FILE}", "--torrent", f"my {FILE}")[0] == 5
     assert len(ana.answer("links")) == before

@@ -32,9 +32,6 @@ def link(
     torrent: Annotated[
         str, Parameter(metavar="FILE", help="Also write a .torrent, for BitTorrent clients.")
     ] = "",
-    metalink: Annotated[
-        str, Parameter(metavar="FILE", help="Also write a .meta4, for programs like aria2.")
-    ] = "",
     guests: GuestOptions = NO_GUEST_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -53,12 +50,11 @@ def link(
                 shared,
                 valid_seconds=parse_time(valid, "--for"),
                 torrent=torrent or None,
-                metalink=metalink or None,
                 on_progress=display.update,
             )
         out.answer(made, lambda: _print_link(out, made))
-        for path in filter(None, (made.torrent, made.metalink)):
-            out.note(f"{path} contains the link. You can send that file instead.")
+        if made.torrent:
+            out.note(f"{made.torrent} contains the link. You can send that file instead.")
         client.serve_unless_peer_runs(made.group, out)
 
 
