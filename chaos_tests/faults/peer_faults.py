@@ -123,9 +123,7 @@ async def source_damaged(swarm: Swarm, chance: random.Random, peer: ChaosPeer, r
         await _done(swarm, seeder, name, "uploaded_bytes"),
         await _done(swarm, peer, name, "done_bytes"),
     )
-    is_withdrawn = (
-        await _done(swarm, seeder, name, "done_bytes") == 0
-    )  # a trial fetch may find the damage first
+    is_withdrawn = await _done(swarm, seeder, name, "done_bytes") == 0
     running.bit = (bool(sent) or is_withdrawn) and got == 0 and not fetching.done()
     running.detail = f"{sent} bytes sent from the rotten copy, {got} accepted"
     named = good.parent / "good" / name

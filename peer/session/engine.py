@@ -52,7 +52,6 @@ from peer.sharing.group_changes import GroupChanges
 from peer.sharing.publisher import Publisher
 from peer.sharing.server import PieceServer
 from peer.sharing.source_watch import SourceWatch
-from peer.sharing.trial_fetch import TrialFetch
 from peer.sharing.waiting_shares import WaitingShares
 from peer.storage.index import Index
 from peer.storage.store import Store
@@ -133,7 +132,6 @@ class Engine:
         self.changes = GroupChanges(
             self, lambda *names: self.follower.file_renamed(*names), self.versions_unlisted
         )
-        self._trial_fetch = TrialFetch(self, tls)
         self.drivers = Drivers(self)
         self.downloads = DownloadManager(self)
         self.glances = Glances(self, self.downloads)
@@ -193,7 +191,6 @@ class Engine:
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
         self.run_in_background(self.readings.keep_tidying())
-        self.run_in_background(self._trial_fetch.run(self.listen_address))
         self.run_in_background(self.guest_links.keep_confirming())
         self.downloads.restore()  # first, so that they hear what was removed meanwhile
         await self.agent.start()
@@ -296,7 +293,7 @@ class Engine:
         """Return what is known of whether other peers can download from this one, as sentences for the user."""
         if self.identity.sign_in is not None and self.identity.sign_in.is_refused:
             return "This peer serves nobody, because its session has ended."
-        return f"{self.agent.reachability.report} {self._trial_fetch.report}".strip()
+        return self.agent.reachability.report
 
     # --- limits ---------------------------------------------------------------------------------
 

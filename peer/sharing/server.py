@@ -316,7 +316,7 @@ class PieceServer:
 
     def _give_head_start(self, swarm: Swarm, claims: Claims, part: int) -> None:
         """Raise _Refusal (429) while other peers should pass the part on."""
-        if not swarm.is_whole or claims.peer_id == self._peer_id:  # `trial_fetch.py` passes nothing on
+        if not swarm.is_whole:
             return
         if not swarm.head_start.may_send(claims.peer_id, part, self._loop.time()):
             raise _Refusal(429, "busy", "Another peer has just got this.", RETRY_AFTER_SECONDS)

@@ -77,7 +77,7 @@ class Uploads:
             raise ConnectionResetError("the peer closed the connection")
         response = web.StreamResponse(headers=headers)
         response.content_length = len(body)
-        is_shown = "Trimaran-Piece" in headers and claims.peer_id != swarm.own_peer_id  # not `trial_fetch.py`
+        is_piece = "Trimaran-Piece" in headers
         expiry = self._loop.call_later(self._seconds_left(claims), reset, transport)
         self._rights[transport] = claims, swarm.manifest_id
         try:
@@ -91,7 +91,7 @@ class Uploads:
                     if not left:
                         await response.write_eof()
                 self._slots.add_bytes(count, self._loop.time())
-                if is_shown:
+                if is_piece:
                     swarm.upload_rate.add(count, self._loop.time())
         except BaseException:
             reset(transport)  # the answer has begun, so only the end of the connection can report the error
@@ -99,7 +99,7 @@ class Uploads:
         finally:
             expiry.cancel()
             del self._rights[transport]
-        swarm.uploaded_bytes += len(body) if is_shown else 0
+        swarm.uploaded_bytes += len(body) if is_piece else 0
         return response
 
     async def wait_for_limit(self, bytes_left: int) -> int:

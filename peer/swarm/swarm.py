@@ -59,7 +59,6 @@ class Swarm:
 
     def __init__(self, peer_id: str, group: GroupKey, manifest_id: str, pieces: int) -> None:
         self.group = group
-        self.own_peer_id = peer_id
         self.manifest_id = manifest_id
         self.pieces = pieces
         self.have: PieceSet = 0

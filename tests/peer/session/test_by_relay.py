@@ -90,20 +90,3 @@ async def test_a_file_travels_by_relay_until_there_is_a_direct_way(
 
 def _is_relayed(transport: asyncio.Transport | None, relay: str) -> bool:
     return transport is not None and transport.get_extra_info("peername")[1] == urlsplit(relay).port
-
-
-async def test_a_trial_fetch_succeeds_over_tls_although_the_announced_address_is_closed(
-    trackers: Trackers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.05)
-    (tmp_path / "hull.bin").write_bytes(os.urandom(1 << 20))
-    ada = await opened(trackers, tmp_path, "ada")
-
-    async def has_succeeded() -> bool:
-        return "one piece of boats/hull.bin succeeded" in (await ada.status()).reachability
-
-    try:
-        await share(ada, tmp_path / "hull.bin")
-        await until(has_succeeded)
-    finally:
-        await ada.close()

@@ -1,4 +1,4 @@
-"""`ps` says whether other peers can reach this one, whether it can send a piece, and how fast it sends."""
+"""`ps` says whether other peers can reach this one, and how fast it sends."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ from pathlib import Path
 import pytest
 
 from cluster.client.errors import Unavailable
-from peer.swarm.authorization import AccessRefusedError, Authorizer
-from testkit.peers.sessions import Peers, Session, get, share, silently_other_bytes
+from testkit.peers.sessions import Peers, Session, get, share
 from testkit.ports import free_ports
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
-from trimaran.reports import PsRow, State
+from trimaran.reports import PsRow
 
 
 @pytest.fixture
@@ -73,54 +72,6 @@ async def test_ps_says_that_this_peer_is_in_quarantine(peers: Peers, tmp_path: P
     (row,) = await ada.ps()
     assert "quarantine" in row.reason
     assert "--lift" in row.reason
-
-
-async def test_a_trial_fetch_finds_a_damaged_file_before_a_member_does(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.05)
-    monkeypatch.setattr("peer.sharing.trial_fetch.AGAIN_SECONDS", 0.05)
-    ada = await peers.open("ada")
-    (tmp_path / "hull.bin").write_bytes(os.urandom(1000))
-    await share(ada, tmp_path / "hull.bin")
-    row = await until_row(
-        ada, lambda row: "sending one piece of boats/hull.bin succeeded" in row.reachability
-    )
-    assert row.uploaded_bytes == 0, "no member has got anything"
-
-    silently_other_bytes(tmp_path / "hull.bin")
-    await until_row(ada, lambda row: row.state is State.CHANGED and "succeeded" not in row.reachability)
-
-
-async def test_a_trial_fetch_says_why_the_piece_server_refuses(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.05)
-    ada = await peers.open("ada")
-
-    def refuse(*_: object) -> None:
-        raise AccessRefusedError(401, "token-expired", "The token has expired.")
-
-    (tmp_path / "hull.bin").write_bytes(b"hull")
-    with monkeypatch.context() as patch:
-        patch.setattr(Authorizer, "check", refuse)
-        await share(ada, tmp_path / "hull.bin")
-        await until_row(ada, lambda row: "failed: The token has expired." in row.reachability)
-    await until_row(ada, lambda row: "succeeded" in row.reachability)
-    await ada.unshare("boats", "hull.bin")
-    assert "hull.bin" not in (await ada.status()).reachability
-
-
-async def test_a_file_that_only_looks_changed_fails_no_trial(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr("peer.sharing.trial_fetch.RETRY_SECONDS", 0.5)
-    ada = await peers.open("ada")
-    (tmp_path / "hull.bin").write_bytes(b"hull")
-    await share(ada, tmp_path / "hull.bin")
-    os.utime(tmp_path / "hull.bin", (1, 1))
-    await until_row(ada, lambda row: "succeeded" in row.reachability)
-    assert "hull.bin failed" not in caplog.text
 
 
 async def test_ps_shows_the_rate_of_uploads(peers: Peers, tmp_path: Path) -> None:
