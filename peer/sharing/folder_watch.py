@@ -1,4 +1,4 @@
-"""The watch: publishes what changes in a copy that was shared with `--watch`. In other shared folders it names added files.
+"""The watch: publishes what changes in a copy that was shared with `--watch`.
 
 The system tells of changes (watchfiles), and a slow scan finds those that it misses, as on network disks. Only files that
 look different are hashed. A file is published when it has been quiet for a while; a busy one keeps its last content in
@@ -20,14 +20,13 @@ from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 from watchfiles import awatch
 
 from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
 from peer.home.records import Copy
 from peer.paths import with_folders
 from peer.sharing.catalog import SharingContext
-from peer.sharing.choices import Choices, SavedChoices
+from peer.sharing.choices import SavedChoices
 from peer.sharing.publisher import Publisher, got_all_files, other_version
 from peer.storage.hasher import with_folder_rows
 from peer.storage.index import FOLDER, Row, is_file
@@ -35,7 +34,6 @@ from peer.storage.scanner import Scan, Seen
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.formatting import format_count, format_names, format_time
 from trimaran.hints import command_line
-from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.sharing")
 logging.getLogger("watchfiles").setLevel(logging.WARNING)
@@ -46,7 +44,7 @@ _STEP_SECONDS: Final = 0.2
 
 
 class _Watched(Struct):
-    """What is known of a shared copy. Times are those of the event loop."""
+    """What is known of a watched copy. Times are those of the event loop."""
 
     scan_at: float
     first_news_at: float = math.inf  # since the last scan
@@ -81,10 +79,10 @@ class FolderWatch:
         """Watch until cancelled."""
         try:
             while True:
-                copies = [copy for copy in self._catalog.copies.values() if _is_looked_at(copy)]
+                copies = [copy for copy in self._catalog.copies.values() if _is_watched(copy)]
                 first_at = self._loop.time() + self._poll_seconds
                 self._watched = {copy.id: self._watched.get(copy.id) or _Watched(first_at) for copy in copies}
-                await self._listen([copy for copy in copies if copy.is_watched])
+                await self._listen(copies)
                 for _ in range(max(5, len(copies) // 100)):
                     for copy in copies:
                         state = self._watched[copy.id]
@@ -130,7 +128,7 @@ class FolderWatch:
                         path = path.rpartition("/")[0]
                 for copy_id, state in self._watched.items():
                     copy = self._catalog.copies.get(copy_id)
-                    if copy is not None and copy.is_watched and copy.path in touched:
+                    if copy is not None and copy.path in touched:
                         state.last_news_at = self._loop.time()
                         state.first_news_at = min(state.first_news_at, state.last_news_at)
         except (
@@ -156,8 +154,8 @@ class FolderWatch:
             except TrimaranError as error:
                 code = error.code
                 named = f" ({format_names(error.details)})" if error.details else ""
-                note = f"{error.message}{named} {error.hint}".strip() if copy.is_watched else ""
-                if note and error.code in ("not-shareable", "secrets"):
+                note = f"{error.message}{named} {error.hint}".strip()
+                if error.code in ("not-shareable", "secrets"):
                     again = command_line("share", copy.path, group=copy.group.name, replace=True)
                     note += f" The command for such an option is: {again}"
                 state.scan_at = self._loop.time() + self._settle_seconds
@@ -166,15 +164,14 @@ class FolderWatch:
             except Exception as error:  # a defect, which must not end the watch in silence
                 log.exception("the watch of %s failed", copy.path)
                 note = f"something unexpected happened: {error!r}"
-            if copy.is_watched and note:
+            if note:
                 ages = (self._loop.time() - since for _, since in state.changes.values())
                 state.since = state.since or time.time() - max(ages, default=0.0)
                 note = f"unpublished since {format_time(datetime.fromtimestamp(state.since, UTC))}: {note}"
             else:
                 state.since = None
-            self._catalog.notes[copy.id] = (
-                (code, note) if copy.is_watched and note else ("", note or state.warning)
-            )
+            if copy.is_watched:  # The user may have ended the watch during the scan.
+                self._catalog.notes[copy.id] = (code, note) if note else ("", state.warning)
             is_told = copy.path in self._listened and not any(task.done() for task in self._listeners)
             now, pause_seconds = self._loop.time(), TOLD_PAUSE_SECONDS if is_told else self._poll_seconds
             state.scan_at = min(
@@ -185,17 +182,13 @@ class FolderWatch:
         """Compare a copy with its rows, and publish what is quiet. Return what the user should know."""
         context, version = self._context, copy.version
         if not await asyncio.to_thread(os.path.exists, copy.path):
-            return f"{copy.path} is gone, or its disk is not connected" if copy.is_watched else ""
+            return f"{copy.path} is gone, or its disk is not connected"
         rows = await asyncio.to_thread(context.store.index.rows, copy)
         choices = await asyncio.to_thread(SavedChoices(context.database, copy.group.name).of, copy)
-        found = await self._publisher.scan(
-            Path(copy.path), choices if copy.is_watched else _any_file(choices), rows
-        )
+        found = await self._publisher.scan(Path(copy.path), choices, rows)
         if str(found.path) != copy.path:
             return f"{copy.path} leads to {found.path} now; to publish that, share it again"
         state.warning = " ".join(found.warnings[:1])
-        if not copy.is_watched:
-            return _added(copy, found, rows)
         changes, now = await asyncio.to_thread(_changes, found, rows), self._loop.time()
         before, state.changes = state.changes, {}
         for path, (seen, ctime_ns) in changes.items():
@@ -238,7 +231,7 @@ class FolderWatch:
         context, publisher = self._context, self._publisher
         manifest = await publisher.make_manifest(found, rows, copy.name)
         async with publisher.lock(copy.group.name, copy.name):
-            is_watched = copy.id in self._catalog.copies and copy.is_watched and _is_looked_at(copy)
+            is_watched = copy.id in self._catalog.copies and _is_watched(copy)
             if copy.version is not version or copy.update or not is_watched:
                 return  # a command has changed the copy meanwhile
             assert copy.version is not None
@@ -261,18 +254,12 @@ class FolderWatch:
             await finish_even_if_cancelled(publisher.record(copy, current, manifest, rows))
 
 
-def _is_looked_at(copy: Copy) -> bool:
-    if not copy.is_source or copy.is_removed or copy.version is None:
-        return False
-    return copy.is_watched or (copy.version.kind == "folder" and copy.state is State.COMPLETE)
+def _is_watched(copy: Copy) -> bool:
+    return copy.is_watched and copy.is_source and not copy.is_removed and copy.version is not None
 
 
 def _ignore(_: object) -> None:
     """Nobody waits for the watch."""
-
-
-def _any_file(choices: Choices) -> Choices:
-    return replace(choices, allow_secrets=("*",))
 
 
 def _identify(copies: Sequence[Copy]) -> dict[str, tuple[int, bool]]:
@@ -357,13 +344,3 @@ def _loss(before: Mapping[str, Row], after: Mapping[str, Row], found: Scan) -> s
         return ""
     names = format_names(sorted(path.partition("/")[2] or path for path in lost))
     return f"most of its content is gone: {len(lost)} of {format_count(len(files), 'file')} ({names})"
-
-
-def _added(copy: Copy, found: Scan, rows: Mapping[str, Row]) -> str:
-    names = sorted(path.partition("/")[2] for path in found.files if path not in rows)
-    if not names:
-        return ""
-    return (
-        f"{format_names(names)} {'was' if len(names) == 1 else 'were'} added since it was shared; "
-        "to share the new version, share it again with --replace"
-    )

@@ -1,4 +1,4 @@
-"""Files that are added to shared folders: `ps` names them, and watched folders are shared again."""
+"""Watched folders are shared again when they change."""
 
 from __future__ import annotations
 
@@ -43,19 +43,6 @@ async def row_with(session: Session, text: str) -> PsRow:
             if text in row.reason and (text or not row.reason):
                 return row
             await asyncio.sleep(0.02)
-
-
-async def test_ps_names_files_that_were_added(peers: Peers, tmp_path: Path) -> None:
-    photos = make_folder(tmp_path / "photos")
-    ada = await peers.open("ada")
-    await share(ada, photos)
-    (photos / "b.jpg").write_bytes(b"b")
-    (photos / ".DS_Store").write_bytes(b"")
-    row = await row_with(ada, "b.jpg was added")
-    assert row.state is State.COMPLETE
-    assert "--replace" in row.reason
-    (photos / "b.jpg").unlink()
-    await row_with(ada, "")
 
 
 async def test_a_watched_folder_is_shared_again_when_it_is_quiet(peers: Peers, tmp_path: Path) -> None:
