@@ -10,19 +10,18 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 from peer.bitfield import mask_of
-from peer.chunks import Chunk, ChunkList, ChunkListError, is_hole
+from peer.chunks import Chunk, ChunkList, is_hole
 from peer.download import errors
 from peer.download.download import DownloadContext
 from peer.download.driver import DownloadDriver
 from peer.errors import in_quarantine
 from peer.manifest import FileEntry, Manifest
-from peer.sharing.cached_versions import CachedVersions
 from peer.sharing.fetcher import Answered
 from peer.storage.cache import CHUNK_BYTES_MIN
 from peer.storage.staging import Missing, checked_chunks
@@ -64,18 +63,16 @@ class Reading:
         swarm: Swarm,
         manifest: Manifest,
         answered: Answered,
-        cached: CachedVersions,
         count_readers: Callable[[], int],
         on_received: Callable[[int], None],
     ) -> None:
+        self.swarm = swarm
         self.manifest = manifest
         self.answered = answered
         self.error: TrimaranError | None = None  # set by `end`
         self.used_at = time.monotonic()
         self.call_count = 0  # of reads that use it now; `readings.py` counts
         self._context = context
-        self._swarm = swarm
-        self._cached = cached
         self._count_readers = count_readers
         self._on_received = on_received
         self._driver: DownloadDriver | None = None
@@ -88,7 +85,7 @@ class Reading:
     @property
     def name(self) -> str:
         """One under which the trackers list the version."""
-        return next(iter(self._swarm.known_names), "")
+        return next(iter(self.swarm.known_names), "")
 
     def end(self, error: TrimaranError) -> None:
         """Let the readers raise an error. Call `stop` next."""
@@ -130,7 +127,6 @@ class Reading:
                 data = await self._read_some(run, chunks, block, min(last, run.position + window_bytes))
                 taken = range(block[0].offset, block[0].offset + len(data))
                 data = data[run.position - taken.start : end - taken.start]
-                await self._offer_pieces(number, chunks, taken, is_last=taken.stop >= end)
                 self.check()
                 run.position += len(data)
                 run.taken_bytes += len(data)
@@ -161,7 +157,7 @@ class Reading:
                     while first in run.wanted and self.error is None:
                         await self._has_news.wait()
             self.check()
-            if data := self._context.store.cache.in_memory(self._swarm.group, block):
+            if data := self._context.store.cache.in_memory(self.swarm.group, block):
                 return data
             data = _buffer_for(block)
             if not (absent := await asyncio.to_thread(self._read_here, entry, block, data)):
@@ -173,21 +169,6 @@ class Reading:
             if self._received_bytes > received_bytes and self._is_offered(first):
                 moved_at, received_bytes = time.monotonic(), self._received_bytes
             self._check_patience(time.monotonic() - moved_at)
-
-    async def _offer_pieces(self, number: int, chunks: ChunkList, taken: range, *, is_last: bool) -> None:
-        """Offer the pieces that a reader has passed, if they are whole in the cache."""
-        origin, piece_bytes = self.manifest.starts[number], self.manifest.piece_bytes
-        end = origin + taken.stop + (piece_bytes - 1 if is_last else 0)
-        passed = range((origin + taken.start) // piece_bytes, end // piece_bytes)
-        if new := [index for index in passed if not self._swarm.has(index)]:
-            whole = (index for index in new if self._is_whole(index, {number: chunks}))
-            # A call to a thread costs more than this look. Only the chunk lists of other files need the disk.
-            is_within = (
-                origin <= new[0] * piece_bytes and (new[-1] + 1) * piece_bytes <= origin + chunks.size_bytes
-            )
-            mask = mask_of(whole) if is_within else await asyncio.to_thread(mask_of, whole)
-            if self.error is None:
-                self._cached.add_pieces(self._swarm.key, mask, piece_bytes)
 
     async def _want(self, run: _Run, chunks: ChunkList, absent: list[Chunk], window_end: int) -> None:
         """Want the absent chunks of the present block, and those up to the end of the window."""
@@ -207,7 +188,7 @@ class Reading:
         passed = origin + chunks[chunks.covering(run.position, run.position + 1)[0]].offset
         run.wanted = {start: each for start, each in run.wanted.items() if start >= passed}
         for chunk in absent:
-            if not self._context.store.cache.has(self._swarm.group, chunk):  # it may have arrived meanwhile
+            if not self._context.store.cache.has(self.swarm.group, chunk):  # it may have arrived meanwhile
                 number = chunks.covering(chunk.offset, chunk.offset + 1)[0]
                 run.wanted[origin + chunk.offset] = Missing(origin + chunk.offset, entry, number, chunk)
         self._tell_driver()
@@ -221,7 +202,7 @@ class Reading:
         return driver is not None and driver.scheduler.picker.copies(start // driver.piece_bytes) > 0
 
     def _check_patience(self, waited_seconds: float) -> None:
-        context, driver, group = self._context, self._driver, self._swarm.group.name
+        context, driver, group = self._context, self._driver, self.swarm.group.name
         if context.authorizer.is_quarantined(group, context.peer_id):
             raise in_quarantine(group, context.peer_id)
         if driver is None:
@@ -246,12 +227,13 @@ class Reading:
 
         Without a buffer, only find these out; the caller has looked into the cache.
         """
-        store, group, base = self._context.store, self._swarm.group, chunks[0].offset
-        places = existing(store.places(group, [entry.file_hash]).get(entry.file_hash, ()), store.cache.groups)
-        if buffer is None and any(each.path not in store.cache.groups for each in places):
-            buffer = _buffer_for(chunks)
+        store, group, base = self._context.store, self.swarm.group, chunks[0].offset
         left: Sequence[Chunk] = [each for each in chunks if not is_hole(each, entry.size_bytes)]
         if left and buffer is not None:
+            left = store.cache.read(group, left, buffer[left[0].offset - base :])
+        if left and (places := existing(store.places(group, [entry.file_hash]).get(entry.file_hash, ()))):
+            if buffer is None:
+                buffer = _buffer_for(chunks)
             left = store.read(places, left, buffer[left[0].offset - base :], may_lack=True)
         absent = dict.fromkeys(left)
         for chunk, data in store.read_from_others(group, entry.file_hash, left):
@@ -264,23 +246,9 @@ class Reading:
         cache, absent = self._context.store.cache, []
         for at in range(start, end, 2 * BLOCK_BYTES_MAX):
             listed = (chunks[each] for each in chunks.beginning_in(at, min(end, at + 2 * BLOCK_BYTES_MAX)))
-            if block := [each for each in listed if not cache.has(self._swarm.group, each)]:
+            if block := [each for each in listed if not cache.has(self.swarm.group, each)]:
                 absent += self._read_here(entry, block, None)
         return absent
-
-    def _is_whole(self, index: int, known: Mapping[int, ChunkList]) -> bool:
-        """Whether the cache has all chunks of a piece. It blocks only for the lists of files that are not `known`."""
-        store, group = self._context.store, self._swarm.group
-        for number, start, end in self.manifest.files_in(*self.manifest.stretch(index)):
-            entry, chunks = self.manifest.files[number], None
-            with suppress(ChunkListError):
-                chunks = known.get(number) or store.chunks(group, entry.file_hash, entry.size_bytes)
-            if chunks is None or not all(
-                store.cache.has(group, each) or is_hole(each, entry.size_bytes)
-                for each in map(chunks.__getitem__, chunks.beginning_in(start, end))
-            ):
-                return False
-        return True
 
     # --- the driver -----------------------------------------------------------------------------
 
@@ -298,8 +266,8 @@ class Reading:
             return
         drivers = self._context.drivers
         if self._driver is None:
-            needed = mask_of(missing), self._swarm.all_pieces
-            self._driver = drivers.start(self._swarm, self, needed, {}, self.answered, self._on_answer)
+            needed = mask_of(missing), self.swarm.all_pieces
+            self._driver = drivers.start(self.swarm, self, needed, {}, self.answered, self._on_answer)
         self._driver.feed(ev.Wanted(tuple(sorted(distances, key=distances.__getitem__))))
         drivers.hold(self._driver, is_held=not missing)
 
@@ -327,7 +295,7 @@ class Reading:
             if not is_one_run or len(memoryview(data.obj)) > size_bytes + CHUNK_BYTES_MIN:
                 data = memoryview(b"".join(part[: each.chunk.length] for each, part in found))
             self._context.store.cache.put(
-                self._swarm.key, index, [each.chunk for each, _ in found], data[:size_bytes]
+                self.swarm.key, [each.chunk for each, _ in found], data[:size_bytes]
             )
             self._arrived.extend([each for each, _ in found])
         return size_bytes, is_complete

@@ -1,6 +1,6 @@
 """All readings of this peer: finds the version of an entry, opens its reading (`reading.py`), and ends it.
 
-A reading ends when nobody has used it for a while; its chunks stay in the cache, and are still offered.
+A reading ends when nobody has used it for a while; its chunks stay in the cache, which only this peer uses.
 When the right to the version ends, both go at once. The engine passes on the trackers' events for that.
 """
 
@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Hashable
 from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from cluster.api import types as t
@@ -21,7 +22,6 @@ from peer.download.reading import Reading
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import ManifestError
-from peer.sharing.cached_versions import CachedVersions
 from peer.sharing.fetcher import Asked, Fetcher, quick_client
 from peer.strategy.bandwidth import ShownRate
 from peer.swarm.swarm import SwarmKey
@@ -31,9 +31,24 @@ from trimaran.reports import Entry
 READERS_MAX: Final = 128
 READINGS_MAX: Final = 16  # more stay open only while they are in use
 VERSIONS_MAX: Final = 1024  # in the cache
+NAMES_MAX: Final = 16  # per version, because the trackers are asked about each; the oldest is dropped first
 IDLE_SECONDS: Final = 30.0  # then a reading gives up its connections
 UNUSED_SECONDS: Final = 86_400.0  # then a version leaves the cache
 TIDY_SECONDS: Final = 5.0
+
+
+@dataclass(slots=True)
+class _CachedVersion:
+    """A version that is being read, or has chunks in the read cache."""
+
+    # The names under which it was read, with the ids of their files.
+    names: dict[str, int] = field(default_factory=dict)
+    # The files that were read, whose chunk lists must stay in the home.
+    file_hashes: set[bytes] = field(default_factory=set)
+    used_at: float = 0.0  # monotonic time; set when its reading closes
+
+    def rename(self, name: str, new_name: str) -> None:
+        self.names[new_name] = self.names.pop(name)
 
 
 class Readings:
@@ -44,7 +59,7 @@ class Readings:
         self.received_bytes = 0
         self._rate = ShownRate()
         self._open: dict[SwarmKey, Reading] = {}
-        self._cached = CachedVersions(context)
+        self._cached: dict[SwarmKey, _CachedVersion] = {}
         self._reader_count = 0
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}  # see `_once`
         self._closing: set[asyncio.Task[None]] = set()
@@ -52,6 +67,12 @@ class Readings:
 
     def bytes_per_second(self) -> int:
         return self._rate.bytes_per_second(time.monotonic())
+
+    def cached_content(self) -> tuple[set[str], set[bytes]]:
+        """Return the manifest ids and file hashes of what is being read or is cached."""
+        manifest_ids = {manifest_id for _, manifest_id in self._cached}
+        file_hashes = {file_hash for cached in self._cached.values() for file_hash in cached.file_hashes}
+        return manifest_ids, file_hashes
 
     def _count(self, size_bytes: int) -> None:
         self.received_bytes += size_bytes
@@ -129,17 +150,16 @@ class Readings:
         fetcher = Fetcher(context, asked)
         manifest = await fetcher.manifest()
         self._check_right(group)
-        swarm = self._cached.add(key, manifest.pieces, name, file_id)
+        cached = self._cached.setdefault(key, _CachedVersion())
+        cached.names[name] = file_id
+        if len(cached.names) > NAMES_MAX:
+            del cached.names[next(iter(cached.names))]
         if key not in self._open:
             self._close_idle(READINGS_MAX - 1)
+            swarm = context.catalog.swarm_of(key, manifest.pieces)
+            swarm.read_names = cached.names.keys()  # a live view, which follows renames
             self._open[key] = Reading(
-                context,
-                swarm,
-                manifest,
-                fetcher.answered,
-                self._cached,
-                lambda: self._reader_count,
-                self._count,
+                context, swarm, manifest, fetcher.answered, lambda: self._reader_count, self._count
             )
         if listed != context.agent.cache.file(group.name, name):  # it may have been removed meanwhile
             self.look_again(group.name, {name})
@@ -214,7 +234,7 @@ class Readings:
             raise errors.read_of_earlier_group(group.name)
 
     def rights_changed(self) -> None:
-        for key, _ in self._cached:
+        for key in list(self._cached):
             try:
                 self._check_right(key[0])
             except TrimaranError as error:
@@ -224,7 +244,7 @@ class Readings:
         """Return the cached versions with each of these names, and the id of its file."""
         return [
             (key, name, file_id)
-            for key, cached in self._cached
+            for key, cached in self._cached.items()
             for name, file_id in cached.names.items()
             if key[0].name == group and (names is None or name in names)
         ]
@@ -233,13 +253,14 @@ class Readings:
         """Some versions of a file have left the group; all, without `manifest_ids`. Each ends with its last name."""
         for key, _, _ in self._named(group, {name}):
             if manifest_ids is None or key[1] in manifest_ids:
-                self._cached.remove_name(key, name)
-                if (cached := self._cached.get(key)) and not cached.names:
+                names = self._cached[key].names
+                del names[name]
+                if not names:
                     self._end(key, errors.version_gone(group, name))
 
     def rename(self, group: str, name: str, new_name: str) -> None:
         for key, _, _ in self._named(group, {name}):
-            self._cached.rename(key, name, new_name)
+            self._cached[key].rename(name, new_name)
 
     def look_again(self, group: str, names: Container[str] | None = None) -> None:
         """Events may have been missed. Find out whether the versions are still the group's."""
@@ -256,7 +277,7 @@ class Readings:
             if new_name is None:
                 self.withdraw(group, name, {key[1]})
             else:
-                self._cached.rename(key, name, new_name)
+                cached.rename(name, new_name)
 
         async def look_at_all() -> None:
             for each in self._named(group, names):
@@ -274,33 +295,27 @@ class Readings:
             self.tidy()
 
     def tidy(self) -> None:
-        """Close idle readings, and stop offering what has left the cache."""
+        """Close idle readings, and drop the versions that are evicted or have long been unused."""
         cache = self._context.store.cache
         self._close_idle(READINGS_MAX)
         if not self._open:
             cache.release_memory()
-        resting = [(key, each) for key, each in self._cached if key not in self._open]
+        resting = [(key, each) for key, each in self._cached.items() if key not in self._open]
         resting.sort(key=lambda pair: -pair[1].used_at)
         for rank, (key, cached) in enumerate(resting):
-            pieces = cache.pieces(key)
-            if not pieces or rank >= VERSIONS_MAX or time.monotonic() > cached.used_at + UNUSED_SECONDS:
+            is_expired = time.monotonic() > cached.used_at + UNUSED_SECONDS
+            if is_expired or rank >= VERSIONS_MAX or not cache.has_version(key):
                 self._end(key, errors.reading_stopped())
-            else:
-                self._cached.keep_pieces(key, pieces)
 
     def _close_idle(self, kept_count: int) -> None:
         idle = [(key, each) for key, each in self._open.items() if not each.call_count]
         for key, reading in sorted(idle, key=lambda pair: pair[1].used_at):
             if len(self._open) > kept_count or time.monotonic() > reading.used_at + IDLE_SECONDS:
-                if cached := self._cached.get(key):
-                    cached.used_at = reading.used_at
+                self._cached[key].used_at = reading.used_at
                 self._close(key, errors.reading_stopped(), drops=False)
-                swarm = self._context.swarms.get(key)
-                if swarm is not None and not swarm.names:
-                    self._context.connections.reopen(swarm)  # who needs this peer connects again
 
     def _end(self, key: SwarmKey, error: TrimaranError) -> None:
-        self._cached.end(key)
+        del self._cached[key]
         self._context.store.cache.drop(key)
         self._close(key, error, drops=True)
 
@@ -308,6 +323,8 @@ class Readings:
         if (reading := self._open.pop(key, None)) is None:
             return
         reading.end(error)
+        reading.swarm.read_names = ()
+        self._context.catalog.leave_if_unused(reading.swarm, "the read has ended")
 
         async def close() -> None:
             await reading.stop()

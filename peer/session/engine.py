@@ -127,7 +127,8 @@ class Engine:
         self.trash = Trash(self.store, lambda rows: soon(self.catalog.left_trash, rows))
         self.publisher = Publisher(self)
         self.waiting_shares = WaitingShares(self, self.publisher)
-        self.source_watch = SourceWatch(self, self.trash)
+        self.readings: Readings = Readings(self)
+        self.source_watch = SourceWatch(self, self.trash, self.readings.cached_content)
         self.folder_watch = FolderWatch(self, self.publisher)
         self.changes = GroupChanges(
             self, lambda *names: self.follower.file_renamed(*names), self.versions_unlisted
@@ -135,7 +136,6 @@ class Engine:
         self.drivers = Drivers(self)
         self.downloads = DownloadManager(self)
         self.glances = Glances(self, self.downloads)
-        self.readings = Readings(self)
         self.server = PieceServer(
             peer_id=self.peer_id,
             swarms=self.swarms,

@@ -5,7 +5,7 @@ A version is offered for what the store has of its files, in any copy or trash o
 which follows from that and from the group's rights. After any change, `_show` tells the connected peers and the trackers.
 
 The publisher and the downloads add copies and offers, `source_watch.py` has copies inspected, and `group_changes.py`
-reports what the trackers say. A version that is only read is no offer; see `cached_versions.py`.
+reports what the trackers say. A version that is only read has a swarm but no offer, so other peers get nothing of it.
 """
 
 from __future__ import annotations
@@ -628,7 +628,7 @@ class Catalog:
         finally:
             self._fetching.remove(key)
             self._show_version(key)
-            self._settle(swarm, "paused")
+            self.leave_if_unused(swarm, "paused")
 
     def keep_pieces(self, swarm: Swarm) -> None:
         """Go on offering the pieces of a complete download while its files are put in place."""
@@ -638,11 +638,6 @@ class Catalog:
     def _show_version(self, key: SwarmKey) -> None:
         for name in list(self._names.get(key, ())):
             self._show(self._offers[key[0], name][key[1]])
-
-    def show_swarm(self, swarm: Swarm) -> None:
-        """Apply a change of `Swarm.cached`."""
-        self._show_version(swarm.key)
-        self._settle(swarm, "it is not offered any more")
 
     def swarm_of(self, key: SwarmKey, pieces: int) -> Swarm:
         if (swarm := self._context.swarms.get(key)) is None:
@@ -671,31 +666,24 @@ class Catalog:
             return
         context.agent.announcer.withdraw(offer.key)
         swarm.names.discard(offer.name)
-        self._settle(swarm, "it is not offered any more")
+        self.leave_if_unused(swarm, "it is not offered any more")
         context.server.recheck()
 
-    def _settle(self, swarm: Swarm, reason: str) -> None:
-        """Leave a swarm that has no offer, unless the read cache needs it."""
-        context, cached, is_fetching = self._context, swarm.cached, swarm.key in self._fetching
-        if cached is not None and cached.is_announced:
-            for name in cached.names.keys() - swarm.names:
-                context.agent.announcer.announce(
-                    ShareKey(swarm.group.name, name, swarm.manifest_id), complete=False
-                )
+    def leave_if_unused(self, swarm: Swarm, reason: str) -> None:
+        """Leave a swarm that has no offer. While the version is being read, stay connected but offer no pieces."""
         if swarm.names:
             return
-        if cached is None:
-            context.connections.leave_swarm(swarm, reason)
+        is_fetching = swarm.key in self._fetching
+        if not swarm.read_names:
+            self._context.connections.leave_swarm(swarm, reason)
             if not is_fetching:
-                context.swarms.remove(swarm)
+                self._context.swarms.remove(swarm)
         elif not is_fetching:
             swarm.is_whole = False
             self._set_pieces(swarm, 0)
 
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
         """Tell the connected peers which pieces this peer has now."""
-        if swarm.cached is not None:
-            have |= swarm.cached.have
         new, lost = swarm.add_pieces(have), without(swarm.have, have)
         if lost:
             swarm.remove_pieces(lost)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from peer.home.records import Copy
@@ -22,7 +22,12 @@ CLEAN_AFTER_LIST_BYTES: Final = 16 << 20
 
 
 class SourceWatch:
-    def __init__(self, context: SharingContext, trash: Trash) -> None:
+    """`cached_content` returns the manifest ids and file hashes that the read cache needs."""
+
+    def __init__(
+        self, context: SharingContext, trash: Trash, cached_content: Callable[[], tuple[set[str], set[bytes]]]
+    ) -> None:
+        self._cached_content = cached_content
         self._context = context
         self._trash = trash
         self._fetched_list_bytes = 0  # since they last triggered a cleanup
@@ -65,9 +70,7 @@ class SourceWatch:
 
     async def clean(self, trackers_seconds: float | None = None) -> None:
         """Delete the manifests and chunk lists that nothing needs; with the trackers' time also the expired trash."""
-        cached = [(each.manifest_id, each.cached.file_hashes) for each in self._context.swarms if each.cached]
-        manifest_ids = {manifest_id for manifest_id, _ in cached}
-        file_hashes = {each for _, hashes in cached for each in hashes}
+        manifest_ids, file_hashes = self._cached_content()
         await asyncio.to_thread(self._clean, trackers_seconds, manifest_ids, file_hashes)
 
     def _clean(

@@ -2,8 +2,8 @@
 
 The chunks of one answer are one *segment*. It is in memory first, and one thread then writes it to a file in the home.
 So a reader never waits for a slow disk, and needs no room on a full one. The segment that was used longest ago goes
-first. Only memory says what is where, so the cache begins empty. While it has anything of a group, the store lists it as a
-place of each of its files.
+first. Only memory says what is where, so the cache begins empty. Only local reads and downloads use the cache;
+it never serves other peers.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from cluster.api.durable_files import drop_cache
-from peer.bitfield import PieceSet, mask_of
 from peer.chunks import Chunk, hash_of
 from peer.home.records import GroupKey
 
@@ -36,7 +35,6 @@ CHUNK_BYTES_MIN: Final = 16 << 10  # a smaller chunk counts as so many, which li
 @dataclass(slots=True, eq=False)
 class _Segment:
     version: tuple[GroupKey, str]  # it goes when this version is withdrawn
-    piece: int
     path: Path
     digests: list[bytes]
     size_bytes: int
@@ -48,40 +46,34 @@ class ReadCache:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.groups: dict[str, GroupKey] = {}  # by the path that stands for the group's part in a `Place`
         self._lock = threading.Lock()
         self._numbers = count()
         self._chunks: dict[tuple[GroupKey, bytes], tuple[_Segment, int, int]] = {}  # with offset and length
         self._on_disk: OrderedDict[_Segment, None] = OrderedDict()  # both have the next to go first
         self._in_memory: OrderedDict[_Segment, None] = OrderedDict()
         self._disk_bytes = self._memory_bytes = 0
-        self._pieces: dict[tuple[GroupKey, str], Counter[int]] = {}  # the number of segments of each
+        self._segment_counts: Counter[tuple[GroupKey, str]] = Counter()  # by version
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="cache")  # all changes of the disk, in order
-
-    def path_of(self, group: GroupKey) -> str:
-        return f"{self.folder}/{hash_of(str(group).encode()).hex()[:32]}"
 
     def has(self, group: GroupKey, chunk: Chunk) -> bool:
         found = self._chunks.get((group, chunk.digest))
         return found is not None and found[2] == chunk.length
 
-    def pieces(self, version: tuple[GroupKey, str]) -> PieceSet:
-        """Return the pieces of which anything is here."""
-        with self._lock:
-            return mask_of(self._pieces.get(version, ()))
+    def has_version(self, version: tuple[GroupKey, str]) -> bool:
+        """Return whether any chunk that was fetched for a version is still cached."""
+        return version in self._segment_counts
 
-    def put(
-        self, version: tuple[GroupKey, str], piece: int, chunks: Sequence[Chunk], data: memoryview
-    ) -> None:
-        """Keep checked chunks of a piece. `data` has them one after another."""
-        group, path = version[0], Path(self.path_of(version[0]), str(next(self._numbers)))
-        size_bytes = sum(max(chunk.length, CHUNK_BYTES_MIN) for chunk in chunks)
-        segment = _Segment(
-            version, piece, path, [each.digest for each in chunks], size_bytes, data.toreadonly()
-        )
+    def has_group(self, group: GroupKey) -> bool:
         with self._lock:
-            self.groups[str(path.parent)] = group
-            self._pieces.setdefault(version, Counter())[piece] += 1
+            return any(cached_group == group for cached_group, _ in self._segment_counts)
+
+    def put(self, version: tuple[GroupKey, str], chunks: Sequence[Chunk], data: memoryview) -> None:
+        """Add verified chunks. `data` has them one after another."""
+        group, path = version[0], self.folder / str(next(self._numbers))
+        size_bytes = sum(max(chunk.length, CHUNK_BYTES_MIN) for chunk in chunks)
+        segment = _Segment(version, path, [each.digest for each in chunks], size_bytes, data.toreadonly())
+        with self._lock:
+            self._segment_counts[version] += 1
             offset = 0
             for chunk in chunks:
                 self._chunks[group, chunk.digest] = segment, offset, chunk.length
@@ -97,7 +89,6 @@ class ReadCache:
         if (data := segment.data) is None:
             return
         self.folder.mkdir(mode=0o700, exist_ok=True)
-        segment.path.parent.mkdir(mode=0o700, exist_ok=True)
         free_bytes, unused = shutil.disk_usage(self.folder).free, []
         with self._lock:
             room_bytes = (
@@ -132,9 +123,9 @@ class ReadCache:
             end += chunk.length
         return data[start:end]
 
-    def read(self, group: GroupKey, chunks: Sequence[Chunk], buffer: memoryview, base: int) -> list[Chunk]:
-        """Read chunks to their places in a buffer that begins at the offset `base`. Return the absent ones. Blocks."""
-        absent = []
+    def read(self, group: GroupKey, chunks: Sequence[Chunk], buffer: memoryview) -> list[Chunk]:
+        """Read chunks to their offsets in a buffer that begins with the first. Return the absent ones. Blocks."""
+        base, absent = chunks[0].offset, []
         for chunk in chunks:
             with self._lock:
                 segment, offset, length = self._chunks.get((group, chunk.digest), (None, 0, 0))
@@ -156,7 +147,7 @@ class ReadCache:
     def drop(self, version: tuple[GroupKey, str]) -> None:
         """Forget and delete what was fetched for a version."""
         with self._lock:
-            if version not in self._pieces:
+            if version not in self._segment_counts:
                 return
             dropped = [each for each in (*self._on_disk, *self._in_memory) if each.version == version]
             for segment in dropped:
@@ -208,14 +199,9 @@ class ReadCache:
         for digest in segment.digests:
             if self._chunks.get(key := (segment.version[0], digest), (None,))[0] is segment:
                 del self._chunks[key]
-        pieces = self._pieces[segment.version]
-        pieces[segment.piece] -= 1
-        if not pieces[segment.piece]:
-            del pieces[segment.piece]
-        if not pieces:
-            del self._pieces[segment.version]
-            if all(group != segment.version[0] for group, _ in self._pieces):
-                del self.groups[str(segment.path.parent)]
+        self._segment_counts[segment.version] -= 1
+        if not self._segment_counts[segment.version]:
+            del self._segment_counts[segment.version]
 
 
 def _delete(segments: list[_Segment]) -> None:

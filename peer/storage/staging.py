@@ -230,17 +230,17 @@ class Staging:
     ) -> None:
         """Copy all chunks that the store has: first from files with the same hash, then from any other, `also` from these."""
         entries = [entry for entry in self._entries() if not self.has(entry.file_hash)]
-        cache_path = self._store.cache.path_of(self._group)
+        cache, group = self._store.cache, self._group
+        has_cache = cache.has_group(group)
         for start in range(0, len(entries), _LOOKED_UP):
             batch = entries[start : start + _LOOKED_UP]
-            places = self._store.places(self._group, (entry.file_hash for entry in batch))
+            places = self._store.places(group, (entry.file_hash for entry in batch))
             for entry in batch:
                 own = self._path_of(entry.file_hash)
-                found = [each for each in places.get(entry.file_hash, ()) if each.path != own]
-                if cached := [each for each in found if each.path == cache_path]:
-                    self._copy_file(entry, cached, on_read, partial(self._store.cache.has, self._group))
-                if others := existing(each for each in found if each.path != cache_path):
-                    self._copy_file(entry, others, on_read)
+                if has_cache:
+                    self._copy_file(entry, partial(cache.read, group), on_read, partial(cache.has, group))
+                if others := existing(each for each in places.get(entry.file_hash, ()) if each.path != own):
+                    self._copy_file(entry, partial(self._store.read, others), on_read)
                 if entry.size_bytes > SMALL_BYTES_MAX:
                     self._copy_chunks(entry, on_read, also or {})
         for name in self._names() - {file_hash.hex() for file_hash in self._needed}:
@@ -250,14 +250,15 @@ class Staging:
     def _copy_file(
         self,
         entry: FileEntry,
-        places: Sequence[Place],
+        read: Callable[[Sequence[Chunk], memoryview], Sequence[Chunk]],
         on_read: Callable[[int], object],
         only: Callable[[Chunk], bool] | None = None,
     ) -> None:
+        """Copy a file's missing chunks from a source. `read` fills a buffer, and returns the chunks that it lacks."""
         for run in self._runs(entry, _COPIED_BYTES, only):
             chunks, base = [chunk for _, chunk in run], run[0][1].offset
             buffer = memoryview(bytearray(sum(chunk.length for chunk in chunks)))
-            absent = set(self._store.read(places, chunks, buffer))
+            absent = set(read(chunks, buffer))
             self._write(
                 entry, [(n, each, buffer[each.offset - base :]) for n, each in run if each not in absent]
             )

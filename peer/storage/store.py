@@ -1,6 +1,6 @@
 """The store: reads the content of a group by its hash, wherever this peer has it.
 
-That may be a copy, a trash, an unfinished download, or the read cache. Every chunk is hashed when it is read, so it does not matter whether
+That may be a copy, a trash or an unfinished download. Every chunk is hashed when it is read, so it does not matter whether
 a file has changed, or what a path leads to by now: only bytes that the group knows leave the store. Uploads, guests and
 downloads that reuse content all read through it. Any thread may call it.
 """
@@ -13,7 +13,7 @@ import re
 import stat
 import threading
 from collections import OrderedDict, deque
-from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, Generic, TypeVar
 
@@ -154,7 +154,7 @@ class Store:
     # --- reading --------------------------------------------------------------------------------
 
     def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[Place]]:
-        """Return where each of these files may be, also in unfinished downloads and the read cache."""
+        """Return where each of these files may be, also in unfinished downloads."""
         wanted = set(file_hashes)
         found = self.index.places(group, wanted)
         for places in found.values():
@@ -169,9 +169,6 @@ class Store:
                     found.setdefault(file_hash, []).append(
                         Place(None, f"{folder}/{file_hash.hex()}", Status.CHANGED)
                     )
-        if (cached := self.cache.path_of(group)) in self.cache.groups:
-            for file_hash in wanted:
-                found.setdefault(file_hash, []).insert(0, Place(None, cached, Status.CHANGED))
         return found
 
     def read(
@@ -189,11 +186,8 @@ class Store:
                 continue
             path = place.path if copy is None else f"{copy.path.rpartition('/')[0]}/{place.path}"
             try:
-                if (group := self.cache.groups.get(path)) is not None:
-                    chunks = self.cache.read(group, chunks, buffer, base)
-                else:
-                    with opened(path) as descriptor:
-                        chunks = _read_chunks(descriptor, chunks, buffer, base)
+                with opened(path) as descriptor:
+                    chunks = _read_chunks(descriptor, chunks, buffer, base)
                 if chunks and not may_lack and path.rpartition("/")[0] in self.stagings:
                     self.doubted_parts.add(path)
             except OSError as error:
@@ -215,12 +209,8 @@ class Store:
         """Yield those chunks of a file that other files of the group have, or the files in `also`. Raises as `read` does."""
         listed = self.index.files_with(group, (chunk.digest for chunk in chunks))
         found = [each for each in listed if each[1] != file_hash]
-        cache_path = self.cache.path_of(group)
         by_file = self.places(group, (other for _, other, _ in found))
-        places = {
-            other: existing(each for each in all_places if each.path != cache_path)
-            for other, all_places in by_file.items()
-        }
+        places = {other: existing(all_places) for other, all_places in by_file.items()}
         sources: dict[bytes, list[tuple[list[Place], int]]] = {}
         for digest, other, offset in found:
             if source := places.get(other) or (also or {}).get(other):
@@ -273,13 +263,9 @@ class Store:
         return True
 
 
-def existing(places: Iterable[Place], cached: Container[str] = ()) -> list[Place]:
+def existing(places: Iterable[Place]) -> list[Place]:
     """Leave out the unfinished downloads that do not have the file. That saves reading attempts for each chunk."""
-    return [
-        each
-        for each in places
-        if each.copy_id is not None or each.path in cached or os.path.lexists(each.path)
-    ]
+    return [each for each in places if each.copy_id is not None or os.path.lexists(each.path)]
 
 
 @contextmanager

@@ -380,7 +380,8 @@ class SwarmConnections:
         for swarm in self._connected_swarms():
             for connection in list(swarm.connections.values()):
                 if (
-                    self._swarms.offered_to(connection.claims, swarm.manifest_id) is None
+                    not swarm.known_names
+                    or (connection.claims.group, connection.claims.group_id) != swarm.group
                     or connection.peer_id in swarm.banned
                     or not self._authorizer.allows(connection.claims, swarm.manifest_id)
                 ):

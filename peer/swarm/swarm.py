@@ -8,8 +8,7 @@ The piece server, the connections and the download of a file share this state. U
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator
 from typing import Final, Protocol, TypeAlias
 
 from cluster.api.tokens import Claims
@@ -36,21 +35,6 @@ class SwarmDownload(Protocol):
     def on_connected(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None: ...
 
 
-@dataclass(slots=True)
-class Cached:
-    """What the read cache has of a version. See `sharing/cached_versions.py`."""
-
-    names: dict[str, int] = field(
-        default_factory=dict
-    )  # under which it was read, with the ids of their files
-    file_hashes: set[bytes] = field(
-        default_factory=set
-    )  # of the files that were read; their chunk lists stay
-    have: PieceSet = 0  # while it is read, also pieces that have left the cache
-    is_announced: bool = False
-    used_at: float = 0.0
-
-
 class Swarm:
     """One swarm. `names` are the names under which this peer offers the version to the group.
 
@@ -65,7 +49,8 @@ class Swarm:
         self.is_whole = False  # this peer has all files of the version
         self.all_pieces = full_mask(pieces)
         self.names: set[str] = set()
-        self.cached: Cached | None = None  # while the version is read, or is in the read cache
+        # While the version is being read: the names under which it is read. They are not offered.
+        self.read_names: Collection[str] = ()
         self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, 0)
         self.head_start = HeadStart()
         self.connections: dict[str, SwarmConnection] = {}  # by peer_id
@@ -83,8 +68,8 @@ class Swarm:
 
     @property
     def known_names(self) -> list[str]:
-        """The names under which the trackers list the version. Without any, it is not offered."""
-        return sorted(self.names.union(self.cached.names if self.cached else ()))
+        """The names under which the trackers list the version, whether this peer offers it or only reads it."""
+        return sorted(self.names.union(self.read_names))
 
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)
@@ -155,7 +140,7 @@ class Swarms:
     def offered_to(self, claims: Claims, manifest_id: str) -> Swarm | None:
         """Return the swarm that is offered to the group of a token, and not to another group of that name."""
         swarm = self.get((GroupKey(claims.group, claims.group_id), manifest_id))
-        return swarm if swarm is not None and (swarm.names or swarm.cached) else None
+        return swarm if swarm is not None and swarm.names else None
 
     def add(self, swarm: Swarm) -> None:
         self._by_key[swarm.key] = swarm

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cluster.api.group_links import AccessKey, new_secret
+from peer.home.records import GroupKey
 from peer.session.engine import Engine
 from peer.storage.staging import Staging
 from peer.strategy.bandwidth import RateLimiter
@@ -61,7 +62,7 @@ async def settled(session: Session) -> int:
 
 def cached_bytes(session: Session) -> int:
     folder = engine_of(session).store.cache.folder
-    return sum(each.stat().st_size for each in folder.glob("*/*"))
+    return sum(each.stat().st_size for each in folder.glob("*"))
 
 
 # The peers use `random` while the thread of hypothesis draws.
@@ -139,7 +140,7 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
     assert cached_bytes(cleo) <= MIB
 
 
-async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_others(
+async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_nobody_else(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
@@ -153,22 +154,26 @@ async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_othe
     async with aclosing(read_range(host_of(ben), entry, 0, len(data))) as video:
         await anext(video)
         assert await settled(ben) <= moved + MIB, "a reader that stalls stops the fetching"
-    assert not engine.agent.announcer.offered_count, "small reads cost the trackers no write"
 
     assert await read(ben, entry) == data
     assert await settled(ben) == len(data), "nothing came twice"
-    await engine.agent.announcer.flush()
-    await peers.close(ada)
-    file = await engine.downloads.find_file("boats", "hull.bin")
-    assert file is not None and (file.seeders, file.leechers) == (0, 1)
+    assert not engine.agent.announcer.offered_count
+    (swarm,) = engine.swarms
+    other = await cleo.start_engine()
+    await other.agent.ensure_token("boats")
+    claims = engine.authorizer.check(other.agent.credentials.token("boats"), other.peer_id)
+    assert engine.swarms.offered_to(claims, swarm.manifest_id) is None
+    assert not swarm.have
     assert not await ben.ps() and not ben.has_work()
     monkeypatch.setattr("peer.download.readings.IDLE_SECONDS", 0.0)
     await asyncio.to_thread(engine.store.cache.flush)
     engine.readings.tidy()
     await until(lambda: not list(engine.drivers))
-    assert (await get(cleo, "hull.bin", tmp_path / "cleos")).sources[0].user == "ben"
+    assert not list(engine.swarms)
+    assert await read(ben, entry) == data
+    assert await settled(ben) == len(data), "the cache outlives the reading"
 
-    for segment in list(engine.store.cache.folder.glob("*/*"))[:3]:
+    for segment in list(engine.store.cache.folder.glob("*"))[:3]:
         segment.write_bytes(bytes(segment.stat().st_size))
     assert await read(ben, entry) == data
     assert await settled(ben) > len(data), "what was damaged has come again"
@@ -200,7 +205,7 @@ async def test_an_entry_keeps_its_version_until_that_is_removed(peers: Peers, tm
     await asyncio.to_thread(engine_of(ben).store.cache.flush)
     await files.remove(host_of(ada), "boats/keel.bin")
     await until(
-        lambda: not list(engine_of(ben).swarms) and not any(engine_of(ben).store.cache.folder.glob("*/*"))
+        lambda: not list(engine_of(ben).swarms) and not any(engine_of(ben).store.cache.folder.glob("*"))
     )
     with pytest.raises(NotFoundError, match="removed"):
         await read(ben, entry)
@@ -234,7 +239,7 @@ async def test_a_content_can_be_read_while_any_of_its_names_has_it(peers: Peers,
     assert await settled(ben) == len(data), "the cache has stayed, because version 3 has that content too"
     await files.remove(host_of(ada), "boats/d")
     await until(lambda: not list(engine.swarms))
-    assert not engine.store.cache.groups
+    assert not engine.store.cache.has_group(GroupKey("boats", second.group_id))
 
 
 async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
@@ -318,7 +323,7 @@ async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
         assert cached_bytes(ben) == len(data)
         path = "/v1/groups/boats/access-keys/ci" if has_key else "/v1/groups/boats/members/ben"
         assert (await peers.trackers.call("DELETE", path, session=peers.owner)).status == 200
-        await until(lambda: not any(engine_of(ben).store.cache.folder.glob("*/*")))
+        await until(lambda: not any(engine_of(ben).store.cache.folder.glob("*")))
         with pytest.raises(DeniedError):
             await anext(blocks)
     with pytest.raises(DeniedError):
