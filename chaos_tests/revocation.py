@@ -230,9 +230,9 @@ async def trial(setup: Setup, number: int, way: str, fault: str) -> Trial:
             await asyncio.sleep(setup.chance.uniform(0.0, 0.15))
         before, asked = asker.bytes, time.monotonic()
         if way == "kick":
-            await owner.remove_member(group, thief.user)
+            await owner.kick_member(group, thief.user)
         elif way == "leave":
-            await leaver.remove_member(group, thief.user)
+            await leaver.leave_group(group)
         elif way == "remove file":
             await owner.remove_file(group, name)
         elif way == "disable seeder":

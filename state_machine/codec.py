@@ -14,7 +14,7 @@ import msgspec
 from . import limits
 from .commands import AnyCommand, Entry
 from .errors import Error
-from .levels import LEVEL, NewerLogError, level_of
+from .levels import LEVEL, NewerLogError
 from .outcomes import Refused
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -25,7 +25,7 @@ def encode(
     command: AnyCommand, *, caller: str = "", request_id: str = "", request_hash: bytes = b""
 ) -> bytes:
     """Return the bytes to propose. `request_hash` is the SHA-256 of method, route and body."""
-    return _encoder.encode(Entry(command, caller, request_id, request_hash, level_of(command)))
+    return _encoder.encode(Entry(command, caller, request_id, request_hash, command.min_level))
 
 
 def decode(data: bytes) -> Entry | Refused:

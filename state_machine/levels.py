@@ -8,7 +8,7 @@ number that rises with each release that adds a command. A cluster has a level, 
 raises it (`RaiseLevel`) when all nodes run a build of a higher level. Nodes refuse to propose a command above the cluster's
 level. A node that finds such a command in the log stops, and its operator installs a newer version.
 
-To add a command, raise `LEVEL` once in each release, and enter the command in `_LEVEL_OF`. A command never changes what it
+To add a command, raise `LEVEL` once in each release, and give the command that `min_level`. A command never changes what it
 does: a new meaning needs a new command, or a rule that looks at `State.level`.
 """
 
@@ -16,12 +16,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from . import commands as c
-
 FIRST_LEVEL: Final = 1  # of the first release
 LEVEL: Final = 1  # of this build
-
-_LEVEL_OF: Final[dict[type[c.Command], int]] = {}  # the commands that came after the first release
 
 
 class NewerLogError(ValueError):
@@ -32,8 +28,3 @@ class NewerLogError(ValueError):
             f"The cluster uses level {level} of its log, and this version of Trimaran understands level {LEVEL}. "
             "Install the version that the other nodes run, then start this node again. Its data folder stays as it is."
         )
-
-
-def level_of(command: c.Command) -> int:
-    """Return the level that a cluster needs for this command."""
-    return _LEVEL_OF.get(type(command), FIRST_LEVEL)

@@ -16,7 +16,7 @@ from typing import Any
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from cluster.api.types import OperatorBody, OperatorView
+from cluster.api.types import CreateOperator, OperatorView
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
@@ -76,12 +76,12 @@ async def make_operator(
             f"{output} already has an operator's certificate.", "Name a new folder with --output."
         )
     key = certificates.new_key()
-    body = OperatorBody(
+    operation = CreateOperator(
         name=name, csr_pem=certificates.make_request(key, name), node_id="" if output else config.node_id
     )
     common = with_cluster_of(common, node_folder)
     async with tracker_client(common, certificate=(node.certificate, node.key)) as client:
-        answer = await client.create_operator(body)
+        answer = await client.send(operation)
         trackers = client.trackers
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_durably(folder / node.operator_key.name, certificates.key_pem(key), mode=0o600)
@@ -92,7 +92,7 @@ async def make_operator(
     return OperatorView(
         key=answer.key,
         name=name,
-        node_id=body.node_id,
+        node_id=operation.node_id,
         added_at_ms=0,
         expires_at_ms=answer.expires_at_ms,
         revoked_at_ms=None,
@@ -114,7 +114,7 @@ async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificat
     name = certificates.identity_of(present, certificates.OPERATOR_URI) or "operator"
     try:
         request = certificates.make_request(certificates.load_key(key), name)
-        answer = await client.create_operator(OperatorBody(name=name, csr_pem=request))
+        answer = await client.create_operator(name, request)
         write_durably(certificate, answer.certificate_pem.encode())
     except (TrackerError, OSError) as error:
         if ends - now < WARNING:

@@ -11,9 +11,9 @@ import time
 
 from benchmarks.clusters.cluster import ask
 from benchmarks.clusters.trimaran import Trimaran
-from cluster.api.types import FileBody
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from state_machine.commands import PublishVersion
 from testkit.processes import wait_until
 
 WRITERS = 8
@@ -33,13 +33,13 @@ class _Writer:
         while True:
             number += 1
             name, manifest_id = f"{self._prefix}-{number % 200}", f"{number:064x}"
-            body = FileBody(
-                kind="file", size_bytes=1, pieces=1, piece_bytes=262_144,
+            version = PublishVersion(
+                "bench", name, kind="file", size_bytes=1, pieces=1, piece_bytes=262_144,
                 manifest_id=manifest_id, replace=True,
             )  # fmt: skip
             begun = time.monotonic()
             try:
-                await self._client.publish_file("bench", name, body)
+                await self._client.publish_file(version)
             except TrackerError:
                 self.failed += 1
             else:

@@ -30,6 +30,7 @@ from cluster.api import types as t
 from cluster.api.group_links import AccessKey, hash_of, new_secret, pin_of
 from cluster.client.client import TrackerClient
 from peer.home.records import ShareKey
+from state_machine.commands import PublishVersion
 from testkit.trackers.processes import Trackers
 
 PASSWORD = "a long enough password"
@@ -101,14 +102,14 @@ class Fleet:
     async def add_member(self, user: str) -> None:
         await self.owner.register(user, PASSWORD)
         await self.owner.as_session((await self.owner.login(user, PASSWORD)).session).request_join(GROUP)
-        await self.owner.put_member(GROUP, user, "accept")
+        await self.owner.accept_request(GROUP, user)
 
     async def publish(self, key: ShareKey) -> None:
-        body = t.FileBody(
-            kind="file", size_bytes=PIECES << 20, pieces=PIECES, piece_bytes=1 << 20,
+        version = PublishVersion(
+            GROUP, key.name, kind="file", size_bytes=PIECES << 20, pieces=PIECES, piece_bytes=1 << 20,
             manifest_id=key.manifest_id, replace=True,
         )  # fmt: skip
-        await patiently(lambda: self.owner.publish_file(GROUP, key.name, body))
+        await patiently(lambda: self.owner.publish_file(version))
 
     async def begin_rollout(self, key: ShareKey) -> None:
         await self.publish(key)
@@ -239,7 +240,7 @@ async def measure_faults(fleet: Fleet) -> Row:
         return int(max(await fleet.crowd.call(Part.revoked_at)) < math.inf)
 
     kicked_at = time.monotonic()
-    await fleet.owner.remove_member(GROUP, "leaver")
+    await fleet.owner.kick_member(GROUP, "leaver")
     await until_all("all know of the kick", 1, count_aware)
     kick_seconds = max(await fleet.crowd.call(Part.revoked_at)) - kicked_at
 

@@ -112,7 +112,7 @@ class Site:
         await self.admin.create_group(GROUP)
         for user in (SHARER, READER):
             await client.as_session((await client.login(user, PASSWORD)).session).request_join(GROUP)
-            await self.admin.put_member(GROUP, user, "accept")
+            await self.admin.accept_request(GROUP, user)
         self.sharer, self.reader = self.computer(SHARER), self.computer(READER)
         async with asyncio.TaskGroup() as tasks:
             for work in (self.sharer.set_up(), self.reader.set_up(), *map(self._add_keeper, range(3))):

@@ -66,7 +66,7 @@ async def strangers(cluster: TrackerCluster, chance: random.Random, running: Run
         path = f"/v1/groups/{group}/members/{member.user}"
         for _ in range(KICKS):
             await _done(member, node, "POST", f"/v1/groups/{group}/join-requests")
-            await _done(admin, node, "PUT", path, {"change": "accept"})
+            await _done(admin, node, "PUT", path, {})
             begun = time.monotonic()
             await _done(admin, node, "DELETE", path)
             seconds.append(time.monotonic() - begun)

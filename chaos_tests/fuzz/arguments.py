@@ -17,6 +17,7 @@ from msgspec import inspect
 
 from state_machine import limits
 from state_machine.levels import LEVEL
+from state_machine.operations import SUPPLIED_FIELDS
 from state_machine.state.rows import File, group_link_id, swarm_key
 from state_machine.state.state import State
 from state_machine.state.tables import NestedTable, Table
@@ -230,10 +231,10 @@ _SOURCES: Final[dict[str, Source]] = {
     "message why who made_by": _one_of("", "text"),
     "action": _one_of("set_policy", "other"),
     "level": _one_of(LEVEL),
-    "uses copies count_max": _one_of(1, 2, 3),
+    "uses replication_factor count_max": _one_of(1, 2, 3),
     "value": _one_of(3, 8, 100, 1000),
     "partitions": lambda a: a.rng.randrange(limits.PARTITIONS),
-    "seconds": _one_of(60, 3600),
+    "token_lifetime_seconds": _one_of(60, 3600),
     "silence_ms": _one_of(60_000, DAY_MS),
     "size_bytes": _one_of(0, limits.PIECE_BYTES_MIN),
     "piece_bytes": _one_of(limits.PIECE_BYTES_MIN),
@@ -284,7 +285,7 @@ def _field_source(path: str, field: inspect.Field) -> Source:
     if field.default is False:  # Most optional flags undo something, such as `Fact.gone`.
         return lambda a: a.flip(path, (0.03, 0.15, 0.5))
     source = _typed_source(path, field.type)
-    if field.default is msgspec.NODEFAULT:
+    if field.default is msgspec.NODEFAULT or field.name in SUPPLIED_FIELDS:
         return source
     return lambda a: field.default if a.flip(path, (0.15, 0.5, 0.7)) else source(a)
 

@@ -100,7 +100,7 @@ def check_references(state: State) -> None:
         state, "members join_requests invited_readers rejections group_links access_keys group_logs", "groups"
     )
     _check_keys(state, "last_numbers keepers followers removed_files quarantines witnesses", "groups")
-    _check_keys(state, "offline_times", "groups")
+    _check_keys(state, "earlier_token_expiries", "groups")
     _check_keys(state, "device_links session_floors invited_users", "users")
     _check_keys(state, "leases key_peers heard_epochs", "peers")
     _check_members(state)

@@ -129,7 +129,7 @@ async def publish_history(owner: TrackerClient, group: str) -> list[tuple[str, s
     """Create a group with many versions of the file `f`. Return (name, manifest id) for each, the oldest first."""
     await insist(owner.create_group, group)
     await concurrently(
-        partial(insist, owner.publish_file, group, "f", invented_version()) for _ in range(VERSIONS)
+        partial(insist, owner.publish_file, invented_version(group, "f")) for _ in range(VERSIONS)
     )
     versions = (await insist(owner.list_versions, group, "f")).versions
     assert len(versions) == VERSIONS
@@ -195,13 +195,13 @@ class DeleteGroupWithBan(Attack):
         await insist(owner.create_group, group)
         for name, reporter in others:
             await insist(reporter.request_join, group)
-            await insist(owner.put_member, group, name, "accept")
+            await insist(owner.accept_request, group, name)
         await concurrently(
-            partial(insist, owner.publish_file, group, f"f{number}", invented_version())
+            partial(insist, owner.publish_file, invented_version(group, f"f{number}"))
             for number in range(self.FILES)
         )
-        version = invented_version()
-        await insist(owner.publish_file, group, "a", version)
+        version = invented_version(group, "a")
+        await insist(owner.publish_file, version)
         key = t.AccessKeyBody(name="seeders", secret_hash=hash_of_secret(group))
         await insist(owner.create_access_key, group, key)
 
@@ -211,11 +211,8 @@ class DeleteGroupWithBan(Attack):
             return seeder
 
         banned, *_ = await concurrently([add_seeder] * self.SEEDERS)
-        report = t.ReportBody(
-            name="a", manifest_id=version.manifest_id, peer_id=banned.peer_id, fault="bad_piece"
-        )
         for reporter in self.reporters.values():
-            await insist(reporter.report_peer, group, report)
+            await insist(reporter.report_peer, group, "a", version.manifest_id, banned.peer_id, "bad_piece")
         assert [peer.peer_id for peer in (await owner.list_quarantine(group)).peers] == [banned.peer_id]
         await insist(owner.rename_file, group, "a", "b")  # This makes every node count the swarm.
         await insist(owner.delete_group, group)
@@ -237,8 +234,8 @@ class RepeatedReleases(Attack):
     async def prepare(self) -> None:
         owner = await self.context.new_account("releases")
         versions = await publish_history(owner, "releases")
-        await insist(owner.set_copies, "releases", 1)
-        claim = t.ClaimsBody(claims=[t.ClaimBody(name="f", version=VERSIONS)])
+        await insist(partial(owner.update_group_settings, "releases", replication_factor=1))
+        claim = (("f", VERSIONS),)
 
         async def add_replica(held: list[tuple[str, str]]) -> Device:
             device = await insist(Device().register, owner)
@@ -255,8 +252,8 @@ class RepeatedReleases(Attack):
 
     async def strike(self) -> int:
         await self.replica.announce("releases", self.versions, kept=True)  # This renews its lease.
-        body = t.ClaimsBody(releases=["f"] * limits.CLAIMS_PER_REQUEST_MAX)
-        release = partial(self.replica.client.change_claims, "releases", self.replica.peer_id, body)
+        names = ("f",) * limits.CLAIMS_PER_REQUEST_MAX
+        release = partial(self.replica.client.change_claims, "releases", self.replica.peer_id, releases=names)
         responses = await concurrently([release] * CONCURRENCY)
         assert not any(response.released for response in responses)
         return len(responses)
@@ -287,7 +284,7 @@ class AuditLogFlood(Attack):
     async def prepare(self) -> None:
         self.names = [f"noise-{number}" for number in range(CONCURRENCY)]
         for name in self.names:
-            await insist(self.context.member.publish_file, self.group, name, invented_version())
+            await insist(self.context.member.publish_file, invented_version(self.group, name))
 
     async def strike(self) -> int:
         rename = partial(rename_back_and_forth, self.context.member, self.group)
@@ -340,7 +337,7 @@ class FileListFlood(Attack):
             client = (await self.context.new_key_device()).client  # Each device has its own rate limit.
             version = partial(invented_version, message="\N{ROCKET}" * limits.MESSAGE_CHARS_MAX)
             await concurrently(
-                partial(insist, client.publish_file, self.group, str(number) + '"' * 245, version())
+                partial(insist, client.publish_file, version(self.group, str(number) + '"' * 245))
                 for number in range(part, self.context.target.flood_files, self.DEVICES)
             )
 
@@ -431,9 +428,11 @@ class ManifestAttack(Attack):
     async def strike(self) -> int:
         if self.offer is None:
             manifest_id, self.compressed = await asyncio.to_thread(self._encode)
-            version = msgspec.structs.replace(invented_version(), kind="folder", manifest_id=manifest_id)
             name = next(self.names)
-            await insist(self.context.member.publish_file, self.group, name, version)
+            version = msgspec.structs.replace(
+                invented_version(self.group, name), kind="folder", manifest_id=manifest_id
+            )
+            await insist(self.context.member.publish_file, version)
             self.offer = (name, manifest_id)
             self.fetched.clear()
         await insist(self.device.announce, self.group, [self.offer], port=self.port)

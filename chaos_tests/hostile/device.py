@@ -16,6 +16,7 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.swarm.messages import swarm_path
+from state_machine.commands import PublishVersion
 from testkit.peers.piece_requester import WHOLE_PIECE
 
 
@@ -105,9 +106,11 @@ class Credentials:
             return response.status
 
 
-def invented_version(*, message: str = "") -> t.FileBody:
+def invented_version(group: str, name: str, *, message: str = "") -> PublishVersion:
     """Return a version that nobody has."""
-    return t.FileBody(
+    return PublishVersion(
+        group,
+        name,
         kind="file",
         size_bytes=1,
         pieces=1,

@@ -55,12 +55,8 @@ class Workload:
         await self._must(owner, "POST", "/v1/groups", {"name": group})
         for user in (observer, admin):
             await self._must(user, "POST", f"/v1/groups/{group}/join-requests", None)
-            await self._change(group, user, "accept")
-        await self._change(group, admin, "promote")
-
-    async def _change(self, group: str, user: str, change: str) -> None:
-        owner = self.cast[group][0]
-        await self._must(owner, "PUT", f"/v1/groups/{group}/members/{user}", {"change": change})
+            await self._must(owner, "PUT", f"/v1/groups/{group}/members/{user}", {})
+        await self._must(owner, "PUT", f"/v1/groups/{group}/admins/{admin}", None)
 
     async def _sign_up(self, user: str) -> None:
         api = self.make_api()
@@ -121,7 +117,7 @@ class Workload:
         membership = f"membership:{group}:{other}"
         place = f"/v1/groups/{group}/members/{other}"
         if kind < 0.25:
-            await self.write(user, "accept", membership, "PUT", place, {"change": "accept"}, chance=chance)
+            await self.write(user, "accept", membership, "PUT", place, {}, chance=chance)
         elif kind < 0.40:
             await self.write(user, "kick", membership, "DELETE", place, None, chance=chance)
         elif kind < 0.60:
@@ -138,10 +134,10 @@ class Workload:
             )
         elif kind < 0.36:
             await self.write(
-                user, "leave", membership, "DELETE", f"/v1/groups/{group}/members/{user}", None, chance=chance
+                user, "leave", membership, "DELETE", f"/v1/groups/{group}/own-membership", None, chance=chance
             )
         elif kind < 0.42:
-            place = f"/v1/groups/{group}/join-requests/{user}"
+            place = f"/v1/groups/{group}/own-join-request"
             await self.write(user, "withdraw", membership, "DELETE", place, None, chance=chance)
         else:
             await self.access(user, group, chance)

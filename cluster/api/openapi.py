@@ -8,23 +8,19 @@ from typing import Any
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.routes import ROUTES, Access, Route
+from cluster.api.routes import ROUTES
 from state_machine.names import UUID7_PATTERN
+from state_machine.operations import Access, Route
 
 _PARAMETER = re.compile(r"\{(\w+)\}")
 _REF = "#/components/schemas/{name}"
 _PATH_TYPES: dict[str, Any] = {
-    "g": t.GroupName,
+    "group": t.GroupName,
     "user": t.UserName,
     "name": t.FileName,
     "peer_id": t.PeerId,
     "id": t.NodeId,
     "version": t.Version,
-}
-_MEDIA_TYPES = {
-    "openapi": "application/json",
-    "download_snapshot": "application/octet-stream",
-    "show_ca": "application/x-pem-file",
 }
 
 _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
@@ -38,7 +34,7 @@ _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
 def document(version: str) -> dict[str, Any]:
     bodies = [route.body for route in ROUTES if route.body is not None]
     answers = [route.answer for route in ROUTES if route.answer is not None]
-    types = list(dict.fromkeys([*bodies, *answers, t.Problem, t.WatchMessage, t.RelayMessage]))
+    types: list[Any] = list(dict.fromkeys([*bodies, *answers, t.Problem, t.WatchMessage, t.RelayMessage]))
     schemas, components = msgspec.json.schema_components(types, ref_template=_REF)
     references = dict(zip(types, schemas, strict=True))
     paths: dict[str, dict[str, Any]] = {}
@@ -67,6 +63,7 @@ def _operation(route: Route, references: dict[type, dict[str, Any]]) -> dict[str
     operation: dict[str, Any] = {
         "operationId": route.name,
         "summary": route.summary,
+        "description": route.description,
         "security": _SECURITY[route.access],
         "parameters": _parameters(route),
         "responses": {
@@ -77,7 +74,7 @@ def _operation(route: Route, references: dict[type, dict[str, Any]]) -> dict[str
             },
         },
     }
-    if route.name == "ready":
+    if route is t.Ready.route:
         operation["responses"]["503"] = {
             "description": "Why the node is not ready",
             "content": {"text/plain": {}},
@@ -91,23 +88,10 @@ def _operation(route: Route, references: dict[type, dict[str, Any]]) -> dict[str
 
 
 def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, Any]:
-    if route.answer is not None:
-        return {
-            "description": route.summary,
-            "content": {"application/json": {"schema": references[route.answer]}},
-        }
-    if route.name == "watch":
-        return {
-            "description": "Server-sent events, each with a WatchMessage as its data",
-            "content": {"text/event-stream": {"schema": references[t.WatchMessage]}},
-        }
-    if route.name == "relay_peer":
-        return {
-            "description": "Lines, each with a RelayMessage",
-            "content": {"application/x-ndjson": {"schema": references[t.RelayMessage]}},
-        }
-    media = _MEDIA_TYPES.get(route.name, "text/plain")
-    return {"description": route.summary, "content": {media: {}}}
+    media_type = route.media_type if route.answer is None else "application/json"
+    message = route.answer or route.stream_of
+    content = {} if message is None else {"schema": references[message]}
+    return {"description": route.summary, "content": {media_type: content}}
 
 
 def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:

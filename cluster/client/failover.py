@@ -60,7 +60,7 @@ class _Call:
         if self.refusal is not None:
             return True
         return (
-            self.is_indefinite and not self.request.route.is_repeatable
+            self.is_indefinite and self.request.route.retry == "never"
         ) or self.has_only_permanent_failures
 
     @property
@@ -120,7 +120,7 @@ class Failover:
                         for silent in running.values():
                             self._candidates.failed(silent, self._clock())
                         return answer
-                if call.is_indefinite and not call.request.route.is_repeatable:
+                if call.is_indefinite and call.request.route.retry == "never":
                     break
                 if call.refusal is not None:
                     waiting.clear()
@@ -137,7 +137,9 @@ class Failover:
             url,
             call.request,
             connect_seconds=self._candidates.patience_seconds(call.rounds),
-            total_seconds=min(ATTEMPT_SECONDS, remaining) if call.request.route.is_repeatable else remaining,
+            total_seconds=min(ATTEMPT_SECONDS, remaining)
+            if call.request.route.retry != "never"
+            else remaining,
         )
         self._candidates.attempt_took(self._clock() - started_at)
         return end
@@ -146,7 +148,9 @@ class Failover:
         """Return how long to wait for the running attempts before the next tracker is asked as well."""
         remaining = max(0.0, call.ends_at - self._clock())
         hedge_seconds = self._candidates.patience_seconds() + ANSWER_SECONDS
-        return min(remaining, hedge_seconds) if has_next and call.request.route.is_repeatable else remaining
+        return (
+            min(remaining, hedge_seconds) if has_next and call.request.route.retry != "never" else remaining
+        )
 
     def _handle_end(self, call: _Call, url: str, end: End) -> Answered | None:
         """Return the answer of an attempt, or None if it has none. Raises a refusal that holds for all attempts."""

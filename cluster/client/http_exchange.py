@@ -20,17 +20,15 @@ import orjson
 from yarl import URL
 
 from cluster.api.certificates import DATE_ERRORS
-from cluster.api.parameters import Query
-from cluster.api.routes import Access, Route
 from cluster.api.types import Problem
 from cluster.client.idempotency import compare_clock
+from state_machine.operations import Access, Operation, Route
 
 ANSWER_BYTES_MAX = 64 << 20  # far above any answer, because lists come in pages
 CONNECT_SECONDS = 5.0  # for a download
 SILENCE_SECONDS = 30.0  # within a download
 WRONG_DATES_HINT = "look at this computer's date and time: one of the two clocks is wrong"
 UNTRUSTED_HINT = "check the tracker's address, and give the cluster's CA with --ca or TRIMARAN_CA"
-_POSTS_THAT_CHANGE_NOTHING = frozenset({"login", "issue_token", "check_peer"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +42,7 @@ class Request:
     @property
     def is_read(self) -> bool:
         """Whether the request changes nothing, so that its outcome is never in doubt."""
-        return self.route.method == "GET" or self.route.name in _POSTS_THAT_CHANGE_NOTHING
+        return self.route.method == "GET" or self.route.changes_nothing
 
     def headers(self) -> dict[str, str]:
         headers = {"Accept": "application/json, application/problem+json"}
@@ -230,14 +228,25 @@ def parse_problem(status: int, content_type: str, body: bytes) -> Problem | None
     return msgspec.structs.replace(problem, status=status, code=code)
 
 
-def fill_path(route: Route, arguments: dict[str, str], query: Query | None) -> str:
-    """Return the route's path with `arguments` in place of its `{...}`, percent-encoded, and with the query."""
-    path = route.path
-    for name, value in arguments.items():
-        path = path.replace("{" + name + "}", quote(value, safe=""))
-    assert query is None or isinstance(query, route.query_type), (
-        f"{route.name} takes {route.query_type.__name__}"
+def encode_request(
+    operation: Operation[Any], *, session: str | None = None, key: str = "", cursor: str = ""
+) -> Request:
+    """Return the HTTP request for an operation. `key` is the Idempotency-Key, and `cursor` selects a page."""
+    route = operation.route
+    values = msgspec.structs.asdict(operation) | {"cursor": cursor}
+
+    def select(part: type[msgspec.Struct]) -> Any:
+        return part(**{name: values[name] for name in part.__struct_fields__ if name in values})
+
+    path = route.path.format_map(
+        {name: quote(str(values[name]), safe="") for name in route.path_type.__struct_fields__}
     )
-    values = msgspec.to_builtins(query) or {}
-    values = {name: "true" if value is True else value for name, value in values.items()}
-    return f"{path}?{urlencode(values, doseq=True, quote_via=quote)}" if values else path
+    if query := msgspec.to_builtins(select(route.query_type)):
+        query = {name: "true" if value is True else value for name, value in query.items()}
+        path += "?" + urlencode(query, doseq=True, quote_via=quote)
+    body = None
+    if route.body is not None:
+        body = orjson.dumps(
+            msgspec.to_builtins(values["body"] if route.has_body_field else select(route.body))
+        )
+    return Request(route, path, body, session, key if route.writes else "")

@@ -17,9 +17,8 @@ import aiohttp
 import msgspec
 
 from cluster.api.network.addresses import host_and_port
-from cluster.api.routes import BY_NAME
-from cluster.api.types import StatusAnswer
-from cluster.client.http_exchange import Answered, Exchange, Request, exact_timeout
+from cluster.api.types import Status, StatusAnswer
+from cluster.client.http_exchange import Answered, Exchange, encode_request, exact_timeout
 from cluster.client.trusted_ca import TrustedCa
 
 TRACKERS_PATH: Final = "/v1/trackers"  # at a peer
@@ -78,13 +77,12 @@ async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> li
 
 async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[str]) -> StatusAnswer | None:
     """Return the status from a node that answers at one of the URLs, and has one of these keys; None if none does."""
-    route = BY_NAME["status"]
     connector = aiohttp.TCPConnector(ssl=await asyncio.to_thread(TrustedCa, ca, None, node_keys))
     async with aiohttp.ClientSession(connector=connector) as http:
         attempts = [
             Exchange(http).perform(
                 url,
-                Request(route, route.path),
+                encode_request(Status()),
                 connect_seconds=CONNECT_SECONDS,
                 total_seconds=CONNECT_SECONDS,
             )

@@ -18,9 +18,8 @@ from urllib.parse import urlsplit
 import aiohttp
 from yarl import URL
 
-from cluster.api.routes import BY_NAME
 from cluster.api.tasks import cancel_and_wait
-from cluster.api.types import StatusAnswer, WatchMessage
+from cluster.api.types import Status, StatusAnswer, WatchMessage
 from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable
 from cluster.client.failover import Failover
@@ -29,6 +28,7 @@ from cluster.client.http_exchange import (
     Failed,
     Refused,
     Request,
+    encode_request,
     failure_of,
     parse_problem,
     rests_on_one_node,
@@ -203,8 +203,7 @@ class TrackerPool:
 
     async def status(self, deadline_seconds: float) -> StatusAnswer:
         """Return the cluster's status, and learn its nodes and its CA from it. Raises a `TrackerError`."""
-        route = BY_NAME["status"]
-        answer = await self._failover.call(Request(route, route.path), deadline_seconds)
+        answer = await self._failover.call(encode_request(Status()), deadline_seconds)
         assert isinstance(answer, StatusAnswer)
         await self.learn(answer)
         return answer

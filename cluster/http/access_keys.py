@@ -1,4 +1,4 @@
-"""Handlers for access keys, with which computers sign in to a group. `dispatcher.py` calls them.
+"""Handlers for access keys, with which computers sign in to a group.
 
 The admin's computer chooses the secret and sends only its hash. Wrong secrets are not counted as failed sign-ins: nobody can
 guess one, and computers with a revoked key must not lock out the others behind their address.
@@ -10,21 +10,21 @@ from msgspec.structs import asdict
 
 from cluster.api import types as t
 from cluster.api.group_links import hash_of
+from cluster.http.handlers import handler
 from cluster.service.key_peers import session_id_of
 from cluster.service.request import Request
 from cluster.service.service import Service
 from cluster.service.sessions import key_ended
-from state_machine.commands import CreateAccessKey, RevokeAccessKey
+from state_machine.commands import CreateAccessKey
 from state_machine.timestamps import rfc3339
 
-from .groups import carry_out, require_admin
 from .swarms import certify
 from .users import signed_session
 
 
-async def list_access_keys(service: Service, request: Request) -> t.AccessKeysAnswer:
-    await require_admin(service, request, "list its access keys")
-    state, group = service.machine.state, request.group
+@handler
+async def list_access_keys(service: Service, request: Request, args: t.ListAccessKeys) -> t.AccessKeysAnswer:
+    state, group = service.machine.state, args.group
     members = state.members.rows(group)
     keys = [
         t.AccessKeyView(
@@ -44,18 +44,19 @@ async def list_access_keys(service: Service, request: Request) -> t.AccessKeysAn
     return t.AccessKeysAnswer(keys=keys)
 
 
-async def create_access_key(service: Service, request: Request) -> t.AccessKeyAnswer:
-    body: t.AccessKeyBody = request.body
+@handler
+async def create_access_key(service: Service, request: Request, args: t.CreateAccessKey) -> t.AccessKeyAnswer:
+    body = args.body
     now_ms = service.wall_ms()
     # In whole seconds, as in sessions and tokens.
     expires_ms = (now_ms // 1000 + 1 + body.valid_seconds) * 1000 if body.valid_seconds else 0
     command = CreateAccessKey(
-        request.group, body.name, body.secret_hash, body.write, expires_ms, request.user, now_ms
+        args.group, body.name, body.secret_hash, body.write, expires_ms, request.user, now_ms
     )
     outcome = await service.write(request, command)
     key = t.AccessKeyView(
         name=body.name,
-        group=request.group,
+        group=args.group,
         user=outcome.value["user"],
         write=body.write,
         made_by=request.user,
@@ -66,16 +67,11 @@ async def create_access_key(service: Service, request: Request) -> t.AccessKeyAn
     return t.AccessKeyAnswer(key=key, revision=outcome.revision)
 
 
-async def revoke_access_key(service: Service, request: Request) -> t.Done:
-    now_ms, expiry_ms = service.wall_ms(), service.token_expiry_ms()
-    command = RevokeAccessKey(request.group, request.params["name"], request.user, now_ms, expiry_ms)
-    return await carry_out(service, request, command)
-
-
-async def login_with_key(service: Service, request: Request) -> t.KeySessionAnswer:
-    body: t.KeySessionBody = request.body
+@handler
+async def login_with_key(service: Service, request: Request, args: t.LoginWithKey) -> t.KeySessionAnswer:
+    body = args.body
     await service.barrier()
-    keys, secret_hash = service.machine.state.access_keys.rows(request.group), hash_of(body.secret)
+    keys, secret_hash = service.machine.state.access_keys.rows(args.group), hash_of(body.secret)
     user = next((user for user, key in keys.items() if key.secret_hash == secret_hash), None)
     if user is None or keys[user].has_expired(service.wall_ms()):
         raise key_ended()

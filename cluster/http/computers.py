@@ -1,4 +1,4 @@
-"""Handlers for the several computers of a person: device links, and the runs of a peer. `dispatcher.py` calls them.
+"""Handlers for the several computers of a person: device links, and the runs of a peer.
 
 As with group links, the client chooses every secret and sends its hash.
 """
@@ -7,21 +7,28 @@ from __future__ import annotations
 
 from cluster.api import types as t
 from cluster.api.group_links import hash_of
+from cluster.http.handlers import handler
+from cluster.service.access import require_own_peer
 from cluster.service.authority import AuthorityError
 from cluster.service.request import Request
 from cluster.service.service import Service
+from state_machine import commands as c
 from state_machine import queries
-from state_machine.commands import ClaimRun, CreateDeviceLink, EndDeviceLinks, RecoverUser, UseDeviceLink
+from state_machine.commands import CreateDeviceLink, EndDeviceLinks, RecoverUser, UseDeviceLink
 
 from .group_links import stored_expiry
-from .swarms import own_peer_id_of, problem_of_authority
+from .swarms import problem_of_authority
 from .users import check_password, last_session_expiry_ms, registration_caller
 
 
-async def create_device_link(service: Service, request: Request) -> t.DeviceLinkAnswer:
-    body: t.DeviceLinkBody = request.body
+@handler
+async def create_device_link(
+    service: Service, request: Request, args: t.CreateDeviceLink
+) -> t.DeviceLinkAnswer:
+    body = args.body
     await service.barrier()
-    user, peer_id = request.user, await own_peer_id_of(service, request)
+    await require_own_peer(service, request)
+    user, peer_id = request.user, args.peer_id
     state = service.machine.state
     # Not on the caller's word: a thief with a session could then replace a password that the user has chosen.
     keeps_account_password = (
@@ -41,25 +48,28 @@ async def create_device_link(service: Service, request: Request) -> t.DeviceLink
     return t.DeviceLinkAnswer(expires_at=stored_expiry(service, link), revision=outcome.revision)
 
 
-async def revoke_device_links(service: Service, request: Request) -> t.LinksEndedAnswer:
+@handler
+async def revoke_device_links(
+    service: Service, request: Request, _: t.RevokeDeviceLinks
+) -> t.LinksEndedAnswer:
     outcome = await service.write(request, EndDeviceLinks(request.user, service.wall_ms()))
     return t.LinksEndedAnswer(links_ended=outcome.value["links_ended"], revision=outcome.revision)
 
 
-async def recover_user(service: Service, request: Request) -> t.DeviceLinkAnswer:
-    body: t.RecoveryBody = request.body
+@handler
+async def recover_user(service: Service, request: Request, args: t.RecoverUser) -> t.DeviceLinkAnswer:
+    body = args.body
     now_ms = service.wall_ms()
     expires_ms = now_ms + body.valid_seconds * 1000
-    command = RecoverUser(
-        request.params["user"], body.secret_hash, expires_ms, now_ms, service.token_expiry_ms()
-    )
+    command = RecoverUser(args.user, body.secret_hash, expires_ms, now_ms, service.token_expiry_ms())
     outcome = await service.write(request, command)
-    link = service.machine.state.device_links.get(request.params["user"], body.secret_hash)
+    link = service.machine.state.device_links.get(args.user, body.secret_hash)
     return t.DeviceLinkAnswer(expires_at=stored_expiry(service, link), revision=outcome.revision)
 
 
-async def use_device_link(service: Service, request: Request) -> t.Done:
-    body: t.NewComputerBody = request.body
+@handler
+async def use_device_link(service: Service, request: Request, args: t.UseDeviceLink) -> t.Done:
+    body = args.body
     hashed = hash_of(body.secret)
     await service.barrier()
     if service.authority is not None and service.machine.state.device_links.get(body.user, hashed):
@@ -78,9 +88,7 @@ async def use_device_link(service: Service, request: Request) -> t.Done:
     return t.Done(revision=outcome.revision)
 
 
-async def claim_run(service: Service, request: Request) -> t.RunAnswer:
-    body: t.RunBody = request.body
-    peer_id = await own_peer_id_of(service, request)
-    command = ClaimRun(peer_id, body.run, body.later_run, request.user, service.wall_ms())
-    outcome = await service.write(request, command)
+@handler
+async def claim_run(service: Service, request: Request, args: c.ClaimRun) -> t.RunAnswer:
+    outcome = await service.write(request, args)
     return t.RunAnswer(run=outcome.value, revision=outcome.revision)

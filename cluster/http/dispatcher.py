@@ -1,10 +1,9 @@
 """The dispatcher: from an HTTP request to its handler, and from the handler's result to a response.
 
-`server.py` passes it every request. The dispatcher finds the route and checks, in this order: the session or the
-operator's certificate, the Idempotency-Key, the query and the body. Then it calls the handler, a function of this folder with the
-route's name. The handler gets the service and a `Request`, checks the caller's membership, and returns an answer of the
-route's type or raises `ProblemError`. Any other exception becomes the problem `internal`, without details for the
-caller.
+The dispatcher finds the route and checks, in this order: the session or the operator's certificate, the
+Idempotency-Key, the path, the query, the body, and the access that the route declares. Then it builds the operation and
+calls its handler. A command without a handler is written to the log as it is. An unexpected exception becomes the problem
+`internal`, without details for the caller.
 """
 
 from __future__ import annotations
@@ -12,23 +11,22 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
-from inspect import iscoroutinefunction
 from typing import Any
 
 import msgspec
 import orjson
 from aiohttp import web
 from aiohttp.web_exceptions import HTTPException
+from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
-from cluster.api.parameters import Query
-from cluster.api.routes import BODY_BYTES_MAX, BY_NAME, KEY_ROUTES, ROUTES, Access, Route
+from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import SessionClaims
-from cluster.api.types import Answer
-from cluster.http import (
+from cluster.api.types import Announce, Answer, Watch
+from cluster.http import (  # noqa: F401 - importing a module registers its handlers
     access_keys,
     computers,
     files,
@@ -43,44 +41,23 @@ from cluster.http import (
     users,
     watch,
 )
-from cluster.http.operating import ca_rotation, invites, operators, people
+from cluster.http.handlers import HANDLERS, Handler, execute_command
+from cluster.http.operating import ca_rotation, invites, operators, people  # noqa: F401
 from cluster.http.time_slices import TimeSlices
+from cluster.service.access import authorize, check_access_key
 from cluster.service.budget import CHANGES_SAVED_SECONDS, SLICE_BYTES, Pool, RateLimit, for_maker, owner_of
-from cluster.service.problems import ProblemError
+from cluster.service.problems import ProblemError, command_refused
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
 from cluster.service.sessions import MaybeStaleError
 from state_machine import limits
+from state_machine.commands import Command
+from state_machine.errors import RuleError
 from state_machine.names import is_key_user
+from state_machine.operations import BODY_BYTES_MAX, Access, Route
+from state_machine.outcomes import Refused
 from state_machine.state.rows import peer_of_session
 from trimaran.formatting import format_count
-
-Handler = Callable[[Service, Request], Awaitable[Answer | web.StreamResponse]]
-
-HANDLERS: dict[str, Handler] = {
-    name: function
-    for module in (
-        access_keys,
-        ca_rotation,
-        computers,
-        files,
-        followers,
-        keepers,
-        group_links,
-        groups,
-        health,
-        invites,
-        nodes,
-        operators,
-        people,
-        swarms,
-        tokens,
-        users,
-        watch,
-    )
-    for name, function in vars(module).items()
-    if name in BY_NAME and iscoroutinefunction(function)
-}
 
 log = logging.getLogger("cluster.http")
 
@@ -88,9 +65,6 @@ JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _ANSWER_HEADERS = _HEADERS | {"Content-Type": JSON}
-_SIGNING = frozenset({"register", "login", "login_with_key"})  # these routes need no session, and sign one
-_ANNOUNCING = frozenset({"announce", "change_claims", "note_heard", "put_follower", "put_peer"})
-_REGISTERING = frozenset({"register", "register_by_link", "use_device_link"})
 _EMPTY_BODY_BYTES_MAX = 64
 _BODY_BYTES_PER_ROW = 128  # that are charged as one row; the smallest fact of an announcement has this size
 _KEY_PEER_REQUESTS_MAX = 32
@@ -105,18 +79,20 @@ _FIELD_NAME = re.compile(r"field `([^`]+)`")
 _LENGTH = re.compile(r"Expected 'str' of length (<=|>=) (\d+)")
 
 
-def build_routers(handlers: dict[str, Handler]) -> dict[tuple[str, int], web.UrlDispatcher]:
-    """Return a router of aiohttp for each method and number of slashes. A single router would try most routes for each
-    request, which takes a tenth of a write. Raises `ValueError` for a route without handler, or the reverse."""
-    if wrong := handlers.keys() ^ BY_NAME.keys():
-        raise ValueError(
-            f"a route without a handler, or a handler without a route: {', '.join(sorted(wrong))}"
-        )
+def build_routers() -> dict[tuple[str, int], web.UrlDispatcher]:
+    """Return a router of aiohttp for each method and number of slashes.
+
+    A single router would try most routes for each request, which takes a tenth of a write. Raises `ValueError` for an
+    operation that is not a command and has no handler.
+    """
     routers: dict[tuple[str, int], web.UrlDispatcher] = {}
     for route in ROUTES:
+        if route.name not in HANDLERS and not issubclass(route.operation, Command):
+            raise ValueError(f"the route {route.name} has no handler")
         router = routers.setdefault((route.method, route.path.count("/")), web.UrlDispatcher())
         path = route.path.replace("}", ":[^/]+}")  # by default, aiohttp matches no name that has a brace
-        router.add_route(route.method, path, handlers[route.name])  # type: ignore[arg-type]
+        # The router only matches paths. It never calls this handler.
+        router.add_route(route.method, path, execute_command, name=route.name)  # type: ignore[arg-type]
     return routers
 
 
@@ -126,19 +102,11 @@ class Dispatcher:
     def __init__(
         self,
         service: Service,
-        handlers: dict[str, Handler],
         identified: Callable[[web.RequestHandler, str], None],
     ) -> None:
         self._service = service
-        self._handlers = handlers
         self._identified = identified
-        self._routers = build_routers(handlers)
-        # These routes end the caller's session, so a repeated request arrives with an ended one. Their handlers check it.
-        self._lenient_checks: dict[str, Callable[[str | None], SessionClaims]] = {
-            # A session that seems expired must end, too: the clock may be wrong.
-            "logout": partial(service.sessions.read, check_times=False),
-            "change_password": service.sessions.read,
-        }
+        self._routers = build_routers()
         settings = service.settings
         self._time_slices = TimeSlices()
         self._requests = Pool("requests", settings.requests_max)
@@ -186,29 +154,50 @@ class Dispatcher:
         try:
             await self._check_caller(request)
             # Streams have their own slices, so that a leaked key's requests delay no revocation to its other devices.
-            caller = (request.owner, request.route.name == "watch")
+            caller = (request.owner, request.route is Watch.route)
             return await self._time_slices.run(caller, self._read_and_run(request))
         except ProblemError as problem:
-            if request.is_of_key and request.route.name == "announce" and problem.kind is kinds.OVERLOADED:
+            if request.is_of_key and request.route is Announce.route and problem.kind is kinds.OVERLOADED:
                 self._service.key_peers.note_rejected(request.params["peer_id"])
             raise
 
     async def _read_and_run(self, request: Request) -> web.StreamResponse:
+        path = _decode_strings(request.params, request.route.path_type)
         request.query = _decode_query(request.http_request, request.route)
         with self._admit_body(request):
             await self._read_body(request)
-            return await self._run(request)
+            return await self._run(request, path)
 
-    async def _run(self, request: Request) -> web.StreamResponse:
+    async def _call_handler(self, request: Request, path: msgspec.Struct) -> Answer | web.StreamResponse:
+        """Authorize the request, build its operation, and pass that to the handler. Raises `ProblemError`."""
+        service, route = self._service, request.route
+        try:
+            await authorize(service, request)
+            values = asdict(path) | asdict(request.query)
+            if request.body is not None:
+                values |= {"body": request.body} if route.has_body_field else asdict(request.body)
+            values |= {  # the `SUPPLIED_FIELDS`
+                "actor": request.user,
+                "at_ms": service.wall_ms(),
+                "token_expiry_ms": service.token_expiry_ms(),
+                "silence_ms": service.silence_ms,
+            }
+            operation = route.operation(*(values[name] for name in route.operation.__struct_fields__))
+            handler: Handler = HANDLERS.get(route.name) or execute_command
+            return await handler(service, request, operation)
+        except RuleError as error:
+            raise command_refused(Refused(error.error, error.parameters)) from None
+
+    async def _run(self, request: Request, path: msgspec.Struct) -> web.StreamResponse:
         """Call the handler, and send its answer. Raises `ProblemError` when too many requests are running.
 
         Requests count only from here, so that a caller who sends half a request takes no place of others. An answer
         counts until the caller has read it.
         """
         service, session = self._service, request.session
-        handler = self._handlers[request.route.name]
+        handle = partial(self._call_handler, request, path)
         if request.route.access is Access.OPERATOR:
-            handler = partial(operators.logged_act, handler)
+            handle = partial(operators.logged_act, handle, service, request)
         with self._hold_slot(request):
             if (
                 request.is_of_key
@@ -217,7 +206,7 @@ class Dispatcher:
                 await service.key_peers.bind(
                     session.user, session.session_id
                 )  # it was forgotten while offline
-            answer = await handler(service, request)
+            answer = await handle()
             if isinstance(answer, web.StreamResponse):
                 return answer
             body = self._encode(answer)
@@ -227,7 +216,7 @@ class Dispatcher:
     def _hold_slot(self, request: Request) -> AbstractContextManager[None]:
         """Hold one of the node's slots for requests or for watches. Raises `ProblemError`."""
         settings = self._service.settings
-        if request.route.name == "watch":
+        if request.route is Watch.route:
             quotas = _quotas(
                 request, settings.user_watchers_max, settings.key_watchers_max, _KEY_PEER_WATCHES_MAX
             )
@@ -263,7 +252,7 @@ class Dispatcher:
         if router is not None:
             match = await router.resolve(http_request)  # type: ignore[arg-type]
             if match.http_exception is None:
-                return BY_NAME[match.handler.__name__], dict(match)
+                return BY_NAME[str(match.route.name)], dict(match)
         allowed: set[str] = set()
         for router in self._routers.values():
             match = await router.resolve(http_request)  # type: ignore[arg-type]
@@ -277,11 +266,13 @@ class Dispatcher:
     async def _check_caller(self, request: Request) -> None:
         """Check the caller and the Idempotency-Key, and store them in `request`. Raises `ProblemError`."""
         service, route, http_request = self._service, request.route, request.http_request
-        if route.access is Access.SESSION or route.name in _SIGNING:
+        if route.access is Access.SESSION or route.needs_clock:
             service.require_right_clock()
         if route.access is Access.SESSION:
             authorization = http_request.headers.get("Authorization")
-            check = self._lenient_checks.get(route.name, service.sessions.check)
+            check: Callable[[str | None], SessionClaims] = service.sessions.check
+            if route.session_check != "full":
+                check = partial(service.sessions.read, check_times=route.session_check != "signature_only")
             try:
                 request.session = check(authorization)
             except MaybeStaleError:
@@ -293,8 +284,8 @@ class Dispatcher:
                 service.reached_ms = service.wall_ms()
             request.is_of_key = is_key_user(request.user) and request.user not in service.machine.state.users
             if request.is_of_key:
-                _check_route_of_key(request)
-            if route.writes or route.name in _ANNOUNCING:
+                check_access_key(request)
+            if route.writes or route.counts_as_change:
                 self._changes.take(request.computer)
                 if request.is_of_key:
                     service.key_peers.count_change(request.user)
@@ -304,7 +295,7 @@ class Dispatcher:
             self._identified(http_request.protocol, request.owner)
         else:
             request.owner = request.caller
-            if route.name in _REGISTERING:
+            if route.counts_as_registration:
                 self._registrations.take(request.network)
         if route.writes:
             request.request_id = check_request_id(
@@ -382,19 +373,6 @@ class Dispatcher:
         )
 
 
-def _check_route_of_key(request: Request) -> None:
-    """Raise `ProblemError` unless access keys may use the route. A computer speaks only for its own peer."""
-    own = peer_of_session(request.session.session_id)
-    if request.route.name not in KEY_ROUTES:
-        raise ProblemError(
-            kinds.DENIED,
-            "An access key may not do this.",
-            hint="Use the home of a person, without TRIMARAN_KEY.",
-        )
-    if request.params.get("peer_id", own) != own:
-        raise swarms.not_your_peer(swarms.peer_id_of(request))
-
-
 def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) -> dict[str, int]:
     """Return the quotas for `Pool.hold`. A peer gets a part of its key's quota, and a key a part of its maker's."""
     if not request.is_of_key:
@@ -415,19 +393,23 @@ async def _send_short(request: Request, body: bytes) -> web.StreamResponse:
     return response
 
 
-def _decode_query(http_request: web.BaseRequest, route: Route) -> Query:
-    """Convert the query string to the route's type. Raises a `ProblemError` that names the wrong parameter."""
+def _decode_query(http_request: web.BaseRequest, route: Route) -> Any:
     values: dict[str, Any] = dict(http_request.query)
     if "prefix" in values:  # the only parameter that can be repeated
         values["prefix"] = http_request.query.getall("prefix")
-    try:
-        query = msgspec.convert(values, route.query_type, strict=False)
-    except msgspec.ValidationError as error:
-        raise _invalid(error) from None
-    for name in query.__struct_fields__:
-        if name in values and getattr(query, name) is None:  # msgspec reads "null" as None
+    query = _decode_strings(values, route.query_type)
+    for name, value in asdict(query).items():
+        if name in values and value is None:  # msgspec reads "null" as None
             raise ProblemError(kinds.INVALID, f"{name}: leave it out instead of sending null.", field=name)
     return query
+
+
+def _decode_strings(values: dict[str, Any], parameters: type) -> Any:
+    """Convert the parameters of a path or a query. Raises a `ProblemError` that names the wrong parameter."""
+    try:
+        return msgspec.convert(values, parameters, strict=False)
+    except msgspec.ValidationError as error:
+        raise _invalid(error) from None
 
 
 def decode_body(data: bytes, body: type) -> Any:

@@ -1,4 +1,4 @@
-"""Handlers for monitoring: liveness, readiness, metrics and the OpenAPI document. `dispatcher.py` calls them."""
+"""Handlers for monitoring: liveness, readiness, metrics and the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from cluster.api import types as t
 from cluster.api.openapi import document
 from cluster.consensus import ConsensusStatus, Role
+from cluster.http.handlers import handler
 from cluster.http.keepers import copy_metrics
 from cluster.service.metrics import gauge, gauge_by
 from cluster.service.request import Request
@@ -21,16 +23,19 @@ from cluster.service.service import Service
 from state_machine import queries
 
 
-async def health(service: Service, request: Request) -> web.Response:
+@handler
+async def health(service: Service, request: Request, _: t.Health) -> web.Response:
     return web.Response(text="ok\n")
 
 
-async def ready(service: Service, request: Request) -> web.Response:
+@handler
+async def ready(service: Service, request: Request, _: t.Ready) -> web.Response:
     reason = service.unready_reason()
     return web.Response(text=f"{reason or 'ready'}\n", status=503 if reason else 200)
 
 
-async def metrics(service: Service, request: Request) -> web.Response:
+@handler
+async def metrics(service: Service, request: Request, _: t.Metrics) -> web.Response:
     collector = _ServiceMetrics(service, await copy_metrics(service))
     return web.Response(
         body=await asyncio.to_thread(service.metrics.text) + generate_latest(collector),
@@ -38,7 +43,8 @@ async def metrics(service: Service, request: Request) -> web.Response:
     )
 
 
-async def openapi(service: Service, request: Request) -> web.Response:
+@handler
+async def openapi(service: Service, request: Request, _: t.Openapi) -> web.Response:
     return web.Response(body=_document(service.settings.version), content_type="application/json")
 
 

@@ -1,4 +1,4 @@
-"""Handlers for the nodes of the cluster: status, membership, leadership and snapshots. `dispatcher.py` calls them."""
+"""Handlers for the nodes of the cluster: status, membership, leadership and snapshots."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.snapshot_file import SnapshotDescription, encode
 from cluster.consensus import MembershipError, MembershipUnknownError, NodeInfo
+from cluster.http.handlers import handler
 from cluster.http.operating.operators import revoke_operators_of
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
@@ -28,7 +29,8 @@ def _computer_in_cluster(service: Service) -> str:
     return hashlib.sha256(f"{service.settings.cluster_id} {service.computer_id}".encode()).hexdigest()[:32]
 
 
-async def status(service: Service, request: Request) -> t.StatusAnswer:
+@handler
+async def status(service: Service, request: Request, _: t.Status | t.ListNodes) -> t.StatusAnswer:
     """Show the cluster as this node sees it. Works without a quorum, because the node asks no other node."""
     consensus = service.consensus.status()
     reason = service.unready_reason() or ""
@@ -64,15 +66,12 @@ async def status(service: Service, request: Request) -> t.StatusAnswer:
     )
 
 
-async def show_ca(service: Service, request: Request) -> web.Response:
+@handler
+async def show_ca(service: Service, request: Request, _: t.ShowCa) -> web.Response:
     """Show the CA's certificate to a machine that knows the hash of the CA's key, and trusts nothing else yet."""
     if service.authority is None:
         raise ProblemError(kinds.NOT_FOUND, "This cluster runs without certificates (--insecure).")
     return web.Response(text=service.authority.ca_pem(), content_type="application/x-pem-file")
-
-
-async def list_nodes(service: Service, request: Request) -> t.StatusAnswer:
-    return await status(service, request)
 
 
 async def _change_membership(change: Awaitable[_A]) -> _A:
@@ -91,8 +90,9 @@ async def _change_membership(change: Awaitable[_A]) -> _A:
         ) from None
 
 
-async def add_node(service: Service, request: Request) -> t.Done:
-    body: t.AddNodeBody = request.body
+@handler
+async def add_node(service: Service, request: Request, args: t.AddNode) -> t.Done:
+    body = args.body
     for field, address in (("http", body.http), ("raft", body.raft)):
         if not _has_host_and_port(address):
             raise ProblemError(kinds.INVALID, f"{field} needs a host and a port.", field=field)
@@ -111,13 +111,14 @@ def _has_host_and_port(address: str) -> bool:
         return False
 
 
-async def remove_node(service: Service, request: Request) -> t.RemoveNodeAnswer:
+@handler
+async def remove_node(service: Service, request: Request, args: t.RemoveNode) -> t.RemoveNodeAnswer:
     """Remove a node from the membership, then retire its signing keys and revoke the operators in its folder.
 
     Users whose sessions the node signed must soon sign in again. If a first attempt ended between the two steps, a
     repeated request retires the keys.
     """
-    node_id = request.params["id"]
+    node_id = args.id
     if node_id in service.members():
         deadline_seconds = service.settings.membership_seconds
         await _change_membership(service.consensus.remove_node(node_id, deadline_seconds=deadline_seconds))
@@ -133,15 +134,16 @@ async def remove_node(service: Service, request: Request) -> t.RemoveNodeAnswer:
     return t.RemoveNodeAnswer(revoked_operators=await revoke_operators_of(service, node_id, request.operator))
 
 
-async def transfer_leadership(service: Service, request: Request) -> t.Done:
-    body: t.TransferBody = request.body
+@handler
+async def transfer_leadership(service: Service, request: Request, args: t.TransferLeadership) -> t.Done:
     await _change_membership(
-        service.consensus.transfer_leadership(body.to, deadline_seconds=service.settings.membership_seconds)
+        service.consensus.transfer_leadership(args.to, deadline_seconds=service.settings.membership_seconds)
     )
     return t.Done()
 
 
-async def download_snapshot(service: Service, request: Request) -> web.StreamResponse:
+@handler
+async def download_snapshot(service: Service, request: Request, _: t.DownloadSnapshot) -> web.StreamResponse:
     """Send the state with all changes that were confirmed before the request, while newer ones are applied."""
     machine = service.machine
     about = SnapshotDescription(
@@ -165,6 +167,7 @@ async def download_snapshot(service: Service, request: Request) -> web.StreamRes
     return response
 
 
-async def confirm_snapshot(service: Service, request: Request) -> t.Done:
+@handler
+async def confirm_snapshot(service: Service, request: Request, _: t.ConfirmSnapshot) -> t.Done:
     """The dispatcher has recorded this act. `tracker doctor` and `/metrics` take the time of the last backup from it."""
     return t.Done(revision=service.machine.revision)

@@ -25,7 +25,7 @@ from aiohttp import web
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakePace, network_of, shake_hands
 from cluster.api.network.server_log import server_log
-from cluster.http.dispatcher import HANDLERS, Dispatcher
+from cluster.http.dispatcher import Dispatcher
 from cluster.service.budget import SLICE_BYTES
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
@@ -118,7 +118,7 @@ class _Server(web.Server):
     def __init__(self, service: Service, **settings: Any) -> None:
         super().__init__(self._handle, **settings)
         self._service = service
-        self._dispatcher = Dispatcher(service, HANDLERS, self._identified)
+        self._dispatcher = Dispatcher(service, self._identified)
         slots = connections_max(service.settings)
         strangers_max = min(_STRANGERS_MAX, max(1, slots // 4))
         self._strangers: ConnectionSlots[web.RequestHandler] = ConnectionSlots(strangers_max)

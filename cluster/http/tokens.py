@@ -1,4 +1,4 @@
-"""Handlers for tokens, their revocations, and the keys that verify them. `dispatcher.py` calls them."""
+"""Handlers for tokens, their revocations, and the keys that verify them."""
 
 from __future__ import annotations
 
@@ -6,42 +6,37 @@ from base64 import urlsafe_b64encode
 
 from cluster.api import types as t
 from cluster.api.tokens import Claims
-from cluster.http.groups import require_admin, require_member
+from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
-from cluster.http.swarms import not_your_peer, own_peer_id_of
 from cluster.http.users import require_signing, within_key
+from cluster.service.access import not_your_peer
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import NoteHeard
-from state_machine.rules.offline_time import offline_seconds
+from state_machine.rules.permissions import require_admin
 from state_machine.state.rows import peer_of_session, revocation_key
 from state_machine.timestamps import rfc3339
 
 
-def _token_seconds(service: Service, group: str) -> int:
-    return offline_seconds(service.machine.state, group) or int(service.settings.token_seconds)
-
-
-async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
-    body: t.TokenBody = request.body
-    await require_member(service, request)
-    peer = queries.peer(service.machine.state, body.peer_id)
+@handler
+async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenAnswer:
+    peer = queries.peer(service.machine.state, args.peer_id)
     if peer is None or peer.user != request.user:
-        raise not_your_peer(body.peer_id)
-    if request.is_of_key and peer_of_session(request.session.session_id) != body.peer_id:
-        raise not_your_peer(body.peer_id)
+        raise not_your_peer(args.peer_id)
+    if request.is_of_key and peer_of_session(request.session.session_id) != args.peer_id:
+        raise not_your_peer(args.peer_id)
     require_signing(service)
     issued_at_ms = service.wall_ms() // 1000 * 1000
     expires_at_ms = within_key(
-        service, request.user, issued_at_ms + _token_seconds(service, request.group) * 1000
+        service, request.user, issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
     )
-    epoch = queries.token_epoch(service.machine.state, request.group, request.user)
-    group_id = queries.group_id(service.machine.state, request.group)
+    epoch = queries.token_epoch(service.machine.state, args.group, request.user)
+    group_id = queries.group_id(service.machine.state, args.group)
     claims = Claims(
         user=request.user,
-        peer_id=body.peer_id,
-        group=request.group,
+        peer_id=args.peer_id,
+        group=args.group,
         epoch=epoch,
         issued_at_ms=issued_at_ms,
         expires_at_ms=expires_at_ms,
@@ -56,54 +51,57 @@ async def issue_token(service: Service, request: Request) -> t.TokenAnswer:
     )
 
 
-async def list_revocations(service: Service, request: Request) -> t.RevocationsAnswer:
-    await require_member(service, request)
+@handler
+async def list_revocations(
+    service: Service, request: Request, args: t.ListRevocations
+) -> t.RevocationsAnswer:
     # A revocation that is renewed gets a higher epoch, so it moves to a later page and is never missed.
     revocations, cursor = paginate(
         service,
         request,
-        queries.revocations(service.machine.state, request.group),
+        queries.revocations(service.machine.state, args.group),
         key=lambda row: (row.epoch, f"{row.user}/{row.manifest_id}"),
         view=lambda row: t.RevocationView(
-            group=request.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
+            group=args.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
         ),
         is_urgent=True,  # a member who inflates other lists must not use up the quota that this one needs
     )
+    settings = service.group_settings(args.group)
     return t.RevocationsAnswer(
         revocations=revocations,
         next=cursor,
-        editors=queries.editors(service.machine.state, request.group),
-        guest_links=queries.allows_guest_links(service.machine.state, request.group),
-        offline_seconds=_token_seconds(service, request.group),
+        editors=settings.editors,
+        guest_links=settings.public_links,
+        offline_seconds=settings.token_lifetime_seconds,
     )
 
 
-async def list_unaware_peers(service: Service, request: Request) -> t.UnawareAnswer:
-    if request.params["user"] == request.user:  # who has removed a computer
-        await require_member(service, request)
-    else:
-        await require_admin(service, request, "see who has not heard of a removal")
+@handler
+async def list_unaware_peers(service: Service, request: Request, args: t.ListUnawarePeers) -> t.UnawareAnswer:
     state = service.machine.state
-    revocation = state.revocations.get(request.group, revocation_key(request.params["user"], ""))
+    if args.user != request.user:  # Members ask about themselves after they have removed a device.
+        require_admin(state, args.group, request.user)
+    revocation = state.revocations.get(args.group, revocation_key(args.user, ""))
     if revocation is None:
         return t.UnawareAnswer(peers=[])
-    service.row_rate.take(request, len(state.members.rows(request.group)))
+    service.row_rate.take(request, len(state.members.rows(args.group)))
     peers = [
         t.UnawarePeer(peer_id=peer.peer_id, user=peer.user, running=peer.counter is not None)
-        for peer in queries.unaware_peers(state, request.group, revocation)
+        for peer in queries.unaware_peers(state, args.group, revocation)
     ]
     return t.UnawareAnswer(peers=peers, until=rfc3339(revocation.expires_ms))
 
 
-async def note_heard(service: Service, request: Request) -> t.Done:
-    peer_id, epoch = await own_peer_id_of(service, request), request.body.epoch
+@handler
+async def note_heard(service: Service, request: Request, args: t.NoteHeard) -> t.Done:
+    peer_id, epoch = args.peer_id, args.epoch
     if epoch > (service.machine.state.heard_epochs.get(peer_id) or 0):
         await service.write_for(request, NoteHeard(peer_id, request.user, epoch))
     return t.Done()
 
 
-async def list_signing_keys(service: Service, request: Request) -> t.KeysAnswer:
-    await service.wait_until_fresh(request)
+@handler
+async def list_signing_keys(service: Service, request: Request, _: t.ListSigningKeys) -> t.KeysAnswer:
     keys = [
         t.SigningKeyView(
             key_id=key_id,

@@ -1,4 +1,4 @@
-"""Handlers for users: registration, sign-in, sessions, passwords and invitations. `dispatcher.py` calls them."""
+"""Handlers for users: registration, sign-in, sessions, passwords and invitations."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.group_links import hash_of
 from cluster.api.tokens import SessionClaims
+from cluster.http.handlers import handler
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -18,36 +19,35 @@ from state_machine.commands import (
     CreateInvitation,
     RegisterUser,
     RevokeSession,
-    SetPolicy,
 )
 from state_machine.state.answered_requests import request_key
 from state_machine.state.rows import computer_session_id
 from state_machine.timestamps import rfc3339
 
 
-async def register(service: Service, request: Request) -> t.RegisterAnswer:
-    body: t.RegisterBody = request.body
+@handler
+async def register(service: Service, request: Request, args: t.Register) -> t.RegisterAnswer:
     await service.claim_tracker()
     password_hash = await service.passwords.hash(
-        body.password,
+        args.password,
         owner=request.owner,
-        user=body.user,
+        user=args.user,
         request_id=request.request_id,
         is_registration=True,
     )
     command = RegisterUser(
-        body.user,
+        args.user,
         password_hash,
         service.wall_ms(),
-        hash_of(body.invitation) if body.invitation else "",
+        hash_of(args.invitation) if args.invitation else "",
     )
     # The hash of the request enters the log, so it must be made from hashes of the secrets.
     secret_fields = {"password": password_hash, "invitation": command.invitation_hash}
     request_hash = request.request_hash(secret_fields)
     outcome = await service.write(
-        request, command, caller=registration_caller(body.user), request_hash=request_hash
+        request, command, caller=registration_caller(args.user), request_hash=request_hash
     )
-    return t.RegisterAnswer(user=body.user, revision=outcome.revision)
+    return t.RegisterAnswer(user=args.user, revision=outcome.revision)
 
 
 def registration_caller(user: str) -> str:
@@ -59,23 +59,23 @@ def registration_caller(user: str) -> str:
     return f"/{user}"[: limits.USER_NAME_CHARS_MAX]
 
 
-async def login(service: Service, request: Request) -> t.SessionAnswer:
+@handler
+async def login(service: Service, request: Request, args: t.Login) -> t.SessionAnswer:
     """Sign a new session. The replicated state does not change: it only records revoked sessions."""
-    body: t.SessionBody = request.body
     await service.barrier()
     state = service.machine.state
-    password_hash, epoch = queries.password_hash(state, body.user), queries.session_epoch(state, body.user)
-    session_id, fast_hash = secrets.token_urlsafe(18), hash_of(body.password)
-    if peer_id := queries.peer_with_password(state, body.user, fast_hash):
+    password_hash, epoch = queries.password_hash(state, args.user), queries.session_epoch(state, args.user)
+    session_id, fast_hash = secrets.token_urlsafe(18), hash_of(args.password)
+    if peer_id := queries.peer_with_password(state, args.user, fast_hash):
         session_id = computer_session_id(peer_id, fast_hash, session_id)
-    is_right = peer_id or await check_password(service, request, body.user, body.password, password_hash)
+    is_right = peer_id or await check_password(service, request, args.user, args.password, password_hash)
     if not is_right or epoch is None:
         raise ProblemError(kinds.BAD_CREDENTIALS, "The user or the password is wrong.")
-    if queries.is_disabled(state, body.user):
+    if queries.is_disabled(state, args.user):
         raise ProblemError(
             kinds.DENIED, "An operator has disabled this account.", hint="Ask an operator of the cluster."
         )
-    return signed_session(service, body.user, session_id, epoch)
+    return signed_session(service, args.user, session_id, epoch)
 
 
 def signed_session(service: Service, user: str, session_id: str, epoch: int) -> t.SessionAnswer:
@@ -144,7 +144,8 @@ def require_signing(service: Service) -> None:
         )
 
 
-async def logout(service: Service, request: Request) -> t.Done:
+@handler
+async def logout(service: Service, request: Request, _: t.Logout) -> t.Done:
     """End the session, even if it seems expired. Does nothing when it has ended already."""
     # A node that is behind would take a session for ended that was signed after a change of password.
     await service.barrier()
@@ -160,25 +161,25 @@ async def logout(service: Service, request: Request) -> t.Done:
     return t.Done(revision=outcome.revision)
 
 
-async def whoami(service: Service, request: Request) -> t.WhoAnswer:
-    await service.wait_until_fresh(request)
+@handler
+async def whoami(service: Service, request: Request, _: t.Whoami) -> t.WhoAnswer:
     return t.WhoAnswer(user=request.user)
 
 
-async def change_password(service: Service, request: Request) -> t.Done:
+@handler
+async def change_password(service: Service, request: Request, args: t.ChangePassword) -> t.Done:
     """Change the password, which ends all sessions of the user.
 
     A repeated request therefore arrives with an ended session and with the former password. It is passed to the state
     machine without these checks, and gets the first answer.
     """
-    body: t.PasswordBody = request.body
     await service.barrier()
     state = service.machine.state
     is_repeated = state.requests.find(request_key(request.user, request.request_id)) is not None
     if not is_repeated:
         if not service.sessions.is_valid(request.session):
             raise session_ended(request.user)
-        if not await _may_change_password(service, request, body.password):
+        if not await _may_change_password(service, request, args.password):
             raise ProblemError(
                 kinds.BAD_CREDENTIALS,
                 "The present password is wrong.",
@@ -186,7 +187,7 @@ async def change_password(service: Service, request: Request) -> t.Done:
                 hint="Nothing was changed. Try again with the password that you sign in with.",
             )
     new_hash = await service.passwords.hash(
-        body.new_password, owner=request.owner, user=request.user, request_id=request.request_id
+        args.new_password, owner=request.owner, user=request.user, request_id=request.request_id
     )
     command = ChangePassword(
         request.user, new_hash, service.wall_ms(), request.session.epoch, service.token_expiry_ms()
@@ -204,15 +205,11 @@ async def _may_change_password(service: Service, request: Request, password: str
     return await check_password(service, request, user, password, queries.password_hash(state, user))
 
 
-async def set_policy(service: Service, request: Request) -> t.Done:
-    body: t.PolicyBody = request.body
-    outcome = await service.write_idempotent(SetPolicy(body.registration))
-    return t.Done(revision=outcome.revision)
-
-
-async def create_invitation(service: Service, request: Request) -> t.InvitationAnswer:
-    body: t.InvitationBody = request.body
+@handler
+async def create_invitation(
+    service: Service, request: Request, args: t.CreateInvitation
+) -> t.InvitationAnswer:
     code = secrets.token_urlsafe(24)
-    command = CreateInvitation(hash_of(code), service.wall_ms() + body.valid_seconds * 1000)
+    command = CreateInvitation(hash_of(code), service.wall_ms() + args.valid_seconds * 1000)
     outcome = await service.write_idempotent(command)
     return t.InvitationAnswer(invitation=code, revision=outcome.revision)

@@ -14,7 +14,9 @@ from typing import Final
 from aiohttp import web
 
 from cluster.api import problems as kinds
+from cluster.api import types as t
 from cluster.api.network.abort import abort
+from cluster.http.handlers import handler
 from cluster.service.budget import SLICE_BYTES
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
@@ -83,7 +85,8 @@ class StreamSink:
         abort(self._transport)
 
 
-async def watch(service: Service, request: Request) -> web.StreamResponse:
+@handler
+async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamResponse:
     prefixes = _prefixes(request)
     since = _since(request)
     heartbeat_rounds = _heartbeat_rounds(service, request)

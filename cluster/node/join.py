@@ -131,7 +131,7 @@ class NodeAuthority:
     async def signing_pin(self) -> str:
         return pin_of((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
-    def tracker_link(self, body: t.InviteBody, secret: str) -> TrackerLink:
+    def tracker_link(self, body: t.InviteNode, secret: str) -> TrackerLink:
         if any(node.info.node_id == body.id for node in self.consensus.status().nodes):
             raise AuthorityError(f"the cluster already has a node {body.id}", field="id")
         try:

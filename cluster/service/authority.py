@@ -80,7 +80,7 @@ class Authority(Protocol):
     async def signing_pin(self) -> str:
         """Return the pin of the CA whose key this node has. Raises `AuthorityError` if it has none."""
 
-    def tracker_link(self, body: t.InviteBody, secret: str) -> TrackerLink:
+    def tracker_link(self, body: t.InviteNode, secret: str) -> TrackerLink:
         """Return the link that invites this one node. Raises `AuthorityError`."""
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:

@@ -15,11 +15,11 @@ from aiohttp import web
 
 from cluster.api import problems as kinds
 from cluster.api.network.acceptor import network_of
-from cluster.api.routes import Route
 from cluster.api.tokens import SessionClaims
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
 from state_machine.names import uuid7_ms
+from state_machine.operations import Route
 from state_machine.state.rows import peer_of_session
 
 NO_OPERATOR = Operator("", "")
@@ -30,7 +30,7 @@ NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expi
 class Request:
     """`params` are the parameters in the path.
 
-    `query` and `body` have the types that the route names.
+    `query` and `body` have the types that the route derives. A handler gets their fields as its operation.
     """
 
     http_request: web.BaseRequest
@@ -51,7 +51,7 @@ class Request:
 
     @property
     def group(self) -> str:
-        return self.params["g"]
+        return self.params["group"]
 
     @property
     def network(self) -> str:
@@ -69,24 +69,17 @@ class Request:
         return f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_of_key else self.caller
 
     def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
-        """Return the SHA-256 of route, path and body, by which the state machine recognises a repeated request.
+        """Return the SHA-256 of route, path, query and body, by which the state machine recognises a repeated request.
 
         `fields` replace or add fields of the body. The hash is written to the log, so a handler replaces passwords by
         their slow hashes, which cannot be guessed from it.
         """
-        body = (msgspec.to_builtins(self.body) or {}) | (fields or {})
+        body = msgspec.to_builtins(self.query) | (msgspec.to_builtins(self.body) or {}) | (fields or {})
         digest = hashlib.sha256(self.route.name.encode())
         for name in sorted(self.params):
             digest.update(b"\0" + self.params[name].encode("utf-8", "surrogatepass"))
         digest.update(b"\0\0" + orjson.dumps(body, option=orjson.OPT_SORT_KEYS))
         return digest.digest()
-
-
-def whole_number(text: str, name: str) -> int:
-    """Return the value of the parameter `name`. Raises `ProblemError`."""
-    if not (text.isascii() and text.isdigit() and len(text) <= 18):
-        raise ProblemError(kinds.INVALID, f"{name} must be a whole number, 0 or more.", field=name)
-    return int(text)
 
 
 def check_request_id(key: str | None, now_ms: int, ahead_ms_max: int) -> str:

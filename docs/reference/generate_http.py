@@ -2,7 +2,7 @@
 
     python docs/reference/generate_http.py
 
-The texts come from `cluster/api/` (`routes.py`, `types.py`, `problems.py`), `state_machine/events.py` and
+The texts come from the declarations of the operations, `cluster/api/problems.py`, `state_machine/events.py` and
 `state_machine/limits.py`. A test fails when the pages are out of date.
 """
 
@@ -19,8 +19,9 @@ from msgspec import Meta, Struct
 from cluster.api import types as t
 from cluster.api.openapi import query_parameters
 from cluster.api.problems import KINDS, Kind
-from cluster.api.routes import ROUTES, Access, Route
+from cluster.api.routes import ROUTES
 from state_machine import events, limits
+from state_machine.operations import Access, Route
 
 _ACCESS = {
     Access.OPEN: "anyone",
@@ -119,6 +120,8 @@ def _row(route: Route) -> str:
 
 def _route(route: Route) -> str:
     lines = [f"### {route.name}\n", f"`{route.method} {route.path}` — {route.summary}.\n"]
+    if route.description:
+        lines.append(route.description + "\n")
     if parameters := query_parameters(route):
         for name, schema, about in parameters:
             lines.append(f"- `?{name}=` {schema['type']}: {about}")
@@ -136,16 +139,17 @@ def _link(shape: type) -> str:
 
 
 def _types() -> list[type[Struct]]:
-    """Return the types of bodies and answers, in the order of `types.py`."""
-    bases = (t.Body, t.Answer)
-    return [
-        shape
-        for shape in vars(t).values()
-        if isinstance(shape, type)
-        and issubclass(shape, Struct)
-        and shape is not Struct
-        and shape not in bases
-    ]
+    """Return the types of bodies and answers, and those that they contain, by name."""
+    found: set[type[Struct]] = set()
+    pending: list[Any] = [t.Page, t.Problem]
+    pending += [shape for route in ROUTES for shape in (route.body, route.answer, route.stream_of)]
+    while pending:
+        shape = pending.pop()
+        pending += typing.get_args(shape)
+        if isinstance(shape, type) and issubclass(shape, Struct) and shape not in found:
+            found.add(shape)
+            pending += [field.type for field in msgspec.structs.fields(shape)]
+    return sorted(found, key=lambda shape: shape.__name__)
 
 
 def _type(shape: type[Struct]) -> str:
@@ -175,7 +179,9 @@ def _spell(annotation: Any) -> str:
         base, *metas = typing.get_args(annotation)
         bounds = "; ".join(_bounds(meta) for meta in metas if isinstance(meta, Meta))
         return f"{_spell(base)} ({bounds})" if bounds else _spell(base)
-    if origin is list:
+    if origin is tuple and ... not in typing.get_args(annotation):
+        return f"[{', '.join(_spell(item) for item in typing.get_args(annotation))}]"
+    if origin in (list, tuple):
         return f"list of {_spell(typing.get_args(annotation)[0])}"
     if origin is dict:
         return f"object with values of {_spell(typing.get_args(annotation)[1])}"

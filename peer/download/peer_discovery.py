@@ -127,8 +127,5 @@ class PeerDiscovery:
     async def _report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:
         client = self._client if fault is ev.Fault.BAD_PIECE else self._client.within(OUTDATED_SECONDS)
         for name in driver.swarm.known_names:
-            body = t.ReportBody(
-                name=name, manifest_id=driver.swarm.manifest_id, peer_id=peer_id, fault=fault.value
-            )
             with contextlib.suppress(TrackerError):
-                await client.report_peer(driver.group, body)
+                await client.report_peer(driver.group, name, driver.swarm.manifest_id, peer_id, fault.value)

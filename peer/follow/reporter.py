@@ -250,8 +250,9 @@ class Reporter:
         row.is_sure, row.has_failed = False, True
         for _ in range(2):  # a second time if the trackers have a report of which this peer did not know
             after_revision = max(row.revision, findings.seen_revision if findings else 0)
-            body = t.FollowerBody(report=report, after_revision=after_revision, is_repeated=is_repeated)
-            answer = await self._context.client.put_follower(group, self._context.peer_id, body)
+            answer = await self._context.client.put_follower(
+                group, self._context.peer_id, report, after_revision, is_repeated
+            )
             row.revision = answer.revision
             if answer.accepted:
                 break

@@ -343,15 +343,13 @@ class Keeper:
         """Correct what the trackers think this keeper holds. It may have a new disk, or one that was away."""
         held, peer_id = await self.holder.held(removed), self._context.peer_id
         wrong = [
-            t.RemovalBody(removal=file.removal, held=file.removal in held)
+            (file.removal, file.removal in held)
             for file in removed.files
             if (file.removal in held) != any(each.peer_id == peer_id for each in file.keepers)
         ]
         for start in range(0, len(wrong), limits.CLAIMS_PER_REQUEST_MAX):
-            body = t.ClaimsBody(
-                removed=wrong[start : start + limits.CLAIMS_PER_REQUEST_MAX], full=self._is_full
-            )
-            await self._client.change_claims(self._name, peer_id, body)
+            batch = tuple(wrong[start : start + limits.CLAIMS_PER_REQUEST_MAX])
+            await self._client.change_claims(self._name, peer_id, removed=batch, is_full=self._is_full)
 
     def _next_in_queue(self) -> set[str]:
         may_start = self._may_start()
@@ -546,9 +544,9 @@ class Keeper:
 
     async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsAnswer:
         """Each request also tells whether this keeper is full."""
-        bodies = [t.ClaimBody(name=name, version=number) for name, number in claims.items()]
-        body = t.ClaimsBody(claims=bodies, releases=releases, full=self._is_full)
-        result = await self._client.change_claims(self._name, self._context.peer_id, body)
+        result = await self._client.change_claims(
+            self._name, self._context.peer_id, tuple(claims.items()), tuple(releases), self._is_full
+        )
         for name in result.deferred:
             self.look_at(name)
         return result

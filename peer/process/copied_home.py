@@ -78,9 +78,9 @@ class CopyCheck:
             await self._get_own_key(session, account)
         elif 0 < self._run < answer.run:
             log.warning("a copy of this home runs, too")
-            await account.trackers.claim_run(peer_id, t.RunBody(run=self._run, later_run=answer.run))
+            await account.trackers.claim_run(peer_id, run=self._run, later_run=answer.run)
         else:
-            self._run = (await account.trackers.claim_run(peer_id, t.RunBody())).run
+            self._run = (await account.trackers.claim_run(peer_id)).run
             self._addresses = addresses
 
     async def _get_own_key(self, session: LocalSession, account: Account) -> None:

@@ -122,7 +122,7 @@ class AccountSession:
         with translated_errors():
             await self._pending_writes.once(
                 f"register/{user}",
-                lambda key: self.tracker_client().register(user, password, invitation, key=key),
+                lambda key: self.tracker_client().with_key(key).register(user, password, invitation),
             )
         return WhoReport(user=user, peer_id=self.identity.peer_id)
 
@@ -179,7 +179,7 @@ class AccountSession:
         try:
             trackers = self.tracker_client().as_session(sign_in.session)
             done = await self._pending_writes.once(
-                f"{sign_in.user}/logout", lambda key: trackers.logout(key=key)
+                f"{sign_in.user}/logout", lambda key: trackers.with_key(key).logout()
             )
             revision = done.revision
         except TrackerError as error:
@@ -206,7 +206,7 @@ class AccountSession:
             trackers = self.tracker_client().as_session(sign_in.session)
             done = await self._pending_writes.once(
                 f"{sign_in.user}/passwd",
-                lambda key: trackers.change_password(password, new_password, key=key),
+                lambda key: trackers.with_key(key).change_password(password, new_password),
             )
             # A new password ends all sessions, including this one.
             answer = await self._sign_in(sign_in.user, new_password)

@@ -37,6 +37,7 @@ from peer.storage.index import Row, is_file, link_target
 from peer.storage.plan import beside, two_sides
 from peer.storage.scanner import Scan, ScanOptions, scan
 from peer.storage.staging import sync_new_files
+from state_machine.commands import PublishVersion
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, ShareReport, State
@@ -249,7 +250,9 @@ class Publisher:
         await asyncio.to_thread(context.store.save_manifest, manifest)
         copy.publishing = manifest.id
         await self._catalog.save(copy)
-        body = t.FileBody(
+        version = PublishVersion(
+            group,
+            name,
             kind=manifest.kind,
             size_bytes=manifest.size_bytes,
             pieces=manifest.pieces,
@@ -264,8 +267,8 @@ class Publisher:
         try:
             answer = await PendingWrites(context.database).once(
                 f"{context.records_owner}/publish/{group}/{name}",
-                lambda key: context.client.publish_file(group, name, body, key=key),
-                body=msgspec.msgpack.encode(body),
+                lambda key: context.client.publish_file(version, key=key),
+                body=msgspec.msgpack.encode(version),
             )
         except TrackerError as error:
             if error.code == "conflict" and replaces is None:

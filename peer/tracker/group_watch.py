@@ -423,9 +423,6 @@ class GroupWatch:
         else:
             self._run_in_background(self._confirm(event.epoch))
 
-    def _offline_time_changed(self, event: GroupEvent) -> None:
-        self._credentials.replace_token(event.group)
-
     def _tokens_revoked(self, event: GroupEvent) -> None:
         self._revoke(event, user=event.subject)
         if not self._sign_outs:
@@ -486,8 +483,11 @@ class GroupWatch:
     def _keepers_changed(self, event: GroupEvent) -> None:
         self._events.keepers_changed(event.group)
 
-    def _guest_links_changed(self, event: GroupEvent) -> None:
-        self._events.guest_links_allowed(event.group, event.value.get("allowed") is True)
+    def _settings_changed(self, event: GroupEvent) -> None:
+        if "public_links" in event.value:
+            self._events.guest_links_allowed(event.group, event.value["public_links"] is True)
+        if "token_lifetime_seconds" in event.value:
+            self._credentials.replace_token(event.group)
 
     def _peer_quarantined(self, event: GroupEvent) -> None:
         self._set_quarantined(event.group, self._quarantined(event.group) | {event.subject})
@@ -559,8 +559,7 @@ _HANDLERS: Final[Mapping[str, Callable[[GroupWatch, GroupEvent], None]]] = {
     "file.renamed": GroupWatch._file_renamed,
     "version.removed": GroupWatch._version_removed,
     "keepers.changed": GroupWatch._keepers_changed,
-    "guest_links.changed": GroupWatch._guest_links_changed,
-    "offline.changed": GroupWatch._offline_time_changed,
+    "settings.changed": GroupWatch._settings_changed,
     "peer.quarantined": GroupWatch._peer_quarantined,
     "peer.lifted": GroupWatch._quarantine_lifted,
 }

@@ -27,6 +27,7 @@ from peer.trackerless.file_link import FileLink
 from peer.trackerless.keys import FileLinkKeys
 from peer.trackerless.meeting import MeetingPlace
 from peer.trackerless.peer_search import ADDRESSES_MAX, PeerSearch, user_of
+from state_machine.commands import PeerFault, PublishVersion
 
 GROUP: Final = ""  # so commands print the name alone
 KEY_ID: Final = "link"
@@ -84,9 +85,11 @@ class FileLinkTrackers:
                 async with asyncio.timeout(HEARTBEAT_SECONDS):
                     await self._search.found.wait()
 
-    async def report_peer(self, group: str, body: t.ReportBody, *, key: str | None = None) -> t.Done:
-        if body.fault == "unreachable":
-            self._search.forget(body.peer_id)
+    async def report_peer(
+        self, group: str, name: str, manifest_id: str, peer_id: str, fault: PeerFault
+    ) -> t.Done:
+        if fault == "unreachable":
+            self._search.forget(peer_id)
         return t.Done()
 
     async def announce(
@@ -97,7 +100,7 @@ class FileLinkTrackers:
             self._search.visit_places()
         return t.AnnounceAnswer(lease_seconds=1800, announce_seconds=600, whole_wanted=False, dropped=[])
 
-    async def check_peer(self, peer_id: str, addresses: Sequence[str]) -> t.PeerCheckAnswer:
+    async def check_peer(self, peer_id: str, addresses: list[str]) -> t.PeerCheckAnswer:
         raise _refusal(problems.NO_SUCH_ROUTE, "nobody can check it without trackers")
 
     def relay_peer(self, tracker: str, peer_id: str) -> AsyncIterator[t.RelayMessage]:
@@ -105,18 +108,14 @@ class FileLinkTrackers:
 
     # --- the file -------------------------------------------------------------------------------
 
-    async def publish_file(
-        self, group: str, name: str, body: t.FileBody, *, key: str | None = None
-    ) -> t.FileAnswer:
+    async def publish_file(self, version: PublishVersion, *, key: str | None = None) -> t.FileAnswer:
         fields = {
             field: value
-            for field, value in structs.asdict(body).items()
+            for field, value in structs.asdict(version).items()
             if field in t.FileView.__struct_fields__
         }
-        self.files[name] = t.FileView(
-            group=group, name=name, seeders=1, leechers=0, shared_by="", shared_at="", **fields
-        )
-        return t.FileAnswer(file=self.files[name])
+        self.files[version.name] = t.FileView(seeders=1, leechers=0, shared_by="", shared_at="", **fields)
+        return t.FileAnswer(file=self.files[version.name])
 
     async def show_file(self, group: str, name: str, *, version: int | None = None) -> t.FileAnswer:
         if name not in self.files:
@@ -163,7 +162,14 @@ class FileLinkTrackers:
     async def list_revocations(self, group: str) -> t.RevocationsAnswer:
         return t.RevocationsAnswer(revocations=[])
 
-    async def put_follower(self, group: str, peer_id: str, body: t.FollowerBody) -> t.FollowerAnswer:
+    async def put_follower(
+        self,
+        group: str,
+        peer_id: str,
+        report: t.FollowerReport | None,
+        after_revision: int,
+        is_repeated: bool = False,
+    ) -> t.FollowerAnswer:
         return t.FollowerAnswer(accepted=True)
 
     async def note_heard(self, peer_id: str, epoch: int) -> t.Done:

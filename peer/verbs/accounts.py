@@ -130,9 +130,7 @@ async def remove_peer(host: Host, peer_id: str) -> t.Done:
         raise NotFoundError(
             f"You have no computer {name}.", code="not-found", hint=f"See them: {command_line('peer list')}"
         )
-    return await groups.write(
-        host, ("remove-peer", peer_id), lambda at, key: at.remove_peer(peer_id, key=key)
-    )
+    return await groups.write(host, ("remove-peer", peer_id), lambda at: at.remove_peer(peer_id))
 
 
 @performs(Peers.after_removal)

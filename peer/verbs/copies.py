@@ -58,7 +58,7 @@ async def keep(
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
     await engine.keepers.check_folder(key, folder)
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)  # before the group counts on it
-    await groups.write(host, ("keep", group), lambda at, key: at.put_keeper(group, engine.peer_id, key=key))
+    await groups.write(host, ("keep", group), lambda at: at.put_keeper(group, engine.peer_id))
     if quota_bytes is None:
         before = engine.keepers.by_group.get(group)
         quota_bytes = before.keeping.room_bytes if before is not None else 0
@@ -70,7 +70,7 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
     if device is not None:
         peer_id = await _find_keeper(host, group, device)
         action = ("remove-keeper", group, peer_id)
-        await groups.write(host, action, lambda at, key: at.remove_keeper(group, peer_id, key=key))
+        await groups.write(host, action, lambda at: at.remove_keeper(group, peer_id))
         return
     engine = await host.engine()
     if group not in engine.keepers.by_group:
@@ -80,9 +80,7 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
             hint=f"See what it keeps: {command_line('keep')}",
         )
     with suppress(NotFoundError, DeniedError):  # the trackers have ended it already
-        await groups.write(
-            host, ("unkeep", group), lambda at, key: at.remove_keeper(group, engine.peer_id, key=key)
-        )
+        await groups.write(host, ("unkeep", group), lambda at: at.remove_keeper(group, engine.peer_id))
     await engine.keepers.unkeep(group)
 
 
@@ -104,7 +102,9 @@ async def set_copies(
     host: Host, group: str, copies: Annotated[int, msgspec.Meta(ge=1, le=KEEPERS_PER_GROUP_MAX)]
 ) -> t.Done:
     action = ("copies", group, str(copies))
-    return await groups.write(host, action, lambda at, key: at.set_copies(group, copies, key=key))
+    return await groups.write(
+        host, action, lambda at: at.update_group_settings(group, replication_factor=copies)
+    )
 
 
 async def _find_keeper(host: Host, group: str, typed: str) -> str:
@@ -131,7 +131,7 @@ async def _find_keeper(host: Host, group: str, typed: str) -> str:
 async def accept_keeper(host: Host, group: str, device: str) -> t.Done:
     peer_id = await _find_keeper(host, group, device)
     action = ("accept-keeper", group, peer_id)
-    return await groups.write(host, action, lambda at, key: at.accept_keeper(group, peer_id, key=key))
+    return await groups.write(host, action, lambda at: at.accept_keeper(group, peer_id))
 
 
 def _name(keeper: t.KeeperView | t.HolderView) -> str:
@@ -491,11 +491,7 @@ async def restore_deleted(
         own = (await host.engine()).keepers
         return await own.publish_forgotten(own.forgotten(group, name))
     action = ("restore", group, f"{name}/{file_id}")
-    return (
-        await groups.write(
-            host, action, lambda at, key: at.restore_file(group, name, file_id=file_id, key=key)
-        )
-    ).file
+    return (await groups.write(host, action, lambda at: at.restore_file(group, name, file_id=file_id))).file
 
 
 @performs(Client.purge)
@@ -510,6 +506,6 @@ async def purge(
     done = await groups.write(
         host,
         ("purge", group, f"{name}/{file_id}"),
-        lambda at, key: at.purge_file(group, name, file_id=file_id, key=key),
+        lambda at: at.purge_file(group, name, file_id=file_id),
     )
     return r.Done(revision=done.revision)

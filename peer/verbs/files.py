@@ -146,9 +146,9 @@ async def remove(host: Host, shared: str) -> t.Done:
     name, version = split_version(typed)
     if version is None:
         action = ("remove", group, name)
-        return await groups.write(host, action, lambda at, key: at.remove_file(group, name, key=key))
+        return await groups.write(host, action, lambda at: at.remove_file(group, name))
     action = ("remove-version", group, f"{name}@{version}")
-    return await groups.write(host, action, lambda at, key: at.remove_version(group, name, version, key=key))
+    return await groups.write(host, action, lambda at: at.remove_version(group, name, version))
 
 
 async def announce_all_versions(host: Host, group: str, name: str) -> None:

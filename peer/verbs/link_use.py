@@ -138,7 +138,7 @@ async def _enter(options: HomeOptions, link: GroupLink) -> EntryAnswer:
     async with signed_in(options) as account:
         return await account.write(
             ("enter", link.group),
-            lambda key: account.trackers.enter_group(link.group, link.secret, key=key),
+            lambda key: account.trackers.with_key(key).enter_group(link.group, link.secret),
         )
 
 

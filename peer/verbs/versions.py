@@ -51,7 +51,7 @@ async def restore_share(
     answer = await groups.write(
         host,
         ("revert", group, f"{name}@{version}"),
-        lambda at, key: at.revert_file(group, name, version, message=message, key=key),
+        lambda at: at.revert_file(group, name, version, message=message),
     )
     warnings = await _take_watched_back(host, answer.file)
     return replace(msgspec.convert(answer.file, r.RestoredFile, from_attributes=True), warnings=warnings)
@@ -117,7 +117,7 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     before: list[t.FileView] = []
     with suppress(NotFoundError):  # the rename says so itself, unless it repeats one that has taken effect
         before = await _history(host, group, name)
-    answer = await groups.write(host, action, lambda at, key: at.rename_file(group, name, new_name, key=key))
+    answer = await groups.write(host, action, lambda at: at.rename_file(group, name, new_name))
     try:
         after = await _history(host, group, new_name)
     except TrimaranError:  # the rename has taken effect, and must not look as if it had failed

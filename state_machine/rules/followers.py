@@ -11,6 +11,7 @@ from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.follower_reports import notes_bytes
 from state_machine.names import message_fault, name_fault
+from state_machine.rules.registry import rule
 from state_machine.state.rows import FollowerRow
 from state_machine.state.state import State
 
@@ -19,6 +20,7 @@ from .permissions import require_member
 from .validation import check_range
 
 
+@rule
 def put_follower(state: State, command: PutFollower, draft: Draft) -> bool:
     """Return False if the row has changed since `after_revision`. So a report that was delayed never undoes a later one."""
     group, peer_id, report = command.group, command.peer_id, command.report

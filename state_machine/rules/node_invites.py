@@ -16,6 +16,7 @@ from state_machine import limits
 from state_machine.commands import CreateNodeInvite, EndNodeInvites, ForgetNode, UseNodeInvite
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
+from state_machine.rules.registry import rule
 from state_machine.state.rows import OperatorAct, group_link_id
 from state_machine.state.state import State
 
@@ -24,6 +25,7 @@ from .users import add_user, check_new_user
 from .validation import check_hash
 
 
+@rule
 def create_node_invite(state: State, command: CreateNodeInvite, draft: Draft) -> None:
     invite = command.invite
     check_hash(command.secret_hash, "secret_hash")
@@ -36,6 +38,7 @@ def create_node_invite(state: State, command: CreateNodeInvite, draft: Draft) ->
     state.node_invites.put(command.secret_hash, invite)
 
 
+@rule
 def use_node_invite(state: State, command: UseNodeInvite, draft: Draft) -> None:
     invite, node = state.node_invites.get(command.secret_hash), command.node
     if invite is None or command.at_ms >= invite.expires_ms or invite.ca_pin != command.ca_pin:
@@ -55,6 +58,7 @@ def use_node_invite(state: State, command: UseNodeInvite, draft: Draft) -> None:
     state.acts_done.put(str(act.number), True)
 
 
+@rule
 def end_node_invites(state: State, command: EndNodeInvites, draft: Draft) -> Any:
     return {
         "links_ended": state.node_invites.drop_where(
@@ -63,6 +67,7 @@ def end_node_invites(state: State, command: EndNodeInvites, draft: Draft) -> Any
     }
 
 
+@rule
 def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
     state.node_invites.drop_where(lambda _, invite: invite.maker_node == command.node_id)
     owner = state.tracker_owners.get(command.node_id)

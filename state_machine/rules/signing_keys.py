@@ -15,6 +15,7 @@ from state_machine import limits
 from state_machine.commands import PutSigningKey, RetireSigningKey
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
+from state_machine.rules.registry import rule
 from state_machine.state.rows import SigningKey
 from state_machine.state.state import State
 
@@ -33,6 +34,7 @@ def _event_value(key_id: str, key: SigningKey) -> dict[str, Any]:
     }
 
 
+@rule
 def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
     for field, text in (("key_id", command.key_id), ("node_id", command.node_id)):
         check_length(text, field, 1, KEY_ID_CHARS_MAX)
@@ -50,6 +52,7 @@ def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
     draft.emit("key.added", f"/keys/{command.key_id}", _event_value(command.key_id, key))
 
 
+@rule
 def retire_signing_key(state: State, command: RetireSigningKey, draft: Draft) -> None:
     existing = state.signing_keys.get(command.key_id)
     if existing is None:

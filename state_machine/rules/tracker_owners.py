@@ -12,12 +12,14 @@ from typing import Final
 from state_machine.commands import ClaimTracker
 from state_machine.draft import Draft
 from state_machine.names import is_key_user
+from state_machine.rules.registry import rule
 from state_machine.state.rows import Invitation, Member, TrackerOwner
 from state_machine.state.state import State
 
 _NEVER_MS: Final = 1 << 62
 
 
+@rule
 def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
     if command.node_id in state.tracker_owners:
         return

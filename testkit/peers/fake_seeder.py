@@ -12,6 +12,7 @@ from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.chunks import ChunkList
 from peer.manifest import Manifest
+from state_machine.commands import PublishVersion
 from testkit.peers.devices import GROUP, Devices
 
 
@@ -29,7 +30,9 @@ class FakeSeeder:
         """Publish a manifest as the next version of a share. `lists` answer every request for chunk lists."""
         self._answers[manifest.id, "manifest"] = manifest.encode()
         self._answers[manifest.id, "lists"] = msgspec.msgpack.encode([each.encoded for each in lists])
-        body = t.FileBody(
+        version = PublishVersion(
+            GROUP,
+            name,
             kind=manifest.kind,
             size_bytes=manifest.size_bytes,
             pieces=manifest.pieces,
@@ -37,12 +40,14 @@ class FakeSeeder:
             manifest_id=manifest.id,
             replace=True,
         )
-        await self.publish_entry(name, body)
+        await self.publish_entry(version)
 
-    async def publish_entry(self, name: str, body: t.FileBody) -> None:
+    async def publish_entry(self, version: PublishVersion) -> None:
         """Publish any entry, and claim to seed it."""
-        await self._trackers.publish_file(GROUP, name, body)
-        fact = t.FactBody(group=GROUP, name=name, manifest_id=body.manifest_id, pieces=0, complete=True)
+        await self._trackers.publish_file(version)
+        fact = t.FactBody(
+            group=GROUP, name=version.name, manifest_id=version.manifest_id, pieces=0, complete=True
+        )
         await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
 
     async def answer(self, request: web.Request) -> web.Response:

@@ -53,7 +53,7 @@ class Member:
     async def join(self, group: str, owner: TrackerClient) -> None:
         """Be admitted by the owner, and get a token for the group."""
         await self.trackers.request_join(group)
-        await owner.put_member(group, self.user, "accept")
+        await owner.accept_request(group, self.user)
         await self.renew(group)
 
     async def renew(self, group: str) -> None:

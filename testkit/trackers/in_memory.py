@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import aiohttp
 import msgspec
@@ -149,9 +149,9 @@ class Trackers:
             assert reply.status == 200, reply.body
             await self.member(name, user, "accept", owner)
 
-    async def member(self, group: str, user: str, change: str, session: str) -> None:
-        path = f"/v1/groups/{group}/members/{user}"
-        reply = await self.call("PUT", path, body={"change": change}, session=session)
+    async def member(self, group: str, user: str, change: Literal["accept", "promote"], session: str) -> None:
+        collection = "members" if change == "accept" else "admins"
+        reply = await self.call("PUT", f"/v1/groups/{group}/{collection}/{user}", body={}, session=session)
         assert reply.status == 200, reply.body
 
     async def access_key(self, group: str, admin: str, secret: str, **changes: Any) -> None:

@@ -14,6 +14,8 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Final
 
+from msgspec.structs import astuple
+
 from state_machine import commands, levels
 
 NEXT_LEVEL: Final = levels.LEVEL + 1
@@ -29,25 +31,25 @@ def _install() -> None:
     """Make the changes that a release with a new command would make in the source code."""
     # The codec and the rules copy these values when they are imported, so they must be changed first.
     assert "state_machine.codec" not in sys.modules
-    create_group = commands.CreateGroup
 
-    class CreateGroupNext(commands.CreateGroup, frozen=True, tag="group.create.next"):
+    class CreateGroupNext(commands.CreateGroup, tag="group.create.next"):
         """Has the effect of `CreateGroup`, but the current release cannot decode it."""
+
+        min_level = NEXT_LEVEL
 
     vars(commands)["AnyCommand"] |= CreateGroupNext
     vars(levels)["LEVEL"] = NEXT_LEVEL
-    vars(levels)["_LEVEL_OF"][CreateGroupNext] = NEXT_LEVEL
 
     rules = import_module("state_machine.machine").RULES
-    rules[CreateGroupNext] = rules[create_group]
+    rules[CreateGroupNext] = rules[commands.CreateGroup]
+    handlers = import_module("cluster.http.handlers")
 
-    def choose_command(name: str, *arguments: object) -> commands.Command:
-        command_type: type = CreateGroupNext if name.startswith(NEW_COMMAND_PREFIX) else create_group
-        command: commands.Command = command_type(name, *arguments)
-        return command
+    async def create_group(service: object, request: object, command: commands.CreateGroup) -> object:
+        if command.group.startswith(NEW_COMMAND_PREFIX):
+            command = CreateGroupNext(*astuple(command))
+        return await handlers.execute_command(service, request, command)
 
-    # The HTTP handler looks up this name for each request.
-    vars(commands)["CreateGroup"] = choose_command
+    handlers.HANDLERS[commands.CreateGroup.route.name] = create_group
 
 
 if __name__ == "__main__":

@@ -22,6 +22,7 @@ from cluster.client.errors import ApiProblem
 from peer.home.device_links import new_computer_body
 from peer.home.kept_account import KeptAccount
 from peer.swarm.messages import ListsBody
+from state_machine.commands import PublishVersion
 from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
 from testkit.peers.sessions import host_of, options_of
@@ -121,10 +122,10 @@ async def keys_token(world: World) -> Probe:
 
 
 async def writing(world: World) -> Probe:
-    body = msgspec.structs.replace(
-        msgspec.convert(world.file, t.FileBody, from_attributes=True), manifest_id="0" * 64
+    version = msgspec.structs.replace(
+        msgspec.convert(world.file, PublishVersion, from_attributes=True), name="notes", manifest_id="0" * 64
     )
-    return lambda: is_accepted(world.laptop.trackers.publish_file(GROUP, "notes", body))
+    return lambda: is_accepted(world.laptop.trackers.publish_file(version))
 
 
 async def _new_device_link(world: World) -> str:

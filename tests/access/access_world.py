@@ -24,6 +24,7 @@ from cluster.node.config import load_config
 from cluster.node.node import open_node
 from peer.home.identity import load_sign_in
 from peer.settings import GuestAddress, PeerSettings
+from state_machine.commands import PublishVersion
 from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
 from testkit.peers.sessions import Session, open_session, serve, share
@@ -125,20 +126,18 @@ class World:
 
     async def _create_group(self) -> None:
         await self.owner.create_group(GROUP)
-        await self.owner.allow_guest_links(GROUP, True)
-        await self.owner.set_offline_time(GROUP, 3 * 86_400)
+        await self.owner.update_group_settings(GROUP, public_links=True)
+        await self.owner.update_group_settings(GROUP, token_lifetime_seconds=3 * 86_400)
         await self.cho.join(GROUP, self.owner)
         await self._admit_ben()
 
     async def _admit_ben(self) -> None:
         await self.laptop.trackers.request_join(GROUP)
-        await self.owner.put_member(GROUP, "ben", "accept")
-        await self.owner.put_member(GROUP, "ben", "promote")
+        await self.owner.accept_request(GROUP, "ben")
+        await self.owner.promote_member(GROUP, "ben")
 
     async def _publish(self) -> None:
-        await self.owner.publish_file(
-            GROUP, FILE, msgspec.convert(self.file, t.FileBody, from_attributes=True)
-        )
+        await self.owner.publish_file(msgspec.convert(self.file, PublishVersion, from_attributes=True))
 
     def client_of(self, peer: ServingPeer) -> TrackerClient:
         """A client with the session of a peer, which does not notice its use."""
@@ -150,9 +149,9 @@ class World:
         bens_phone = self.stranger.as_session((await self.stranger.login("ben", PASSWORD)).session)
         match act:
             case "kick":
-                await self.owner.remove_member(GROUP, "ben")
+                await self.owner.kick_member(GROUP, "ben")
             case "leave":
-                await bens_phone.remove_member(GROUP, "ben")
+                await bens_phone.leave_group(GROUP)
             case "group deleted":
                 await self.owner.delete_group(GROUP)
             case "disable":
@@ -171,7 +170,7 @@ class World:
                     "ben", t.RecoveryBody(secret_hash="0" * 64, valid_seconds=60)
                 )
             case "links off":
-                await self.owner.allow_guest_links(GROUP, False)
+                await self.owner.update_group_settings(GROUP, public_links=False)
             case "file removed":
                 await self.owner.remove_file(GROUP, FILE)
             case "rename":
@@ -184,8 +183,8 @@ class World:
                 for revoke in self.revokers:
                     await revoke()
             case "made reader":
-                await self.owner.put_member(GROUP, "ben", "demote")
-                await self.owner.put_member(GROUP, "ben", "reader")
+                await self.owner.demote_member(GROUP, "ben")
+                await self.owner.set_role(GROUP, "ben", "reader")
             case _:
                 raise NotImplementedError(act)
 
@@ -198,14 +197,14 @@ class World:
                 await self._create_group()
                 await self._publish()
             case "made reader":
-                await self.owner.put_member(GROUP, "ben", "member")
-                await self.owner.put_member(GROUP, "ben", "promote")
+                await self.owner.set_role(GROUP, "ben", "member")
+                await self.owner.promote_member(GROUP, "ben")
             case "disable":
                 await self.operator.enable_user("ben")
             case "operator's link":
                 await self.operator.reset_password("ben", self.ben.password)
             case "links off":
-                await self.owner.allow_guest_links(GROUP, True)
+                await self.owner.update_group_settings(GROUP, public_links=True)
             case "file removed":
                 await self._publish()
             case "rename":

@@ -173,8 +173,10 @@ async def test_only_the_peers_that_a_kick_names_serve_the_removed_member_without
     probes = {peer.user: partial(is_served, world, peer, world.cho) for peer in world.peers}
     assert [await probe() for probe in probes.values()] == [True, True]
     await world.ben.stop()
-    await world.owner.set_offline_time(GROUP, 60)  # cho's token still has three days
-    await world.owner.remove_member(GROUP, "cho")
+    await world.owner.update_group_settings(
+        GROUP, token_lifetime_seconds=60
+    )  # cho's token still has three days
+    await world.owner.kick_member(GROUP, "cho")
 
     async def is_named(peer: ServingPeer) -> bool:
         answer = await world.owner.list_unaware_peers(GROUP, "cho")

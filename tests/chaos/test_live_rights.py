@@ -16,7 +16,6 @@ import pytest_asyncio
 from liar import Liar
 
 from chaos_tests.revocation import GROUP, SOURCE, Setup, running_setup, trial
-from cluster.api import types as t
 from cluster.api.types import WatchMessage
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -77,7 +76,7 @@ async def test_the_watch_goes_on_through_the_leaders_death(setup: Setup) -> None
 
     async def change() -> int:
         done = await applicant.request_join(GROUP)
-        done = await applicant.delete_join_request(GROUP, "applicant")
+        done = await applicant.withdraw_request(GROUP)
         return done.revision
 
     following = asyncio.create_task(follow())
@@ -137,11 +136,8 @@ async def test_one_liar_cannot_quarantine_and_several_members_can(setup: Setup) 
     owner = await setup.owner()
     liar_member = await setup.member(GROUP)
     # A member that reports an honest peer, as often as it likes, under one name.
-    report = t.ReportBody(
-        name=SOURCE, manifest_id=manifest_id, peer_id=setup.seeder.peer_id, fault="bad_piece"
-    )
     for _ in range(6):
-        await liar_member.trackers.report_peer(GROUP, report)
+        await liar_member.trackers.report_peer(GROUP, SOURCE, manifest_id, setup.seeder.peer_id, "bad_piece")
     assert not (await owner.list_quarantine(GROUP)).peers
     # A peer that lies to members, who notice and report each for himself.
     kept = setup.seeder.home / "manifests" / manifest_id
@@ -162,7 +158,7 @@ async def test_one_liar_cannot_quarantine_and_several_members_can(setup: Setup) 
             await session.login(name, PASSWORD)
             async with TrackerClient(trackers, ca=setup.ca) as client:
                 await client.as_session((await client.login(name, PASSWORD)).session).request_join(GROUP)
-            await owner.put_member(GROUP, name, "accept")
+            await owner.accept_request(GROUP, name)
             report = await session.get(
                 GROUP, SOURCE, folder, down_bytes_per_second=0, checksum=False, on_progress=lambda _: None
             )

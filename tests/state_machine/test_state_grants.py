@@ -34,7 +34,7 @@ class Granted(World):
             self.ok(c.PutKeeper("g", self.peer[user], user, 9))
         self.ok(c.AcceptKeeper("g", self.peer["mem"], "adm", 9))
         self.ok(c.AcceptKeeper("g", self.peer["two"], "own", 9))
-        self.ok(c.AllowGuestLinks("g", True, "own", 9))
+        self.ok(c.UpdateGroupSettings("g", "own", 9, public_links=True))
         self.public_link = queries.guest_grant(self.state, "g", "f", "adm", "s")
         self.session_epoch = queries.session_epoch(self.state, "adm") or 0
 

@@ -1,4 +1,4 @@
-"""Handlers for invites and tracker links, with which a machine becomes a node. `dispatcher.py` calls them.
+"""Handlers for invites and tracker links, with which a machine becomes a node.
 
 `state_machine/rules/node_invites.py` decides whether one counts. So a node without a quorum never hands out the CA's key.
 """
@@ -14,6 +14,7 @@ from cluster.api import types as t
 from cluster.api.group_links import hash_of, new_secret, pin_of
 from cluster.api.network.acceptor import plain_address
 from cluster.http.group_links import ALL, stored_expiry
+from cluster.http.handlers import handler
 from cluster.http.swarms import problem_of_authority
 from cluster.service.authority import Authority, AuthorityError
 from cluster.service.problems import ProblemError, command_refused
@@ -28,20 +29,23 @@ from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
 
-async def invite_node(service: Service, request: Request) -> t.InviteAnswer:
-    body: t.InviteBody = request.body
-    secret, expires_ms = new_secret(), service.wall_ms() + body.valid_seconds * 1000
+@handler
+async def invite_node(service: Service, request: Request, args: t.InviteNode) -> t.InviteAnswer:
+    secret, expires_ms = new_secret(), service.wall_ms() + args.valid_seconds * 1000
     with _authority(service) as authority:
-        link = authority.tracker_link(body, secret)
+        link = authority.tracker_link(args, secret)
     assert link.raft is not None
     await service.write_idempotent(
-        await _creation(service, request, hash_of(secret), expires_ms, (body.id, link.raft))
+        await _creation(service, request, hash_of(secret), expires_ms, (args.id, link.raft))
     )
     return t.InviteAnswer(invite=str(link))
 
 
-async def create_tracker_link(service: Service, request: Request) -> t.TrackerLinkAnswer:
-    body: t.TrackerLinkBody = request.body
+@handler
+async def create_tracker_link(
+    service: Service, request: Request, args: t.CreateTrackerLink
+) -> t.TrackerLinkAnswer:
+    body = args.body
     expires_ms = service.wall_ms() + body.valid_seconds * 1000
     outcome = await service.write(
         request, await _creation(service, request, body.secret_hash, expires_ms, None)
@@ -64,7 +68,10 @@ async def _creation(
     )
 
 
-async def list_tracker_links(service: Service, request: Request) -> t.TrackerLinksAnswer:
+@handler
+async def list_tracker_links(
+    service: Service, request: Request, _: t.ListTrackerLinks
+) -> t.TrackerLinksAnswer:
     links = [
         t.TrackerLinkView(
             link_id=group_link_id(hashed),
@@ -78,8 +85,11 @@ async def list_tracker_links(service: Service, request: Request) -> t.TrackerLin
     return t.TrackerLinksAnswer(links=sorted(links, key=lambda link: link.expires_at))
 
 
-async def revoke_tracker_link(service: Service, request: Request) -> t.LinksEndedAnswer:
-    link_id = request.params["link_id"]
+@handler
+async def revoke_tracker_link(
+    service: Service, request: Request, args: t.RevokeTrackerLink
+) -> t.LinksEndedAnswer:
+    link_id = args.link_id
     outcome = await service.write(request, EndNodeInvites(None if link_id == ALL else link_id))
     if link_id != ALL and not outcome.value["links_ended"]:
         raise ProblemError(
@@ -91,9 +101,10 @@ async def revoke_tracker_link(service: Service, request: Request) -> t.LinksEnde
     return t.LinksEndedAnswer(links_ended=outcome.value["links_ended"], revision=outcome.revision)
 
 
-async def join_node(service: Service, request: Request) -> t.JoinAnswer:
+@handler
+async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.JoinAnswer:
     """Prepare the whole answer first, and use the invite last. So a request that fails costs no invite."""
-    body: t.JoinBody = request.body
+    body = args.body
     hashed = hash_of(body.secret)
     with _authority(service) as authority:
         await service.barrier()

@@ -1,4 +1,4 @@
-"""Handlers with which operators manage users, their groups and their quotas. `dispatcher.py` calls them."""
+"""Handlers with which operators manage users, their groups and their quotas."""
 
 from __future__ import annotations
 
@@ -9,25 +9,26 @@ from msgspec.structs import asdict
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.http.files import file_view
-from cluster.http.groups import as_view, carry_out, groups_page, keyed_log, log_view
+from cluster.http.groups import as_view, groups_page, keyed_log, log_view
+from cluster.http.handlers import handler
 from cluster.http.pagination import Key, cursor_key, name_range, paginate
 from cluster.http.swarms import peer_views
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
-from state_machine.commands import AssignGroup, ChangePassword, DeleteUser, DisableUser, EnableUser, SetQuota
+from state_machine.commands import ChangePassword
 from state_machine.limits import Quota
 from state_machine.rules.files import FileInfo, file_info
 from trimaran.hints import command_line
 
 
-async def reset_password(service: Service, request: Request) -> t.Done:
+@handler
+async def reset_password(service: Service, request: Request, args: t.ResetPassword) -> t.Done:
     """Set a new password without the present one. Ends all sessions of the user."""
-    body: t.ResetBody = request.body
-    user = request.params["user"]
+    user = args.user
     password_hash = await service.passwords.hash(
-        body.new_password, owner=request.owner, user=user, request_id=request.request_id
+        args.new_password, owner=request.owner, user=user, request_id=request.request_id
     )
     command = ChangePassword(
         user, password_hash, service.wall_ms(), token_expiry_ms=service.token_expiry_ms()
@@ -37,7 +38,8 @@ async def reset_password(service: Service, request: Request) -> t.Done:
     return t.Done(revision=outcome.revision)
 
 
-async def list_users(service: Service, request: Request) -> t.UsersAnswer:
+@handler
+async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.UsersAnswer:
     after, count_max = name_range(request)
     found = queries.list_users(service.machine.state, after=after, count_max=count_max)
     users, cursor = paginate(
@@ -46,12 +48,14 @@ async def list_users(service: Service, request: Request) -> t.UsersAnswer:
     return t.UsersAnswer(users=users, next=cursor)
 
 
-async def show_user(service: Service, request: Request) -> t.UserAnswer:
-    return t.UserAnswer(user=_user(service, request.params["user"]))
+@handler
+async def show_user(service: Service, request: Request, args: t.ShowUser) -> t.UserAnswer:
+    return t.UserAnswer(user=_user(service, args.user))
 
 
-async def export_user(service: Service, request: Request) -> t.UserExportAnswer:
-    state, name = service.machine.state, request.params["user"]
+@handler
+async def export_user(service: Service, request: Request, args: t.ExportUser) -> t.UserExportAnswer:
+    state, name = service.machine.state, args.user
     user = _user(service, name)
     rows: list[tuple[Key, FileInfo | t.GroupLogView]] = []
     for group in user.groups:
@@ -88,32 +92,11 @@ def _user(service: Service, name: str) -> t.UserView:
     return as_view(user, t.UserView)
 
 
-async def disable_user(service: Service, request: Request) -> t.Done:
-    command = DisableUser(request.params["user"], service.wall_ms(), service.token_expiry_ms())
-    return await carry_out(service, request, command)
-
-
-async def enable_user(service: Service, request: Request) -> t.Done:
-    return await carry_out(service, request, EnableUser(request.params["user"], service.wall_ms()))
-
-
-async def delete_user(service: Service, request: Request) -> t.Done:
-    user = request.params["user"]
-    command = DeleteUser(user, service.wall_ms(), service.token_expiry_ms())
-    return await carry_out(service, request, command)
-
-
-async def list_all_groups(service: Service, request: Request) -> t.GroupsAnswer:
+@handler
+async def list_all_groups(service: Service, request: Request, _: t.ListAllGroups) -> t.GroupsAnswer:
     return groups_page(service, request, only_own=False)
 
 
-async def assign_group(service: Service, request: Request) -> t.Done:
-    return await carry_out(service, request, AssignGroup(request.group, request.body.to, service.wall_ms()))
-
-
-async def show_quotas(service: Service, request: Request) -> t.QuotasAnswer:
+@handler
+async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasAnswer:
     return t.QuotasAnswer(quotas={name: service.machine.state.quota(name) for name in get_args(Quota)})
-
-
-async def set_quota(service: Service, request: Request) -> t.Done:
-    return await carry_out(service, request, SetQuota(request.body.name, request.body.value))

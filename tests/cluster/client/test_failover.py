@@ -24,6 +24,7 @@ from small_trackers import (
     problem,
 )
 
+from cluster.api.types import Health
 from cluster.client.candidates import PATIENCE_SECONDS_MIN, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.failover import ANSWER_SECONDS, ATTEMPT_SECONDS
@@ -57,7 +58,7 @@ async def test_moves_on_before_an_attempt_times_out(
     if verb == "write":
         assert (await trackers.create_group("g")).revision == 7
     else:
-        assert await trackers.health()
+        assert await trackers.send(Health())
     assert len(bad.seen) == 1
     assert len(good.seen) == 1
 
@@ -120,8 +121,8 @@ async def test_one_key_for_one_write_across_trackers_and_retries(
 async def test_a_kept_key_is_sent_as_given(tracker: StartTracker, client: MakeClient) -> None:
     good = await tracker(done)
     key = new_key()
-    await client(good).create_group("g", key=key)
-    await client(good).create_group("g", key=key)
+    await client(good).with_key(key).create_group("g")
+    await client(good).with_key(key).create_group("g")
     assert [seen.key for seen in good.seen] == [key, key]
 
 
@@ -276,10 +277,10 @@ async def test_a_busy_cluster_does_not_get_every_request_twice(
     monkeypatch.setattr("cluster.client.failover.ATTEMPT_SECONDS", 600.0)
     trackers = client(*nodes, clock=itertools.count(step=10).__next__).within(1e6)  # every attempt seems long
     for _ in range(2):
-        await trackers.health()
+        await trackers.send(Health())
     delay_seconds = 2 * (PATIENCE_SECONDS_MIN + ANSWER_SECONDS)  # too long for a cluster that was quick
     before = sum(len(node.seen) for node in nodes)
-    await asyncio.gather(*(trackers.health() for _ in range(5)))
+    await asyncio.gather(*(trackers.send(Health()) for _ in range(5)))
     assert sum(len(node.seen) for node in nodes) - before == 5
 
 

@@ -150,7 +150,7 @@ async def test_a_clock_that_is_ahead_for_a_day_brings_no_long_token_back(
     ada = await trackers.user("ada")
     await trackers.group("boats", ada, {"ben": await trackers.user("ben")})
     reply = await trackers.call(
-        "PUT", "/v1/groups/boats/offline", body={"seconds": 3 * DAY_SECONDS}, session=ada
+        "PATCH", "/v1/groups/boats/settings", body={"token_lifetime_seconds": 3 * DAY_SECONDS}, session=ada
     )
     assert reply.status == 200
     assert (await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=ada)).status == 200

@@ -56,7 +56,7 @@ async def test_a_burst_of_rejected_commands_stops_at_the_debt(trackers: Trackers
         removed = RemovedFile("old", (state.files.get("crew", "f"),), "eve", 0)
         for revision in range(2_000):
             state.removed_files.put("crew", str(revision), removed)
-    path = BY_NAME["restore_file"].path.format(g="crew", name="missing")
+    path = BY_NAME["restore_file"].path.format(group="crew", name="missing")
     replies = await asyncio.gather(
         *(trackers.call("POST", path, body={}, session=trackers.eve) for _ in range(30))
     )
@@ -90,8 +90,8 @@ async def test_a_queued_command_is_rejected_if_its_session_ends_meanwhile(tracke
 
 async def test_small_publishes_of_one_caller_share_log_entries(trackers: Trackers) -> None:
     body = {"kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": 16384, "manifest_id": MANIFEST}
-    route, before = BY_NAME["publish_file"], len(trackers.cluster.log)
-    paths = [route.path.format(g="crew", name=f"n{number}") for number in range(30)]
+    route, before = BY_NAME["publish_version"], len(trackers.cluster.log)
+    paths = [route.path.format(group="crew", name=f"n{number}") for number in range(30)]
     replies = await asyncio.gather(
         *(trackers.call(route.method, path, body=body, session=trackers.eve) for path in paths)
     )

@@ -11,10 +11,12 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from cluster.api.routes import BY_NAME, KEY_ROUTES, ROUTES, Access, Route
+from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import Claims, SessionClaims, sign_session
 from cluster.http.dispatcher import build_routers
+from cluster.http.handlers import HANDLERS
 from state_machine.commands import RetireSigningKey
+from state_machine.operations import Access, Route
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, peer_id, running
 
 ANNAS = peer_id("anna's")
@@ -92,13 +94,23 @@ SAMPLES: dict[str, Sample] = {
     "show_group": Sample("/v1/groups/boats", stranger=200, secret='"members":[{'),
     "delete_group": Sample("/v1/groups/boats"),
     "list_members": Sample("/v1/groups/boats/members"),
-    "put_member": Sample("/v1/groups/boats/members/anna", {"change": "promote"}),
-    "remove_member": Sample("/v1/groups/boats/members/anna"),
-    "allow_guest_links": Sample("/v1/groups/boats/guest-links", {"allowed": True}),
+    "accept_request": Sample("/v1/groups/boats/members/anna", {"role": "member"}),
+    "promote_member": Sample("/v1/groups/boats/admins/anna"),
+    "demote_member": Sample("/v1/groups/boats/admins/anna"),
+    "set_role": Sample("/v1/groups/boats/members/anna/role", {"role": "reader"}),
+    "transfer_group": Sample("/v1/groups/boats/owner", {"to": "anna"}),
+    "kick_member": Sample("/v1/groups/boats/members/anna"),
+    "leave_group": Sample("/v1/groups/boats/own-membership"),
+    "show_group_settings": Sample("/v1/groups/boats/settings"),
+    "update_group_settings": Sample(
+        "/v1/groups/boats/settings",
+        {"public_links": True, "editors": "all", "token_lifetime_seconds": 3600, "replication_factor": 3},
+    ),
     "list_join_requests": Sample("/v1/groups/boats/join-requests"),
     "request_join": Sample("/v1/groups/boats/join-requests", stranger=200),
     "reject_all_requests": Sample("/v1/groups/boats/join-requests"),
-    "delete_join_request": Sample("/v1/groups/boats/join-requests/anna"),
+    "withdraw_request": Sample("/v1/groups/boats/own-join-request", stranger=404),
+    "reject_request": Sample("/v1/groups/boats/join-requests/anna"),
     "show_ca": Sample("/v1/ca", stranger=200),
     "list_links": Sample("/v1/groups/boats/links"),
     "create_link": Sample("/v1/groups/boats/links", {"secret_hash": "0" * 64}),
@@ -118,18 +130,15 @@ SAMPLES: dict[str, Sample] = {
     ),
     "list_files": Sample("/v1/groups/boats/files"),
     "show_file": Sample("/v1/groups/boats/files/hull.bin"),
-    "publish_file": Sample("/v1/groups/boats/files/hull.bin", file_body()),
+    "publish_version": Sample("/v1/groups/boats/files/hull.bin", file_body()),
     "remove_file": Sample("/v1/groups/boats/files/hull.bin"),
     "rename_file": Sample("/v1/groups/boats/files/hull.bin/rename", {"new_name": "keel.bin"}),
     "list_versions": Sample("/v1/groups/boats/files/hull.bin/versions"),
     "revert_file": Sample("/v1/groups/boats/files/hull.bin/versions", {"version": 1}),
     "remove_version": Sample("/v1/groups/boats/files/hull.bin/versions/1"),
-    "set_offline_time": Sample("/v1/groups/boats/offline", {"seconds": 3600}),
-    "set_editors": Sample("/v1/groups/boats/editors", {"editors": "all"}),
     "list_copies": Sample("/v1/groups/boats/files/hull.bin/copies"),
     "show_risk": Sample("/v1/groups/boats/copies"),
     "count_last_copies": Sample("/v1/groups/boats/last-copies"),
-    "set_copies": Sample("/v1/groups/boats/copies", {"copies": 3}),
     "put_follower": Sample(
         f"/v1/groups/boats/followers/{ANNAS}", {"report": {"seen_revision": 1}, "after_revision": 1}
     ),
@@ -222,13 +231,10 @@ def test_every_route_has_a_sample_and_every_sample_a_route() -> None:
     assert SAMPLES.keys() == BY_NAME.keys()
 
 
-def test_a_route_without_a_handler_does_not_start() -> None:
-    from cluster.http.dispatcher import HANDLERS
-
+def test_a_route_without_a_handler_does_not_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(HANDLERS, "announce")
     with pytest.raises(ValueError, match="announce"):
-        build_routers({name: handler for name, handler in HANDLERS.items() if name != "announce"})
-    with pytest.raises(ValueError, match="stray"):
-        build_routers({**HANDLERS, "stray": HANDLERS["status"]})
+        build_routers()
 
 
 async def _try(trackers: Trackers, route: Route, session: str | None, **more: Any) -> Reply:
@@ -342,8 +348,6 @@ async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who:
         if route.name in ("logout", "request_join", "create_group"):
             continue  # these change something of the stranger's own
         expected = sample.stranger
-        if route.name == "delete_join_request":
-            expected = 403
         reply = await _try(trackers, route, session)
         _check(route, reply, expected, who)
         if sample.secret:
@@ -361,12 +365,14 @@ async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who:
     assert trackers[0].machine.revision == before, "a refused request changed something"
 
 
-# The routes with a session that are not in `KEY_ROUTES`. A new route belongs into one of the two.
+KEY_ROUTES = {route.name for route in ROUTES if route.allows_keys}
+# The other routes with a session. A new route must either allow keys, or be listed here.
 ONLY_FOR_PEOPLE = """
-    logout change_password create_group delete_group put_member remove_member allow_guest_links set_editors
-    set_offline_time list_join_requests request_join reject_all_requests delete_join_request list_links create_link
+    logout change_password create_group delete_group accept_request promote_member demote_member set_role transfer_group
+    kick_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
+    reject_request list_links create_link
     revoke_link enter_group group_log list_access_keys create_access_key revoke_access_key remove_file rename_file
-    remove_version set_copies put_keeper accept_keeper remove_keeper list_duties change_claims restore_file purge_file
+    remove_version put_keeper accept_keeper remove_keeper list_duties change_claims restore_file purge_file
     lift_quarantine list_unaware_peers remove_peer create_device_link revoke_device_links
 """
 

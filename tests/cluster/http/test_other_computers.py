@@ -56,7 +56,7 @@ async def computers(trackers: Trackers) -> dict[str, str]:
 
 async def call(trackers: Trackers, name: str, computer: str, session: str) -> Reply:
     route = next(each for each in ROUTES if each.name == name)
-    path = route.path.format(g="crew", name="hull", peer_id=peer_id(computer))
+    path = route.path.format(group="crew", name="hull", peer_id=peer_id(computer))
     return await trackers.call(route.method, path, body=AS_THAT_PEER[name], session=session)
 
 

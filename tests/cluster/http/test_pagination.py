@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cluster.api import types as t
 from cluster.api.routes import ROUTES
 from cluster.client.client import TrackerClient
 from state_machine import codec
@@ -74,7 +73,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
     trackers: Trackers, client: TrackerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish(trackers, ["hull", "mast", "gone", "lost"])
-    await client.publish_file("boats", "hull", t.FileBody(**file_body("second", replace=True)))
+    await client.publish_file(c.PublishVersion("boats", "hull", **file_body("second", replace=True)))
     for name in ("ben", "cy", "dan", "eve"):
         session = await trackers.user(name)
         await trackers.group(f"{name}s", session)
@@ -96,10 +95,10 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
         ]
         await trackers.announce(peer, session, facts=facts)
         await client.as_session(session).put_keeper("boats", peer)
-        claims = [t.ClaimBody(name=file, version=1) for file in ("gone", "lost")]
-        await client.as_session(session).change_claims("boats", peer, t.ClaimsBody(claims=claims))
+        claims = (("gone", 1), ("lost", 1))
+        await client.as_session(session).change_claims("boats", peer, claims)
     for user, file in (("ben", "gone"), ("cy", "lost")):
-        await client.put_member("boats", user, "accept")
+        await client.accept_request("boats", user)
         await client.remove_file("boats", file)
         await client.enable_user(user)
     lists: dict[str, Callable[[], Awaitable[Any]]] = {

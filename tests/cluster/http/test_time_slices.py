@@ -79,14 +79,13 @@ async def test_small_reads_of_one_user_are_sliced(tmp_path: Path, monkeypatch: p
     barrier, waiting, iterations = asyncio.Event(), [], []
     whoami = dispatcher.HANDLERS["whoami"]
 
-    async def slow_read(service: object, request: object) -> object:
+    async def slow_read(service: object, request: object, operation: object) -> object:
         waiting.append(request)
         await barrier.wait()
         iterations.append(loop.iteration)
         sum(range(2_000_000))  # far longer than a slice
-        return await whoami(service, request)
+        return await whoami(service, request, operation)
 
-    slow_read.__name__ = "whoami"
     monkeypatch.setitem(dispatcher.HANDLERS, "whoami", slow_read)
     async with running(tmp_path) as trackers:
         session = await trackers.user("mal")

@@ -158,7 +158,7 @@ async def test_what_ends_a_membership_voids_its_tokens_and_a_new_one_begins_anew
         case "kicked":
             reply = await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=trackers.anna)
         case "left":
-            reply = await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=trackers.ben)
+            reply = await trackers.call("DELETE", "/v1/groups/boats/own-membership", session=trackers.ben)
         case _:
             reply = await trackers.call("DELETE", "/v1/groups/boats", session=trackers.anna)
             assert reply.status == 200
@@ -209,9 +209,9 @@ async def test_a_replaced_key_outlives_long_tokens_but_that_of_a_removed_node_do
     async with running(tmp_path, changes=changes, wall_ms=lambda: clock[0]) as trackers:
         trackers.ben = await trackers.user("ben")
         await trackers.group("boats", trackers.ben)
-        body = {"seconds": days_ms // 1000}
+        body = {"token_lifetime_seconds": days_ms // 1000}
         assert (
-            await trackers.call("PUT", "/v1/groups/boats/offline", body=body, session=trackers.ben)
+            await trackers.call("PATCH", "/v1/groups/boats/settings", body=body, session=trackers.ben)
         ).status == 200
         service = trackers[0].service
         first = service.keys.key_id

@@ -12,6 +12,7 @@ import pytest
 from cluster.api import types as t
 from cluster.api.certificates import tracker_context
 from cluster.api.network.addresses import host_and_port
+from state_machine.commands import PublishVersion
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
 
@@ -31,10 +32,13 @@ async def test_unread_answers_are_limited_and_read_ones_are_whole(tmp_path: Path
         ada = trackers.client().as_session(session)
         since = (await ada.create_group("boats")).revision
         names = ['"' * 250 + f"{number:04}" for number in range(FILES)]  # long in JSON
-        body = t.FileBody(kind="file", size_bytes=1, pieces=1, piece_bytes=MIB, manifest_id="a" * 64)
+        content = {"kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": MIB, "manifest_id": "a" * 64}
         for start in range(0, FILES, 10):
             await asyncio.gather(
-                *(ada.publish_file("boats", name, body) for name in names[start : start + 10])
+                *(
+                    ada.publish_file(PublishVersion("boats", name, **content))
+                    for name in names[start : start + 10]
+                )
             )
 
         assert [file.name for file in (await ada.list_files("boats")).files] == names

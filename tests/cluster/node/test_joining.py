@@ -107,7 +107,7 @@ class Inviter:
             "ana", MAKER, maker_node, await self.authority.signing_pin(), expires_ms, (node_id, raft)
         )
         await self.service.write_idempotent(c.CreateNodeInvite(hash_of(secret), row))
-        return str(self.authority.tracker_link(t.InviteBody(id=node_id, raft=raft), secret))
+        return str(self.authority.tracker_link(t.InviteNode(id=node_id, raft=raft), secret))
 
 
 @pytest.fixture
@@ -175,9 +175,9 @@ async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter
 
 def test_an_invite_for_a_node_that_exists_is_refused(authority: NodeAuthority) -> None:
     with pytest.raises(AuthorityError, match="already has a node n1"):
-        authority.tracker_link(t.InviteBody(id="n1", raft="h:2"), "secret")
+        authority.tracker_link(t.InviteNode(id="n1", raft="h:2"), "secret")
     with pytest.raises(AuthorityError) as caught:
-        authority.tracker_link(t.InviteBody(id="n2", raft="nowhere"), "secret")
+        authority.tracker_link(t.InviteNode(id="n2", raft="nowhere"), "secret")
     assert caught.value.field == "raft"
 
 

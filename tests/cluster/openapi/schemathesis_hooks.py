@@ -14,7 +14,7 @@ from schemathesis.openapi.checks import RejectedPositiveData
 from cluster.client.idempotency import new_key
 from state_machine.names import uuid7_ms
 
-EXISTING = {"g": "crew", "name": "film", "user": "ben", "peer_id": os.environ["PEER_ID"]}
+EXISTING = {"group": "crew", "name": "film", "user": "ben", "peer_id": os.environ["PEER_ID"]}
 USABLE = {
     "peer_id": EXISTING["peer_id"],
     "manifest_id": os.environ["MANIFEST_ID"],
@@ -22,7 +22,7 @@ USABLE = {
     "raft": "127.0.0.1:9",
 }
 # These would take away what the other routes are tried with.
-DELETING = {"delete_group", "remove_file", "delete_user"}
+DELETING = {"delete_group", "leave_group", "remove_file", "delete_user"}
 names_what_exists = cycle([True, True, False])
 
 

@@ -17,9 +17,10 @@ from urllib.parse import quote
 import pytest
 
 from cluster.api import certificates
-from cluster.api.routes import ROUTES, Access
-from cluster.api.types import FileBody
+from cluster.api.routes import ROUTES
+from state_machine.commands import PublishVersion
 from state_machine.names import NAME_SCHEMA, name_fault
+from state_machine.operations import Access
 from testkit.trackers.in_memory import PASSWORD, file_body, running
 from testkit.trackers.processes import Trackers
 
@@ -63,7 +64,7 @@ async def populate(trackers: Trackers) -> dict[str, str]:
     peer_id = certificates.peer_id_of_key(key.public_key())
     await ana.put_peer(peer_id, certificates.make_request(key, peer_id))
     await ana.create_group("crew")
-    await ana.publish_file("crew", "film", FileBody(**file_body()))
+    await ana.publish_file(PublishVersion("crew", "film", **file_body()))
     await client.as_session(of_ben).request_join("crew")
     return {
         "SESSION": session,

@@ -24,11 +24,11 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
     plain = TrackerClient.report_peer
 
     async def slowly(
-        self: TrackerClient, group: str, body: t.ReportBody, *, key: str | None = None
+        self: TrackerClient, group: str, name: str, manifest_id: str, peer_id: str, fault: str
     ) -> t.Done:
         await asyncio.sleep(0.7)  # as if the tracker were busy
-        done = await plain(self, group, body, key=key)
-        told.append(body.fault)
+        done = await plain(self, group, name, manifest_id, peer_id, fault)
+        told.append(fault)
         return done
 
     monkeypatch.setattr(TrackerClient, "report_peer", slowly)
@@ -66,9 +66,8 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
     me, announcer = ada.engine.peer_id, ada.engine.agent.announcer
     was_hidden, confirm = asyncio.Event(), announcer.confirm
     monkeypatch.setattr(announcer, "confirm", was_hidden.set)
-    body = t.ReportBody(name="hull.bin", manifest_id=row.manifest_id, peer_id=me, fault="unreachable")
     for other in (ben.engine, cleo.engine):
-        await other.client.report_peer("boats", body)
+        await other.client.report_peer("boats", "hull.bin", row.manifest_id, me, "unreachable")
 
     client = ben.engine.client
 
@@ -89,9 +88,9 @@ async def test_a_report_of_an_unreachable_peer_is_given_up_soon(
     deadlines: dict[str, float] = {}
 
     async def nobody_there(
-        self: TrackerClient, group: str, body: t.ReportBody, *, key: str | None = None
+        self: TrackerClient, group: str, name: str, manifest_id: str, peer_id: str, fault: str
     ) -> t.Done:
-        deadlines[body.fault] = self._write_deadline_seconds
+        deadlines[fault] = self._write_deadline_seconds
         raise Unavailable("no tracker could answer")
 
     monkeypatch.setattr(TrackerClient, "report_peer", nobody_there)

@@ -41,7 +41,7 @@ async def ana(peers: Peers) -> Session:
 
 async def allow(session: Session, allowed: bool) -> None:
     account = await session.account()
-    await account.trackers.allow_guest_links("boats", allowed)
+    await account.trackers.update_group_settings("boats", public_links=allowed)
 
 
 async def shared(

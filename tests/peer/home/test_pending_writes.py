@@ -215,7 +215,7 @@ async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_
         for number in range(4):
             await client.create_group(f"g{number}")
         done = await PendingWrites(database).once(
-            "ada/create/hulls", lambda key: client.create_group("hulls", key=key)
+            "ada/create/hulls", lambda key: client.with_key(key).create_group("hulls")
         )
         assert done.revision
     assert database.pending("ada/create/hulls") is None

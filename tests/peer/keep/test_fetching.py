@@ -15,6 +15,7 @@ from cluster.api import types as t
 from peer.download import peer_discovery
 from peer.download.status import progress_of
 from peer.keep import archive, keeper
+from state_machine.commands import PublishVersion
 from testkit.peers.sessions import get
 from testkit.waiting import until
 
@@ -48,7 +49,7 @@ async def test_a_false_entry_with_the_manifest_of_a_file_does_not_hold_that_back
     client = engine.client
     real = (await client.show_file("boats", "thesis")).file
     same = {key: getattr(real, key) for key in ("kind", "pieces", "piece_bytes", "manifest_id")}
-    await client.publish_file("boats", "alias", t.FileBody(size_bytes=0, **same))
+    await client.publish_file(PublishVersion("boats", "alias", size_bytes=0, **same))
     fact = t.FactBody(
         group="boats", name="alias", manifest_id=real.manifest_id, pieces=real.pieces, complete=True
     )

@@ -8,11 +8,11 @@ import pytest
 import test_keeping
 from test_keeping import BIG, Crew, all_bytes, write
 
-from cluster.api import types as t
 from peer.settings import FollowOptions
 from peer.sharing.publisher import Publisher
 from peer.storage.trash import TRASH
 from state_machine import limits
+from state_machine.commands import PublishVersion
 from state_machine.rules import history
 from testkit.peers.sessions import get
 from testkit.waiting import until
@@ -99,8 +99,10 @@ async def test_the_manifest_of_a_withdrawn_version_brings_none_of_it_back(
     await get(eve, "model", crew.folder / "eves")
     eves = await eve.start_engine()
     fields = ("kind", "size_bytes", "pieces", "piece_bytes", "manifest_id")
-    body = t.FileBody(replace=True, **{each: getattr(first, each) for each in fields})
-    await eves.client.publish_file("boats", "model", body)
+    version = PublishVersion(
+        "boats", "model", replace=True, **{each: getattr(first, each) for each in fields}
+    )
+    await eves.client.publish_file(version)
     eves.store.save_manifest(manifest)
     group = next(eves.catalog.all_offers()).group
     await eves.catalog.offer(group, "model", manifest, "")

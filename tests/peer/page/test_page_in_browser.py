@@ -445,7 +445,7 @@ async def test_the_rows_are_about_the_own_copies_after_a_rename_on_a_keeper_and_
 ) -> None:
     ana, ben, work = await peers.open("ana"), await peers.open("ben"), made(home_folder, "N/f", 1).parent
     members = "/v1/groups/boats/members"
-    await peers.trackers.call("PUT", f"{members}/ana", body={"change": "promote"}, session=peers.owner)
+    await peers.trackers.member("boats", "ana", "promote", peers.owner)
     await ben.start_engine(resume=True)
     await copies.keep(host_of(ben), "boats", tmp_path / "kept", None)
     await copies.accept_keeper(host_of(ana), "boats", ben.identity.peer_id)

@@ -46,7 +46,7 @@ async def opened(trackers: Trackers, folder: Path, user: str, owner: str = "") -
         await client.create_group("boats")
     else:
         await client.request_join("boats")
-        await trackers.client().as_session(owner).put_member("boats", user, "accept")
+        await trackers.client().as_session(owner).accept_request("boats", user)
     return session
 
 

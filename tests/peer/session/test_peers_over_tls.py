@@ -46,7 +46,7 @@ class Cluster:
             await client.create_group("boats")
         else:
             await client.request_join("boats")
-            await self.trackers.client().as_session(self.token("ada")).put_member("boats", user, "accept")
+            await self.trackers.client().as_session(self.token("ada")).accept_request("boats", user)
         return session
 
     def token(self, user: str) -> str:
@@ -172,7 +172,7 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
             process.pause()
         elif trouble == "killed":
             process.kill()
-        await kicker.remove_member("boats", user)
+        await kicker.kick_member("boats", user)
         await until(lambda asker=asker: asker.last_status == 403, what=f"a refusal, with trouble {trouble}")
         await asker.stop()
         if trouble == "paused":

@@ -34,7 +34,7 @@ async def test_malformed_requests_leave_nothing_in_the_log(
     peers: Peers, tmp_path: Path, caplog: pytest.LogCaptureFixture, server: str
 ) -> None:
     ana = await peers.open("ana", guests=GuestAddress(listen="127.0.0.1:0"))
-    await (await ana.account()).trackers.allow_guest_links("boats", True)
+    await (await ana.account()).trackers.update_group_settings("boats", public_links=True)
     (tmp_path / "note").write_text("text")
     await share(ana, tmp_path / "note")
     urls = {

@@ -11,6 +11,7 @@ from test_groups_apart import is_sent
 from cluster.api import types as t
 from peer.settings import FollowOptions
 from peer.verbs import copies, files, groups, versions
+from state_machine.commands import PublishVersion
 from testkit.peers.manifests import write_content
 from testkit.peers.sessions import Peers, Session, get, host_of, share
 from testkit.waiting import until
@@ -56,8 +57,8 @@ async def test_a_withdrawn_version_is_not_served_after_it_is_published_again(
     await files.remove(host_of(ana), "boats/model@1")
     await peers.close(ana)
     fields = ("kind", "size_bytes", "pieces", "piece_bytes", "manifest_id")
-    body = t.FileBody(replace=True, **{field: getattr(first, field) for field in fields})
-    await (await mal.start_engine()).client.publish_file("boats", name, body)
+    content = dict(replace=True, **{field: getattr(first, field) for field in fields})
+    await (await mal.start_engine()).client.publish_file(PublishVersion("boats", name, **content))
 
     ben = await start(peers, "ben")
     assert not await is_sent(ben, mal, first.manifest_id)

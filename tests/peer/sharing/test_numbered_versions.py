@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from cluster.api import types as t
 from cluster.client.errors import ApiProblem
 from peer.sharing.publisher import Publisher
 from peer.verbs import files, groups, versions
+from state_machine.commands import PublishVersion
 from testkit.peers.sessions import Peers, host_of, ignore, share
 from trimaran.errors import ConflictError, DeniedError, UsageError
 
@@ -62,9 +62,9 @@ async def test_a_name_that_looks_like_a_version_is_rejected(peers: Peers, tmp_pa
     client = (await ada.start_engine()).client
     (file,) = await files.list_files(host_of(ada), "boats")
     fields = ("kind", "size_bytes", "pieces", "piece_bytes", "manifest_id")
-    body = t.FileBody(**{field: getattr(file, field) for field in fields})
+    content = dict(**{field: getattr(file, field) for field in fields})
     for request in (
-        lambda: client.publish_file("boats", name, body),
+        lambda: client.publish_file(PublishVersion("boats", name, **content)),
         lambda: client.rename_file("boats", "model", name),
     ):
         with pytest.raises(ApiProblem) as rejected:

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
-from cluster.api.types import AddNodeBody, QuotaBody
+from cluster.api.types import AddNodeBody
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import translate_tracker_error
 from peer.home.account import tracker_client
@@ -189,7 +189,7 @@ async def quotas(
     """Show the quotas, or change one. They are equal on all nodes. A lower quota removes nothing that exists."""
     async with operator_client(common, operator) as client:
         if name is not None and value is not None:
-            await client.set_quota(QuotaBody(name=name, value=value))
+            await client.set_quota(name, value)
         found = (await client.show_quotas()).quotas
     Output.of(common).answer_table(found, ("QUOTA", "VALUE"), list(found.items()), empty="")
 

@@ -1,0 +1,87 @@
+"""Operations that read files, their versions, and removed files."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from state_machine.fields import (
+    OptionalVersion,
+)
+from state_machine.operations import Operation, Page, Route
+from state_machine.views import FileAnswer, FileView
+
+from .replicas import ComputerView
+
+WithCopies = Annotated[bool, Meta(description="Count the copies of each version")]
+
+
+class FilesAnswer(Page, frozen=True, kw_only=True):
+    """The pages are in the order of `file_id`, which a rename does not change."""
+
+    files: list[FileView]
+
+
+@Route("GET", "/v1/groups/{group}/files", role="member", allows_keys=True)
+class ListFiles(Operation[FilesAnswer]):
+    """List the files of a group."""
+
+    group: str
+    copies: WithCopies = False
+
+
+@Route("GET", "/v1/groups/{group}/files/{name}", role="member", allows_keys=True)
+class ShowFile(Operation[FileAnswer]):
+    """Show a file."""
+
+    group: str
+    name: str
+    version: OptionalVersion = None
+
+
+class VersionsAnswer(Page, frozen=True, kw_only=True):
+    """The listed versions of a file, the oldest first. The last is the current one."""
+
+    versions: list[FileView]
+
+
+@Route("GET", "/v1/groups/{group}/files/{name}/versions", role="member", allows_keys=True)
+class ListVersions(Operation[VersionsAnswer]):
+    """List the versions of a file."""
+
+    group: str
+    name: str
+    copies: WithCopies = False
+
+
+class RemovedView(Struct, frozen=True, kw_only=True):
+    """A removed file that its `keepers` hold until `kept_until`, unless it is `purged`. Without any, it cannot be restored.
+    `removal` is the revision at which it was removed."""
+
+    name: str
+    file_id: int
+    size_bytes: int
+    versions: int
+    version: int  # the number of the last
+    removed_by: str
+    removed_at: str
+    kept_until: str
+    expired: bool
+    purged: bool
+    removal: int
+    keepers: list[ComputerView]
+
+
+class RemovedAnswer(Page, frozen=True, kw_only=True):
+    """Admins get all files; members those that were removed since they joined. `era` is as in `DutiesAnswer`."""
+
+    files: list[RemovedView]
+    era: int
+
+
+@Route("GET", "/v1/groups/{group}/removed", role="member", allows_keys=True)
+class ListRemoved(Operation[RemovedAnswer]):
+    """List the removed files that replicas hold."""
+
+    group: str

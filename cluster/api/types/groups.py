@@ -1,0 +1,112 @@
+"""Operations that read groups, their members, settings and audit logs."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from state_machine.commands import GroupSettings
+from state_machine.fields import (
+    ROLE,
+)
+from state_machine.operations import Answer, Operation, Page, Route
+
+
+class GroupView(Struct, frozen=True, kw_only=True):
+    name: str
+    owner: str
+    members: int
+    role: ROLE | None  # the caller's; None when the caller is not a member
+    requested: bool = False  # the caller has asked to join
+
+
+class GroupsAnswer(Page, frozen=True, kw_only=True):
+    groups: list[GroupView]
+
+
+@Route("GET", "/v1/groups", allows_keys=True)
+class ListGroups(Operation[GroupsAnswer]):
+    """List the groups that the caller may see."""
+
+    own: Annotated[
+        bool, Meta(description="Only the groups in which the caller is a member or asks to join")
+    ] = False
+
+
+class MemberView(Struct, frozen=True, kw_only=True):
+    user: str
+    role: ROLE
+    since: str
+
+
+class GroupAnswer(Page, frozen=True, kw_only=True):
+    """`members` is empty when the caller is not a member of the group. `member_count` is always set. Access keys are
+    in neither."""
+
+    name: str
+    owner: str
+    role: ROLE | None
+    member_count: int
+    members: list[MemberView]
+
+
+@Route("GET", "/v1/groups/{group}", allows_keys=True)
+class ShowGroup(Operation[GroupAnswer]):
+    """Show a group and its members."""
+
+    group: str
+
+
+@Route("GET", "/v1/groups/{group}/members", role="member", allows_keys=True)
+class ListMembers(Operation[GroupAnswer]):
+    """List the members of a group."""
+
+    group: str
+
+
+class GroupSettingsAnswer(Answer, frozen=True, kw_only=True):
+    settings: GroupSettings
+
+
+@Route("GET", "/v1/groups/{group}/settings", role="member", allows_keys=True)
+class ShowGroupSettings(Operation[GroupSettingsAnswer]):
+    """Show the settings of a group."""
+
+    group: str
+
+
+class JoinRequestView(Struct, frozen=True, kw_only=True):
+    user: str
+    requested_at: str
+    role: Literal["member", "reader"]  # the highest role with which the request can be accepted
+
+
+class JoinRequestsAnswer(Page, frozen=True, kw_only=True):
+    requests: list[JoinRequestView]
+
+
+@Route("GET", "/v1/groups/{group}/join-requests", role="admin")
+class ListJoinRequests(Operation[JoinRequestsAnswer]):
+    """List the requests to join."""
+
+    group: str
+
+
+class LogView(Struct, frozen=True, kw_only=True):
+    revision: int
+    at: str
+    actor: str
+    action: str  # a code, like kick or create_key
+    parameters: dict[str, str | int | bool]
+
+
+class LogAnswer(Page, frozen=True, kw_only=True):
+    entries: list[LogView]
+
+
+@Route("GET", "/v1/groups/{group}/log", role="admin")
+class GroupLog(Operation[LogAnswer]):
+    """Show the audit log of a group."""
+
+    group: str

@@ -1,0 +1,105 @@
+"""Operations on tokens, their revocations, and the keys that verify them."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from state_machine.fields import (
+    EDITORS,
+    PeerId,
+    Version,
+)
+from state_machine.operations import Answer, Done, Operation, Page, Route
+
+
+class TokenAnswer(Answer, frozen=True, kw_only=True):
+    token: str
+    epoch: int
+    issued_at_ms: int
+    expires_at_ms: int
+    group_id: int = 0  # distinguishes groups that had the same name
+
+
+@Route(
+    "POST", "/v1/groups/{group}/tokens", role="member", allows_keys=True, retry="safe", changes_nothing=True
+)
+class IssueToken(Operation[TokenAnswer]):
+    """Issue a token for fetching pieces of the group's files."""
+
+    group: str
+    peer_id: PeerId
+
+
+class SigningKeyView(Struct, frozen=True, kw_only=True):
+    key_id: str
+    node_id: str
+    public_key: str  # base64url, raw Ed25519
+    valid_until_ms: int | None
+
+
+class KeysAnswer(Answer, frozen=True, kw_only=True):
+    keys: list[SigningKeyView]
+
+
+@Route("GET", "/v1/keys", allows_keys=True)
+class ListSigningKeys(Operation[KeysAnswer]):
+    """List the public keys that verify sessions and tokens."""
+
+
+class RevocationView(Struct, frozen=True, kw_only=True):
+    """Tokens of the group with a lower epoch are void.
+
+    With `user`, only the tokens of that user. With `manifest_id`, only for that version of a file.
+    """
+
+    group: str
+    user: str = ""
+    manifest_id: str = ""
+    epoch: int
+
+
+class RevocationsAnswer(Page, frozen=True, kw_only=True):
+    """`guest_links`: whether members may give files to people outside the group."""
+
+    revocations: list[RevocationView]
+    guest_links: bool = False
+    editors: EDITORS = "sharers"
+    offline_seconds: int = 1800  # how long the group's new tokens last
+
+
+@Route("GET", "/v1/groups/{group}/revocations", role="member", allows_keys=True)
+class ListRevocations(Operation[RevocationsAnswer]):
+    """List the revocations of the group's tokens."""
+
+    group: str
+
+
+@Route(
+    "PUT", "/v1/peers/{peer_id}/heard", own_peer=True, allows_keys=True, retry="safe", counts_as_change=True
+)
+class NoteHeard(Operation[Done]):
+    """Confirm that a peer has saved the revocations up to `epoch`."""
+
+    peer_id: PeerId
+    epoch: Version
+
+
+class UnawarePeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    running: bool
+
+
+class UnawareAnswer(Answer, frozen=True, kw_only=True):
+    """Until they reach a tracker, these peers may accept the user's tokens. Those have all expired at `until`."""
+
+    peers: list[UnawarePeer]
+    until: str | None = None
+
+
+@Route("GET", "/v1/groups/{group}/members/{user}/unaware-peers", role="member")
+class ListUnawarePeers(Operation[UnawareAnswer]):
+    """List the peers that have not confirmed the revocation of a user's tokens. Only admins may ask about others."""
+
+    group: str
+    user: str

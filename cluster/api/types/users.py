@@ -1,0 +1,60 @@
+"""Operations on accounts and sessions."""
+
+from __future__ import annotations
+
+from state_machine.fields import (
+    AnyPassword,
+    Password,
+    UserName,
+)
+from state_machine.operations import Access, Answer, Done, Operation, Route
+
+
+class RegisterAnswer(Answer, frozen=True, kw_only=True):
+    user: str
+
+
+@Route("POST", "/v1/users", Access.OPEN, counts_as_registration=True, needs_clock=True)
+class Register(Operation[RegisterAnswer]):
+    """Create an account."""
+
+    user: UserName
+    password: Password
+    invitation: str = ""
+
+
+class SessionAnswer(Answer, frozen=True, kw_only=True):
+    user: str
+    session: str  # bearer token
+    expires_at: str
+
+
+@Route("POST", "/v1/sessions", Access.OPEN, retry="safe", changes_nothing=True, needs_clock=True)
+class Login(Operation[SessionAnswer]):
+    """Sign in."""
+
+    user: UserName
+    password: AnyPassword
+
+
+# A session that seems expired must be revoked too, because the clock may be wrong.
+@Route("DELETE", "/v1/sessions/current", session_check="signature_only")
+class Logout(Operation[Done]):
+    """Sign out."""
+
+
+class WhoAnswer(Answer, frozen=True, kw_only=True):
+    user: str
+
+
+@Route("GET", "/v1/sessions/current", allows_keys=True)
+class Whoami(Operation[WhoAnswer]):
+    """Show the user of the session."""
+
+
+@Route("PUT", "/v1/users/me/password", session_check="ignore_revocation")
+class ChangePassword(Operation[Done]):
+    """Change the password, and revoke all sessions of the user."""
+
+    password: AnyPassword
+    new_password: Password

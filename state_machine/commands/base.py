@@ -1,0 +1,16 @@
+"""The base class of all commands."""
+
+from __future__ import annotations
+
+from typing import ClassVar, dataclass_transform
+
+import msgspec
+
+from state_machine.levels import FIRST_LEVEL
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(msgspec.field,))
+class Command(msgspec.Struct, frozen=True, array_like=True):
+    """A change to the replicated state. In the log it is an array of its tag and its fields."""
+
+    min_level: ClassVar[int] = FIRST_LEVEL  # the cluster version that introduced the command

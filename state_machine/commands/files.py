@@ -1,0 +1,130 @@
+"""Commands for files and their versions."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from state_machine import limits
+from state_machine.fields import (
+    KIND,
+    FileName,
+    InRequest,
+    MachineId,
+    ManifestId,
+    Message,
+    Number,
+    Version,
+)
+from state_machine.operations import Done, Operation, Route
+from state_machine.timestamps import Milliseconds
+from state_machine.views import FileAnswer
+
+from .base import Command
+
+FileSize = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
+PieceCount = Annotated[int, Meta(ge=0, le=limits.PIECES_PER_FILE_MAX)]
+PieceSize = Annotated[int, Meta(ge=limits.PIECE_BYTES_MIN, le=limits.PIECE_BYTES_MAX)]
+RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed files with the same name")]
+
+
+@Route("PUT", "/v1/groups/{group}/files/{name}", allows_keys=True)
+class PublishVersion(Command, Operation[FileAnswer], tag="version.publish"):
+    """Share a file, or with `replace` its next version.
+
+    With `replaces`, the request is rejected unless that is the number of the current version. Versions that a file
+    watcher published (`is_watch`) are pruned by age. `machine` is the id of the sharer's device: a replica on that device
+    is never the only one that should hold the version.
+    """
+
+    group: str
+    name: str
+    kind: KIND
+    size_bytes: Annotated[int, InRequest(FileSize)]
+    pieces: Annotated[int, InRequest(PieceCount)]
+    piece_bytes: Annotated[int, InRequest(PieceSize)]
+    manifest_id: Annotated[str, InRequest(ManifestId)]
+    replace: bool = False
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+    replaces: Annotated[int | None, InRequest(Number | None)] = None
+    message: Annotated[str, InRequest(Message)] = ""
+    is_watch: bool = False
+    machine: Annotated[str, InRequest(MachineId)] = ""
+
+
+@Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)
+class RevertFile(Command, Operation[FileAnswer], tag="file.revert"):
+    """Publish the content of an earlier version as a new version. An online peer must have all of it."""
+
+    group: str
+    name: str
+    version: Annotated[int, InRequest(Version)]
+    message: Annotated[str, InRequest(Message)] = ""
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/files/{name}/versions/{version}")
+class RemoveVersion(Command, Operation[Done], tag="version.remove"):
+    """Remove an earlier version. Its author, the file's owner and admins may do this."""
+
+    group: str
+    name: str
+    version: Annotated[int, InRequest(Number)]
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+
+
+@Route("POST", "/v1/groups/{group}/files/{name}/rename")
+class RenameFile(Command, Operation[FileAnswer], tag="file.rename"):
+    """Rename a file. Its id, history and swarms move with it. Its owner and admins may do this."""
+
+    group: str
+    name: str
+    new_name: Annotated[str, InRequest(FileName)]
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/files/{name}")
+class RemoveFile(Command, Operation[Done], tag="file.remove"):
+    """Remove a file from the group. Its owner and admins may do this."""
+
+    group: str
+    name: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+
+
+@Route("POST", "/v1/groups/{group}/removed/{name}")
+class RestoreFile(Command, Operation[FileAnswer], tag="file.restore"):
+    """Restore a removed file that replicas hold: the one with `file_id`, or else the latest with this name."""
+
+    group: str
+    name: str
+    file_id: Annotated[int | None, InRequest(RemovedFileId)] = None
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/removed/{name}")
+class PurgeFile(Command, Operation[Done], tag="file.purge"):
+    """Let the replicas delete a removed file now. `file_id` is required if several files have had this name."""
+
+    group: str
+    name: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    file_id: Annotated[int | None, InRequest(RemovedFileId)] = None
+
+
+class SweepFiles(Command, tag="sweep.files"):
+    """Remove some files of a deleted group. Does nothing if the group is not marked as deleted."""
+
+    group: str
+    names: tuple[str, ...]

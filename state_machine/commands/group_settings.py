@@ -1,0 +1,54 @@
+"""The settings of a group, and the command that changes them. CONTRIBUTING.md shows how to add one."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from state_machine import limits
+from state_machine.fields import (
+    EDITORS,
+    InRequest,
+)
+from state_machine.operations import Done, Operation, Route
+from state_machine.timestamps import Milliseconds
+
+from .base import Command
+
+
+class GroupSettings(Struct, frozen=True, kw_only=True, gc=False):
+    """The settings of a group. The owner may change all of them, and admins the `replication_factor`.
+
+    - `public_links`: whether members may give files to people outside the group. Turning it off revokes their links.
+    - `editors`: who may replace and revert a file: `all` members, or with `sharers` its owner and the admins.
+    - `token_lifetime_seconds`: how long new tokens are valid, and so how long members can transfer files while no tracker
+      is reachable. In the replicated state, 0 stands for the cluster's default.
+    - `replication_factor`: how many replicas should hold each version.
+    """
+
+    public_links: bool = False
+    editors: EDITORS = "sharers"
+    token_lifetime_seconds: int = 0
+    replication_factor: int = 2
+
+
+TokenLifetime = Annotated[int, Meta(ge=limits.OFFLINE_SECONDS_MIN, le=limits.OFFLINE_SECONDS_MAX)]
+ReplicationFactor = Annotated[int, Meta(ge=1, le=limits.KEEPERS_PER_GROUP_MAX)]
+
+
+@Route("PATCH", "/v1/groups/{group}/settings")
+class UpdateGroupSettings(Command, Operation[Done], tag="group.settings"):
+    """Change some settings of a group.
+
+    A setting that is absent or null keeps its value. If one change is rejected, none takes effect.
+    """
+
+    group: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+    public_links: bool | None = None
+    editors: EDITORS | None = None
+    token_lifetime_seconds: Annotated[int | None, InRequest(TokenLifetime | None)] = None
+    replication_factor: Annotated[int | None, InRequest(ReplicationFactor | None)] = None

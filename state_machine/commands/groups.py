@@ -1,0 +1,164 @@
+"""Commands for groups, join requests, members and roles."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import field
+
+from state_machine.fields import (
+    GroupName,
+    InRequest,
+    UserName,
+)
+from state_machine.operations import Access, Done, Operation, Route
+from state_machine.timestamps import Milliseconds
+from state_machine.views import LinksEndedAnswer
+
+from .base import Command
+
+
+@Route("POST", "/v1/groups")
+class CreateGroup(Command, Operation[Done], tag="group.create"):
+    """Create a group."""
+
+    group: Annotated[str, InRequest(GroupName)] = field(name="name")
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}")
+class DeleteGroup(Command, Operation[Done], tag="group.delete"):
+    """Delete a group."""
+
+    group: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+
+
+@Route("POST", "/v1/groups/{group}/join-requests")
+class RequestJoin(Command, Operation[Done], tag="group.request"):
+    """Ask to join a group. Asking again changes nothing."""
+
+    group: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/own-join-request")
+class WithdrawRequest(Command, Operation[Done], tag="group.withdraw"):
+    """Withdraw the caller's request to join."""
+
+    group: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("PUT", "/v1/groups/{group}/members/{user}")
+class AcceptRequest(Command, Operation[Done], tag="group.accept"):
+    """Accept a user's request to join.
+
+    The admin chooses the role. The request cannot raise it, because it may have been replaced since the admin saw it.
+    """
+
+    group: str
+    user: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    role: Literal["member", "reader"] = "member"
+
+
+@Route("DELETE", "/v1/groups/{group}/join-requests/{user}")
+class RejectRequest(Command, Operation[Done], tag="group.reject"):
+    """Reject a user's request to join."""
+
+    group: str
+    user: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/join-requests")
+class RejectAllRequests(Command, Operation[Done], tag="group.reject_all"):
+    """Reject all requests to join."""
+
+    group: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/own-membership")
+class LeaveGroup(Command, Operation[Done], tag="group.leave"):
+    """Leave a group.
+
+    If the owner leaves, the member who has been admin for longest becomes the owner; without admins, the member who
+    joined first. Disabled users come last. When the last member leaves, the group is deleted.
+    """
+
+    group: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/members/{user}")
+class KickMember(Command, Operation[LinksEndedAnswer], tag="group.kick"):
+    """Remove another member, and revoke the group's invites."""
+
+    group: str
+    user: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+
+
+@Route("PUT", "/v1/groups/{group}/admins/{user}")
+class PromoteMember(Command, Operation[Done], tag="group.promote"):
+    """Make a member an admin."""
+
+    group: str
+    user: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("DELETE", "/v1/groups/{group}/admins/{user}")
+class DemoteMember(Command, Operation[Done], tag="group.demote"):
+    """Make an admin a plain member, and revoke the invites and access keys that the admin created."""
+
+    group: str
+    user: str
+    actor: str = ""
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
+
+
+@Route("PUT", "/v1/groups/{group}/members/{user}/role")
+class SetRole(Command, Operation[Done], tag="group.role"):
+    """Make a plain member a reader, or a reader a plain member."""
+
+    group: str
+    user: str
+    role: Literal["member", "reader"]
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("PUT", "/v1/groups/{group}/owner")
+class TransferGroup(Command, Operation[Done], tag="group.transfer"):
+    """Make another member the owner. The former owner becomes an admin."""
+
+    group: str
+    user: Annotated[str, InRequest(UserName)] = field(name="to")
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("PUT", "/v1/cluster/groups/{group}/owner", Access.OPERATOR)
+class AssignGroup(Command, Operation[Done], tag="group.assign"):
+    """Make a member the owner of a group, as an operator."""
+
+    group: str
+    user: Annotated[str, InRequest(UserName)] = field(name="to")
+    at_ms: Milliseconds = 0

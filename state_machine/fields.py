@@ -1,0 +1,56 @@
+"""Field types that several operations share, with the constraints that the API enforces."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, NamedTuple
+
+from msgspec import Meta
+
+from . import limits
+from .names import MESSAGE_SCHEMA, NAME_SCHEMA
+
+
+class InRequest(NamedTuple):
+    """Gives a command's field a stricter type in requests than in the log: `Annotated[str, InRequest(FileName)]`.
+
+    The log is decoded without these constraints, so that a later release can change a limit and still read old entries.
+    """
+
+    type: Any
+
+
+UserName = Annotated[
+    str, Meta(min_length=1, max_length=limits.USER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+GroupName = Annotated[
+    str, Meta(min_length=1, max_length=limits.GROUP_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+FileName = Annotated[
+    str, Meta(min_length=1, max_length=limits.FILE_NAME_BYTES_MAX, extra_json_schema=NAME_SCHEMA)
+]
+PASSWORD_CHARS_MIN = 8
+Password = Annotated[str, Meta(min_length=PASSWORD_CHARS_MIN, max_length=1024)]
+PeerId = Annotated[str, Meta(pattern=r"^[a-z2-7]{52}$")]
+MachineId = Annotated[str, Meta(pattern=r"^([0-9a-f]{32})?$")]
+ManifestId = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
+NodeId = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,62}$")]
+Address = Annotated[str, Meta(min_length=1, max_length=limits.ADDRESS_CHARS_MAX)]
+ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
+VERSION_MAX = 10**18 - 1
+Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
+Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
+Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Sha256 = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
+ComputerName = Annotated[
+    str, Meta(min_length=1, max_length=limits.COMPUTER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+LinkSecret = Annotated[str, Meta(min_length=1, max_length=128)]
+EDITORS = Literal["all", "sharers"]
+ROLE = Literal["owner", "admin", "member", "reader"]
+KIND = Literal["file", "folder"]
+AnyPassword = Annotated[str, Meta(min_length=1, max_length=1024)]  # to be checked, not to be set
+CertificateRequest = Annotated[str, Meta(max_length=8192)]  # PEM; "" in an insecure cluster
+Number = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+OptionalVersion = Annotated[
+    Number | None, Meta(description="The number of a version; default: the current one")
+]

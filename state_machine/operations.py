@@ -1,0 +1,242 @@
+"""Operations: each request of the tracker's API is declared once, as a struct with a `Route`.
+
+    @Route("PUT", "/v1/groups/{group}/owner")
+    class TransferGroup(Command, Operation[Done], tag="group.transfer"):
+        '''Make another member the owner.'''
+
+        group: str
+        user: str
+        actor: str = ""
+        at_ms: Milliseconds = 0
+
+The request format, the access checks, the client method and the OpenAPI entry all derive from this declaration:
+
+- The class name in snake case names the operation, and the first paragraph of the docstring is its summary.
+- The type argument of `Operation` is the response: an `Answer`, or `bytes` if it is not JSON.
+- A field that the path names is a path parameter.
+- The tracker fills in the `SUPPLIED_FIELDS`. A client cannot send them.
+- The other fields are the query of a GET or DELETE, and otherwise the JSON body. If there is a field named `body`, it is
+  the whole JSON body, and the others are the query.
+
+An operation that is also a `Command` is written to the log as it is, so it needs only a rule. Every other operation
+needs a handler.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from dataclasses import KW_ONLY, dataclass
+from enum import StrEnum
+from functools import cached_property
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    Literal,
+    TypeVar,
+    dataclass_transform,
+    get_args,
+)
+
+import msgspec
+from msgspec import Meta, Struct
+from msgspec.structs import FieldInfo
+
+from .fields import InRequest, Number
+
+BODY_BYTES_MAX: Final = 32 << 10  # unless a route allows more
+SUPPLIED_FIELDS: Final = frozenset({"actor", "at_ms", "token_expiry_ms", "silence_ms"})
+
+
+class Body(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Base of all request bodies. An unknown field is an error."""
+
+
+class Query(Struct, frozen=True, kw_only=True):
+    """Base of all query strings. An unknown parameter is ignored."""
+
+
+class ReadQuery(Query, frozen=True, kw_only=True):
+    """Base of the queries with which users read the replicated state. The reads of operators are always linearizable."""
+
+    consistency: Annotated[
+        Literal["linearizable", "stale"],
+        Meta(description="The contents of a group are always read linearizably"),
+    ] = "linearizable"
+    min_revision: Annotated[
+        Number, Meta(description="Answer only when the node has reached this revision")
+    ] = 0
+
+
+_Cursor = Annotated[
+    str, Meta(pattern=r"^(-?[0-9]{1,18}\.|$)", description="The field `next` of the previous page")
+]
+
+
+class Answer(Struct, frozen=True, kw_only=True):
+    """Base of all responses. Says which node responded, and at which revision of the state."""
+
+    node: str = ""
+    leader: str | None = None
+    term: int = 0
+    revision: int = 0
+
+
+class Page(Answer, frozen=True, kw_only=True):
+    """Base of the responses with a list that can grow. To continue it, send `next` as the query parameter `cursor`.
+
+    `TrackerClient` returns all pages as one: it joins their lists, takes the other fields from the first page, and sets
+    `last_revision` to the revision of the last page.
+    """
+
+    next: str = ""  # "" on the last page
+    last_revision: int = 0  # 0 unless pages were joined
+
+
+class Done(Answer, frozen=True, kw_only=True):
+    """The request was executed."""
+
+
+_Result_co = TypeVar("_Result_co", covariant=True)
+_Declaration = TypeVar("_Declaration", bound="type[Operation[Any]]")
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(msgspec.field,))
+class Operation(Struct, Generic[_Result_co], frozen=True):
+    """Base of all operations. An instance holds the arguments of one request."""
+
+    route: ClassVar[Route]
+
+
+class Access(StrEnum):
+    """How the caller of a route is authenticated."""
+
+    OPEN = "open"  # everyone who can reach the node
+    SESSION = "session"  # a signed-in user
+    OPERATOR = "operator"  # the holder of an operator's client certificate, issued by the cluster's CA
+    INVITE = "invite"  # a device whose request body has the secret of an invite
+
+
+DECLARED_ROUTES: Final[list[Route]] = []
+
+
+@dataclass(eq=False)
+class Route:
+    """A class decorator that exposes an operation over HTTP, and says who may call it."""
+
+    method: Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
+    path: str  # with {parameters}
+    access: Access = Access.SESSION
+    _: KW_ONLY
+
+    # Authorization
+    role: Literal["member", "admin"] | None = None  # required in {group}; a rule checks roles by itself
+    own_peer: bool = False  # {peer_id} must be the peer that has the caller's session
+    allows_keys: bool = False  # The session of an access key may call it.
+    allows_nodes: bool = False  # A member node may call it like an operator, because it has all data anyway.
+    # A request that ends its own session must be repeatable with that session. Its handler then checks the rest.
+    session_check: Literal["full", "ignore_revocation", "signature_only"] = "full"
+
+    # Retries. A GET is always safe. "key": by an Idempotency-Key; "safe": repeating it does no harm.
+    retry: Literal["key", "safe", "never"] = "key"
+    changes_nothing: bool = False  # It is no GET, but its outcome is never in doubt.
+
+    # Limits and preconditions
+    body_bytes_max: int = BODY_BYTES_MAX
+    counts_as_change: bool = False  # for the rate limit, although it has no Idempotency-Key
+    counts_as_registration: bool = False  # for the rate limit of the caller's address
+    needs_clock: bool = False  # The node's clock must be right, as it must for every route with a session.
+    needs_quorum: bool = True  # False for an operator's read that describes only this node
+    is_audited: bool = False  # An operator's read is in the audit log, like every change.
+
+    # A response that is not JSON
+    media_type: str = "text/plain"
+    stream_of: type | None = None  # the type of its messages
+
+    def __call__(self, operation: _Declaration) -> _Declaration:
+        self.operation: type[Operation[Any]] = operation
+        self.name = re.sub("(?<!^)(?=[A-Z])", "_", operation.__name__).lower()
+        operation.route = self
+        DECLARED_ROUTES.append(self)
+        return operation
+
+    @property
+    def summary(self) -> str:
+        return " ".join(self._docstring.partition("\n\n")[0].split()).removesuffix(".")
+
+    @property
+    def description(self) -> str:
+        return self._docstring.partition("\n\n")[2]
+
+    @property
+    def _docstring(self) -> str:
+        return inspect.cleandoc(self.operation.__doc__ or "")
+
+    @property
+    def writes(self) -> bool:
+        """Whether a request needs an Idempotency-Key."""
+        return self.method != "GET" and self.retry == "key"
+
+    @property
+    def in_group(self) -> bool:
+        return self.path.startswith("/v1/groups/{group}")
+
+    # The types below are derived at their first use, so that a client pays only for the operations that it calls.
+
+    @cached_property
+    def answer(self) -> type[Answer] | None:
+        """The type of the response; None if it is not JSON."""
+        [answer] = get_args(vars(self.operation)["__orig_bases__"][-1])
+        return None if answer is bytes else answer
+
+    @cached_property
+    def path_type(self) -> type[Struct]:
+        return self._derive("Path", Struct, self._fields["path"])
+
+    @cached_property
+    def query_type(self) -> type[Query]:
+        is_read = self.method == "GET" and self.access is Access.SESSION and self.answer is not None
+        fields = self._fields["query"]
+        if self.answer is not None and issubclass(self.answer, Page):
+            fields = [("cursor", _Cursor, ""), *fields]
+        return self._derive("Query", ReadQuery if is_read else Query, fields)
+
+    @cached_property
+    def body(self) -> type[Body] | None:
+        if self.has_body_field:
+            body: type[Body] = self._fields["body"][0][1]
+            return body
+        return self._derive("Body", Body, self._fields["body"]) if self._fields["body"] else None
+
+    @property
+    def has_body_field(self) -> bool:
+        return "body" in self.operation.__struct_fields__
+
+    @cached_property
+    def _fields(self) -> dict[str, list[Any]]:
+        """The fields that a client sends, by their location, as `msgspec.defstruct` takes them."""
+        located: dict[str, list[Any]] = {"path": [], "query": [], "body": []}
+        has_query = self.method in ("GET", "DELETE") or self.has_body_field
+        for field in msgspec.structs.fields(self.operation):
+            if f"{{{field.name}}}" in self.path:
+                located["path"].append(_request_field(field))
+            elif field.name not in SUPPLIED_FIELDS:
+                located["query" if has_query and field.name != "body" else "body"].append(
+                    _request_field(field)
+                )
+        return located
+
+    def _derive(self, suffix: str, base: type, fields: list[Any]) -> type[Any]:
+        name = self.operation.__name__ + suffix
+        return msgspec.defstruct(name, fields, bases=(base,), kw_only=True, omit_defaults=True)
+
+
+def _request_field(field: FieldInfo) -> tuple[str, Any, Any]:
+    stricter = [note.type for note in getattr(field.type, "__metadata__", ()) if isinstance(note, InRequest)]
+    options = msgspec.field(  # type: ignore[call-overload]
+        default=field.default, default_factory=field.default_factory, name=field.encode_name
+    )
+    return field.name, stricter[0] if stricter else field.type, options

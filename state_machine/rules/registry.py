@@ -1,0 +1,25 @@
+"""The registry of rules. Each type of command has exactly one rule."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar, get_type_hints
+
+from state_machine.commands import Command
+from state_machine.draft import Draft
+from state_machine.state.state import State
+
+Rule = Callable[[State, Any, Draft], Any]
+_Rule = TypeVar("_Rule", bound=Rule)
+
+RULES: Final[dict[type[Command], Rule]] = {}
+
+
+def rule(function: _Rule) -> _Rule:
+    """Register a function as the rule of the type that annotates its parameter `command`.
+
+    A rule changes the state or raises `RuleError`. Its result consists of MessagePack's types. For a command without a
+    handler, the result is None or a dict with the fields of the response.
+    """
+    RULES[get_type_hints(function)["command"]] = function
+    return function
