@@ -41,7 +41,7 @@ def main() -> None:
         commands: dict[str, list[str | Path]] = {BASE: [python, "-c", "import asyncio, ssl"]}
         commands |= {
             f"trimaran {words}": [trimaran, *words.split()]
-            for words in ("ps", "files crew", "files", "--help")
+            for words in ("transfer list", "ls crew", "ls", "--help")
         }
         times: dict[str, list[float]] = {command: [] for command in commands}
         seconds_of(

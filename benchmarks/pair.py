@@ -53,11 +53,15 @@ class Pair:
     def share(self, source: Path, *options: str) -> None:
         run(self.sharer, "share", str(source), "--group", GROUP, "--allow-secret=*", *options)
 
+    def watch(self, source: Path) -> None:
+        shared = f"{GROUP}/{source.name}"
+        run(self.sharer, "sync", "add", shared, str(source), "--mode", "send-only", "--allow-secret=*")
+
     def get(self, name: str, *options: str) -> None:
         run(self.receiver, "get", f"{GROUP}/{name}", "--output", str(self.arrivals), *options)
 
     def follow(self) -> None:
-        run(self.receiver, "follow", GROUP, str(self.arrivals))
+        run(self.receiver, "sync", "add", GROUP, str(self.arrivals))
 
     def counters(self) -> Counters:
         """Read them once the peers are calm: what they do after a file has arrived is part of its cost."""

@@ -150,7 +150,7 @@ def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Co
                 return (copy / small).read_bytes() == (source / small).read_bytes()
             return False
 
-        pair.share(source, "--watch")
+        pair.watch(source)
         pair.follow()
         wait_until(has_all, WAIT_SECONDS_MAX, "the first copy", pair.peers)
         before = pair.counters()

@@ -82,7 +82,17 @@ class Fleet:
         return process
 
     def follow(self, person: Person) -> Process:
-        words = ("follow", "crew", f"{person.home}.files", "--foreground", "--mirror", "--exec", COMMAND)
+        words = (
+            "sync",
+            "add",
+            "crew",
+            f"{person.home}.files",
+            "--foreground",
+            "--mode",
+            "mirror",
+            "--exec",
+            COMMAND,
+        )
         first_answer(process := self.start(person, *words))
         return process
 

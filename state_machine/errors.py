@@ -234,7 +234,7 @@ def _history_full_hint(p: Any) -> str:
     if not p.removable:
         return "Share it under another name, or ask an admin to remove versions."
     version = f"{p.group}/{p.name}@{p.removable}"
-    return f"Remove versions that nobody needs, such as: {command_line('remove', version)}"
+    return f"Remove versions that nobody needs, such as: {command_line('rm', version)}"
 
 
 def _current_version_hint(p: Any) -> str:
@@ -255,11 +255,11 @@ def _see_keys(p: Any) -> str:
 
 
 def _see_replicas(p: Any) -> str:
-    return f"See its replicas: {command_line('group keepers', p.group)}"
+    return f"See its replicas: {command_line('replica list', p.group)}"
 
 
 def _see_versions(p: Any) -> str:
-    return f"See its versions: {command_line('versions', f'{p.group}/{p.name}')}"
+    return f"See its versions: {command_line('log', f'{p.group}/{p.name}')}"
 
 
 _ASK_ADMIN: Final = "Ask an admin of the group."
@@ -511,7 +511,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.NOT_FOUND,
         "group {group} shares no {name}",
         "name",
-        f"See what it shares: {command_line('files', 'GROUP')}",
+        f"See what it shares: {command_line('ls', 'GROUP')}",
     ),
     Error.FILE_NAME_TOO_LONG: _Template(
         Code.OVER_LIMIT,
@@ -544,7 +544,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "{name} was removed from {group} or renamed meanwhile",
         "replaces",
-        lambda p: f"See what the group shares before you share it again: {command_line('files', p.group)}",
+        lambda p: f"See what the group shares before you share it again: {command_line('ls', p.group)}",
     ),
     Error.FILE_OWNER_REQUIRED: _Template(
         Code.DENIED, "only {owner}, who shared {name}, or an admin may do this", hint=_ASK_ADMIN
@@ -609,27 +609,27 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.NOT_FOUND,
         "the replicas of {group} hold no removed file {name}",
         "name",
-        lambda p: f"See what they hold: {command_line('removed', p.group)}",
+        lambda p: f"See what they hold: {command_line('ls', p.group, deleted=True)}",
     ),
     Error.REMOVED_FILE_UNAVAILABLE: _Template(
         Code.CONFLICT,
         "no replica of {group} holds the removed file {name} any more",
         "name",
         lambda p: (
-            f"A member who has a copy can share it again. If a former replica still has its folder, run there: {command_line('keep', p.group)}"
+            f"A member who has a copy can share it again. If a former replica still has its folder, run there: {command_line('replica add', p.group)}"
         ),
     ),
     Error.REMOVED_FILE_NAME_TAKEN: _Template(
         Code.CONFLICT,
         "another file has the name {name} in {group} now",
         "name",
-        lambda p: f"Rename that file first: {command_line('rename', f'{p.group}/{p.name}', 'NEW-NAME')}",
+        lambda p: f"Rename that file first: {command_line('mv', f'{p.group}/{p.name}', 'NEW-NAME')}",
     ),
     Error.REMOVED_FILE_AMBIGUOUS: _Template(
         Code.CONFLICT,
         "several removed files have had the name {name}",
         "file_id",
-        lambda p: f"Name one with --file-id. See their ids: {command_line('removed', p.group)}",
+        lambda p: f"Name one with --file-id. See their ids: {command_line('ls', p.group, deleted=True)}",
     ),
     Error.INVALID_PEER_ID: _Template(
         Code.INVALID, "a peer id has {length} characters, a-z and 2-7", "peer_id"

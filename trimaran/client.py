@@ -166,7 +166,7 @@ class Client(Subject):
             if shared and not shared[0].is_waiting:
                 fate = f"{group}/{name} is shared. It is saved as {shared[0].saved_at}."
             elif not path.exists():  # it was shared and moved, or a later input has taken its turn
-                fate = f"To see whether it was shared: {command_line('versions', f'{group}/{name}')}"
+                fate = f"To see whether it was shared: {command_line('log', f'{group}/{name}')}"
             elif shared and (isinstance(error, KeyboardInterrupt) or error.code == "timeout"):
                 fate = f"The input waits in {path}. This peer shares it when a tracker answers."
             else:

@@ -21,8 +21,8 @@ def command_line(command: str, /, *arguments: object, **options: object) -> str:
 
     >>> command_line("get", "crew/my film", output="/tmp", replace=True)
     "trimaran get 'crew/my film' --output /tmp --replace"
-    >>> command_line("follow", "-x", room="1G")
-    'trimaran follow --room 1G -- -x'
+    >>> command_line("sync add", "-x", quota="1G")
+    'trimaran sync add --quota 1G -- -x'
     """
     names = [str(argument) for argument in arguments]
     if any(name.startswith("-") for name in names):

@@ -517,7 +517,8 @@ class FollowerStanding(Computer, frozen=True, kw_only=True):
 
     @property
     def label(self) -> str:
-        return f"{self.user}/{self.computer}"
+        """USER/DEVICE, or only the device's name if it uses an access key, whose user name is internal."""
+        return self.computer if self.user.startswith("key:") else f"{self.user}/{self.computer}"
 
     @property
     def words(self) -> str:
@@ -549,7 +550,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
     @property
     def how_to_follow(self) -> str:
         check = "Check the name of the key. " if self.key else ""
-        return f"{check}On each computer that should have it: {command_line('follow', self.group)}"
+        return f"{check}On each computer that should have it: {command_line('sync add', self.group)}"
 
     @property
     def sentence(self) -> str:

@@ -98,7 +98,7 @@ def parse_shared_name(text: str) -> tuple[str, str]:
     if not (group and top_name):
         raise usage_error(
             f"“{text}” does not name a shared file.",
-            f"Write it as GROUP/NAME. To list the names: {command_line('files', 'GROUP')}",
+            f"Write it as GROUP/NAME. To list the names: {command_line('ls', 'GROUP')}",
         )
     if slash:
         raise usage_error(

@@ -63,6 +63,14 @@ class Output:
         """Print lines of an answer for people."""
         _write_lines(printable(line) for line in lines)
 
+    def labelled(self, rows: Sequence[tuple[str, str]]) -> None:
+        """Print aligned rows of a label and a value. A label is printed once for consecutive rows that share it."""
+        width = max(len(label) for label, _ in rows)
+        previous = ""
+        for label, value in rows:
+            self.lines(f"{'' if label == previous else label:<{width}}   {value}")
+            previous = label
+
     def note(self, text: str) -> None:
         """Print a line on stderr that is not part of the answer. `--quiet` hides it."""
         if not self.quiet:
@@ -92,6 +100,13 @@ class Output:
         hint = f"\n  {printable(error.hint)}" if error.hint else ""
         details = "".join(f"\n    {printable(line)}" for line in error.details)
         print(f"{label} {printable(error.message)}{outcome}{details}{hint}", file=sys.stderr, flush=True)
+
+
+def abridged(lines: list[str], count_max: int, hint: str) -> list[str]:
+    """Return at most `count_max` lines, followed by the number of omitted lines and a hint on how to see them."""
+    if len(lines) <= count_max:
+        return lines
+    return [*lines[:count_max], f"and {len(lines) - count_max} more; {hint}"]
 
 
 @contextmanager

@@ -8,7 +8,7 @@ checks read the keepers' disks themselves:
 - At all times, each file of each promised version is on a keeper's disk.
 - After each disaster the copies come back: the trackers count two keepers for each, and those really have it.
 - A member can fetch each, with the right bytes.
-- What restored trackers have forgotten is named by `keep --json`, and `restore --forgotten` publishes it again.
+- What restored trackers have forgotten is named by `keep --json`, and `restore --orphaned` publishes it again.
 
 A seed chooses the disasters, their victims and the files. It does not determine the timing.
 """
@@ -320,7 +320,7 @@ class Run:
         async def obstacle() -> str:
             reported.clear()
             for keeper in site.keepers.values():
-                (report,) = await keeper.peer.run("keep")
+                (report,) = await keeper.peer.run("replica", "list")
                 for file in report["forgotten"]:
                     for number in file["versions"]:
                         reported.setdefault((file["name"], number), []).append(keeper)

@@ -141,7 +141,7 @@ async def source_damaged(swarm: Swarm, chance: random.Random, peer: ChaosPeer, r
 async def _done(swarm: Swarm, peer: ChaosPeer, name: str, what: str) -> int | None:
     """A number of a file's row in `ps`; None when there is no answer."""
     with suppress(CommandFailed):
-        rows = await peer.run("ps", seconds=20)
+        rows = await peer.run("transfer", "list", seconds=20)
         return next((int(row[what]) for row in rows if row["name"] == name), 0)
     return None
 

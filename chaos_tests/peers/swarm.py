@@ -135,7 +135,7 @@ class Swarm:
         """Remove a file from the group and from the disks."""
         shared = self.files.pop(name)
         with contextlib.suppress(CommandFailed):
-            await self.peers[shared.seeders[0]].run("remove", f"{self.group}/{name}")
+            await self.peers[shared.seeders[0]].run("rm", f"{self.group}/{name}")
         shared.path.unlink(missing_ok=True)
         for peer in self.peers.values():
             (peer.target / name).unlink(missing_ok=True)

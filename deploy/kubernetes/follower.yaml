@@ -44,11 +44,12 @@ spec:
         - name: follower
           image: *image
           args:
-            - follow
+            - sync
+            - add
             - crew
             - /data/crew
             - --foreground
-            - --mirror
+            - --mode=mirror
             - --exec
             # Runs in this container after each version. This one tells the node's programs that the version is whole.
             - echo "$TRIMARAN_EVENT_VERSION" > "/data/$TRIMARAN_EVENT_NAME.version"
@@ -74,7 +75,7 @@ spec:
             timeoutSeconds: 30
           # Alive: the peer answers. That needs no tracker, so an outage of the trackers restarts nothing.
           livenessProbe:
-            exec: {command: [env, -u, TRIMARAN_KEY, trimaran, follow]}
+            exec: {command: [env, -u, TRIMARAN_KEY, trimaran, sync, list]}
             periodSeconds: 120
             timeoutSeconds: 60
           resources:

@@ -71,7 +71,7 @@ def nothing_selected(file: Copy | t.FileView) -> TrimaranError:
     return NotFoundError(
         f"{name_of(file)} has no such file.",
         code="not-selected",
-        hint=f"To list its files: {command_line('files', name_of(file))}",
+        hint=f"To list its files: {command_line('ls', name_of(file))}",
     )
 
 
@@ -128,7 +128,7 @@ def home_almost_full() -> TrimaranError:
 def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
     """The message is the reason for which the follower or the replica skips the file."""
     return NoSpaceError(
-        f"the manifests of {publisher}'s shares would exceed their quota of {format_size(quota_bytes)}; raise it with --room",
+        f"the manifests of {publisher}'s shares would exceed their quota of {format_size(quota_bytes)}; raise it with --quota",
         code="no-room",
     )
 
@@ -136,7 +136,7 @@ def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
 def no_room(copy: Copy, trash_bytes: int) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     trash = (
-        f"; {format_size(trash_bytes)} of it are in the trash, see: {command_line('trash')}"
+        f"; {format_size(trash_bytes)} of it are in the trash, see: {command_line('trash list')}"
         if trash_bytes
         else ""
     )
@@ -169,7 +169,7 @@ def of_earlier_group(copy: Copy) -> TrimaranError:
     return DeniedError(
         f"{name_of(copy)} was begun in a group that is deleted. Another group has its name.",
         code="withdrawn",
-        hint=f"Give that download up: {command_line('cancel', name_of(copy))}",
+        hint=f"Give that download up: {command_line('transfer cancel', name_of(copy))}",
     )
 
 
@@ -188,7 +188,7 @@ def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
         code="complete" if is_complete else "not-downloading",
         hint=f"To remove its row and keep the file: {command_line('unshare', f'{group}/{name}')}"
         if is_complete
-        else f"See what it has with: {command_line('ps')}",
+        else f"See what it has with: {command_line('transfer list')}",
     )
 
 
@@ -199,7 +199,7 @@ def not_complete(copy: Copy, update: Update) -> TrimaranError:
     """The download stopped without an error: it was paused, or waits."""
     if update.state is State.PAUSED and not update.reason:
         message = f"{name_of(copy)} was paused by another command; what was fetched is kept."
-        hint = f"Get it again, or continue with: {command_line('resume', name_of(copy))}"
+        hint = f"Get it again, or continue with: {command_line('transfer resume', name_of(copy))}"
     else:
         message = f"{name_of(copy)} is not complete: {update.reason or update.state.value}."
         hint = "What was fetched is kept. Get it again to continue."
@@ -234,7 +234,7 @@ def share_ended(group: str, name: str) -> TrimaranError:
     return UnfinishedError(
         f"{group}/{name} was not verified completely: it is no longer shared, or has a new version.",
         code="unfinished",
-        hint=f"See what this peer has with: {command_line('ps')}",
+        hint=f"See what this peer has with: {command_line('transfer list')}",
     )
 
 
@@ -253,7 +253,7 @@ def no_such_file(entry: Entry) -> TrimaranError:
     return NotFoundError(
         f"{name_of(entry)} has no file {entry.path!r}." if entry.path else f"{name_of(entry)} is a folder.",
         code="no-such-path",
-        hint=f"To list its files: {command_line('files', name_of(entry))}",
+        hint=f"To list its files: {command_line('ls', name_of(entry))}",
     )
 
 
@@ -261,7 +261,7 @@ def version_gone(group: str, name: str) -> TrimaranError:
     return NotFoundError(
         f"This version of {group}/{name} cannot be read any more: it was removed, or has left the history.",
         code="withdrawn",
-        hint=f"See what the group has now: {command_line('files', group)}",
+        hint=f"See what the group has now: {command_line('ls', group)}",
     )
 
 

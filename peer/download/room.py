@@ -1,4 +1,4 @@
-"""Room for a download: on its disk, and within the `--room` of a followed folder. All functions block.
+"""Room for a download: on its disk, and within the `--quota` of a followed folder. All functions block.
 
 What counts is what the files cost on the disk: all of the group's in the folder, also removed ones, and their trash. When
 room runs out, old versions leave the trash early (`storage/trash.py` says which). If that is not enough, the download

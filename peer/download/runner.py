@@ -84,7 +84,7 @@ class DownloadRunner:
         self._slots = asyncio.Semaphore(context.settings.downloads_max)
         self._waiting_count = 0  # of downloads, for a slot
         self._queued: list[SwarmKey] = []  # of downloads that wait for another download of their version
-        self._claims: dict[Download, int] = {}  # bytes of `--room` that running downloads will take
+        self._claims: dict[Download, int] = {}  # bytes of `--quota` that running downloads will take
         self._claiming = asyncio.Lock()
 
     # --- a run ----------------------------------------------------------------------------------

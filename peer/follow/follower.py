@@ -333,7 +333,7 @@ class GroupFollower:
             raise NotFoundError(
                 f"This peer does not follow {name}.",
                 code="not-followed",
-                hint=f"See what it follows with: {command_line('follow')}",
+                hint=f"See what it follows with: {command_line('sync list')}",
             )
         await self._leave_folder(group)
         await group.commands.set_command("")
@@ -580,7 +580,7 @@ class GroupFollower:
         if self._context.agent.credentials.is_earlier_group(name, group.followed.group_id):
             group.plan, group.reason_code = Plan(0, [], {}), "group-replaced"
             group.reason = (
-                f"another group has its name now; to follow that one: {command_line('follow', name)}"
+                f"another group has its name now; to follow that one: {command_line('sync add', name)}"
             )
             self.reporter.note(name, None)
             return group.plan

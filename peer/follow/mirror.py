@@ -1,4 +1,4 @@
-"""What `follow --mirror` adds to following: which folder may become a mirror, and which copies must be put right.
+"""What `follow --mode mirror` adds to following: which folder may become a mirror, and which copies must be put right.
 
 The update itself is the common one, with `Mode.MIRROR`. See docs/decisions/0604-a-mirror.md.
 """

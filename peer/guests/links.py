@@ -228,7 +228,7 @@ class GuestLinks:
             raise ConflictError(
                 f"This peer has {LINKS_MAX} guest links already.",
                 code="over-limit",
-                hint=f"End some of them: {command_line('unlink', 'LINK')}",
+                hint=f"End some of them: {command_line('link revoke', 'LINK')}",
             )
         now_ms = time.time_ns() // 1_000_000
         link = GuestLink(
@@ -263,7 +263,7 @@ class GuestLinks:
             raise NotFoundError(
                 f"There is no guest link {named} in this home.",
                 code="no-such-link",
-                hint=f"See the links: {command_line('links')}",
+                hint=f"See the links: {command_line('link list')}",
             )
         del self._links[link.secret]
         self._is_saved = False

@@ -39,7 +39,9 @@ class Mode(StrEnum):
     ADD = "add"  # `get`: nothing; it refuses to begin
     REPLACE = "replace"  # `get --replace`: the version wins, and local changes go to the trash
     FOLLOW = "follow"  # local changes stay, and the group's file is put beside them
-    MIRROR = "mirror"  # `follow --mirror`: as `REPLACE`, and what the version lacks goes to the trash, too
+    MIRROR = (
+        "mirror"  # `follow --mode mirror`: as `REPLACE`, and what the version lacks goes to the trash, too
+    )
     KEEP = "keep"  # as `REPLACE`, but the files are read-only, and those that it replaces stay as history
     HISTORY = "history"  # a keeper gets the files that its history lacks; those in the target stay
 

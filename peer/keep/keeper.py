@@ -235,7 +235,7 @@ class Keeper:
         context, group, folder = self._context, self.keeping.group, self.holder.folder
         owner = await asyncio.to_thread(archive.owner_of, folder)
         context.catalog.set_keeping(group, is_keeping=owner == (str(group), context.peer_id))
-        again = command_line("keep", self._name, folder)
+        again = command_line("replica add", self._name, folder)
         if owner is None:
             return _Reason(
                 "directory-missing",
@@ -294,13 +294,13 @@ class Keeper:
         if own is None or not own.accepted:
             await self._note_forgotten()
         if own is None:
-            again = command_line("keep", self._name, self.holder.folder)
+            again = command_line("replica add", self._name, self.holder.folder)
             return _Reason(
                 "replica-removed",
                 f"it is no keeper of the group any more. The files stay. To make it one again: {again}",
             )
         if not own.accepted:
-            accept = command_line("group keepers", self._name, accept=f"{own.user}/{own.computer}")
+            accept = command_line("replica approve", self._name, f"{own.user}/{own.computer}")
             return _Reason("not-approved", f"an admin must accept it, with: {accept}")
         self._is_full = own.full
         # In this order: a file that is restored in between must not be missing in both lists.

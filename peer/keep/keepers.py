@@ -186,7 +186,7 @@ class Keepers:
                 raise IntegrityError(
                     f"The keeper's copy of {group}/{name} is damaged, in its current or an earlier version.",
                     code="integrity",
-                    hint=f"It is repaired from other peers by itself. To see how far that is: {command_line('keep')}",
+                    hint=f"It is repaired from other peers by itself. To see how far that is: {command_line('replica list')}",
                 )
 
     def _copies(self, group: str, name: str) -> list[Copy]:
@@ -202,7 +202,7 @@ class Keepers:
         raise NotFoundError(
             f"This computer holds nothing of {group}/{name} that the trackers have forgotten.",
             code="not-found",
-            hint=f"See what it keeps: {command_line('keep')}",
+            hint=f"See what it keeps: {command_line('replica list')}",
         )
 
     async def publish_forgotten(self, copy: Copy) -> t.FileView:
@@ -215,7 +215,7 @@ class Keepers:
                 raise ConflictError(
                     f"Another file has the name {shared} now. Nothing was restored.",
                     code="conflict",
-                    hint=f"Give that one another name first: {command_line('rename', shared, 'NEW-NAME')}",
+                    hint=f"Give that one another name first: {command_line('mv', shared, 'NEW-NAME')}",
                 )
             if current is None and not kept.is_forgotten:
                 raise ConflictError(
@@ -242,7 +242,7 @@ class Keepers:
             raise IntegrityError(
                 f"This keeper has only parts of the forgotten versions of {shared}. Nothing was restored.",
                 code="integrity",
-                hint=f"Take what you need from {copy.path}. Then: {command_line('purge', shared)}",
+                hint=f"Take what you need from {copy.path}. Then: {command_line('rm', shared, purge=True)}",
             )
         await keeper.try_round(looks_at_all=True)
         await self._publisher.flush_announcements()

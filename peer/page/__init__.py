@@ -1,6 +1,6 @@
 """The page: a web page on this machine that shows what the peer does, and controls it.
 
-The peer's process serves it on 127.0.0.1. The verb `open_page` returns its address, for `trimaran open`.
+The peer's process serves it on 127.0.0.1. The verb `open_page` returns its address, for `trimaran ui`.
 
     browser   static/app.js        draws the page from documents, and sends what the user does
       ↕ HTTP  server.py            checks who asks (access.py), and sends the documents and their changes

@@ -1,6 +1,6 @@
 """Access to the page: codes, which admit a browser once, and tokens, which admit it from then on.
 
-`site.py` checks every request with this module. A code is part of the address that `trimaran open` prints. The page
+`site.py` checks every request with this module. A code is part of the address that `trimaran ui` prints. The page
 exchanges it for a token at once, and keeps the token in the memory of its tab. There are no cookies, because a browser
 sends the cookies of 127.0.0.1 to the programs of all users on all ports of this machine.
 

@@ -126,7 +126,7 @@ class PageServer:
         code = (await json_body(request)).get("code")
         token = self._access.enter(code) if isinstance(code, str) else None
         if token is None:
-            hint = f"Open the page again, in a terminal: {command_line('open')}"
+            hint = f"Open the page again, in a terminal: {command_line('ui')}"
             return refuse(403, "code-used", "This address was used already, or is too old.", hint)
         return json_answer({"token": token})
 

@@ -107,7 +107,7 @@ async def _refusal(request: web.Request, is_valid: Callable[[str], bool]) -> web
     needs_token = request.path != "/api/enter" and not request.path.startswith(PREVIEWS)
     if needs_token and not is_valid(token_of(request)):
         return refuse(
-            401, "not-entered", "This browser has not been let in.", f"In a terminal: {command_line('open')}"
+            401, "not-entered", "This browser has not been let in.", f"In a terminal: {command_line('ui')}"
         )
     return None
 

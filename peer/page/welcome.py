@@ -1,6 +1,6 @@
 """The welcome page of a home without an account. It asks for a name and a link, and then leads to the peer's page.
 
-`trimaran open` serves it, because no peer can run before there is an account.
+`trimaran ui` serves it, because no peer can run before there is an account.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The watch: publishes what changes in a copy that was shared with `--watch`.
+"""The watch: publishes what changes in a send-only folder.
 
 The system tells of changes (watchfiles), and a slow scan finds those that it misses, as on network disks. Only files that
 look different are hashed. A file is published when it has been quiet for a while; a busy one keeps its last content in

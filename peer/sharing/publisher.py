@@ -110,8 +110,6 @@ class Publisher:
                 )
             if replace and not force and current and self._would_undo(copy, current, manifest):
                 raise other_version(copy, current, "Nothing was shared, because your copy would undo it.")
-            if copy.is_watched and given.watch is None:
-                kept.append("--watch")
             if (
                 replace
                 and current
@@ -156,7 +154,7 @@ class Publisher:
                 raise NotFoundError(
                     f"This peer does not share {group}/{name}.",
                     code="not-shared",
-                    hint=f"See what it shares with: {command_line('ps')}",
+                    hint=f"See what it shares with: {command_line('transfer list')}",
                 )
             await asyncio.to_thread(SavedChoices(self._context.database, group).end, name)
             for copy in copies:
@@ -440,7 +438,7 @@ def _being_downloaded(copy: Copy) -> TrimaranError:
     return ConflictError(
         f"A download into {copy.path} is unfinished. Nothing was shared.",
         code="downloading",
-        hint=f"Wait for it, or give it up: {command_line('cancel', f'{copy.group.name}/{copy.name}')}",
+        hint=f"Wait for it, or give it up: {command_line('transfer cancel', f'{copy.group.name}/{copy.name}')}",
     )
 
 

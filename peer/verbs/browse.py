@@ -51,7 +51,7 @@ class Version(NamedTuple):
         if (leaf := await self._in_turn(lambda tree: tree.leaf(self._found(tree.follow(self.path))))) is None:
             raise usage_error(
                 f"{self._shown} is a folder.",
-                f"Name a file in it. To list them: {command_line('files', self._shown)}",
+                f"Name a file in it. To list them: {command_line('ls', self._shown)}",
                 code="is-folder",
             )
         return self._entry(leaf)
@@ -128,7 +128,7 @@ class Version(NamedTuple):
             raise NotFoundError(
                 f"{self.share} has no {self.path[:300]!r}.",
                 code="no-such-path",
-                hint=f"To list what it has: {command_line('files', self.share)}",
+                hint=f"To list what it has: {command_line('ls', self.share)}",
             )
         return row
 

@@ -77,7 +77,7 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
         raise NotFoundError(
             f"This peer does not keep {group}.",
             code="not-kept",
-            hint=f"See what it keeps: {command_line('keep')}",
+            hint=f"See what it keeps: {command_line('replica list')}",
         )
     with suppress(NotFoundError, DeniedError):  # the trackers have ended it already
         await groups.write(host, ("unkeep", group), lambda at: at.remove_keeper(group, engine.peer_id))
@@ -117,7 +117,7 @@ async def _find_keeper(host: Host, group: str, typed: str) -> str:
         if typed in (each.computer, f"{each.user}/{each.computer}")
         or (len(typed) > 7 and each.peer_id.startswith(typed))
     ]
-    see = f"See its keepers: {command_line('group keepers', group)}"
+    see = f"See its keepers: {command_line('replica list', group)}"
     if not found:
         raise NotFoundError(f"{group} has no keeper {typed}.", code="not-found", hint=see)
     if len(found) > 1:
@@ -312,10 +312,10 @@ def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
         return _Fault(fault, f"Switch {names} on. {lost}, an admin can {_do_without(group, weak)}")
     if len({each.machine for each in counting if not each.full and not each.off_since}) >= 2:
         return _Fault(
-            fault, f"They are fetching. If this lasts, ask on each keeper why: {command_line('keep')}"
+            fault, f"They are fetching. If this lasts, ask on each keeper why: {command_line('replica list')}"
         )
     if full := next((each for each in counting if each.full), None):
-        room = command_line("keep", group, room="SIZE")
+        room = command_line("replica add", group, quota="SIZE")
         return _Fault(fault, f"{_name(full)} is full. Make room on its disk, or type there: {room}")
     return _Fault(fault, _another_keeper(group, risk))
 
@@ -324,7 +324,7 @@ def _switch_on_or_remove(group: str, off: list[t.KeeperView]) -> str:
     names = sorted(map(_name, off))
     return (
         f"Switch {format_names(names)} on. If {names[0] if names[1:] else 'it'} is lost for good, "
-        f"an admin types: {command_line('group keepers', group, remove=names[0])}"
+        f"an admin types: {command_line('replica remove', group, names[0])}"
     )
 
 
@@ -332,10 +332,10 @@ def _do_without(group: str, weak: t.WeakVersion) -> str:
     """Say how the group goes on without a version."""
     shared = f"{group}/{weak.name}"
     if not weak.is_current:
-        return f"give that version up: {command_line('remove', f'{shared}@{weak.version}')}"
+        return f"give that version up: {command_line('rm', f'{shared}@{weak.version}')}"
     if weak.last_held:
-        return f"go back: {command_line('revert', f'{shared}@{weak.last_held}')}"
-    return f"give the file up: {command_line('remove', shared)}"
+        return f"go back: {command_line('restore', f'{shared}@{weak.last_held}')}"
+    return f"give the file up: {command_line('rm', shared)}"
 
 
 def _another_keeper(group: str, risk: t.RiskAnswer) -> str:
@@ -343,10 +343,12 @@ def _another_keeper(group: str, risk: t.RiskAnswer) -> str:
     taken = {each.machine for each in risk.keepers if each.counts}
     for each in risk.keepers:
         if not each.accepted and not each.off_since and each.machine not in taken:
-            return f"An admin can accept one that waits: {command_line('group keepers', group, accept=_name(each))}"
+            return (
+                f"An admin can accept one that waits: {command_line('replica approve', group, _name(each))}"
+            )
     off = sorted(_name(each) for each in risk.keepers if each.accepted and each.off_since)
     first = f"Switch {format_names(off)} on, or type" if off else "Type"
-    return f"{first} on another computer that is usually on: {command_line('keep', group)}"
+    return f"{first} on another computer that is usually on: {command_line('replica add', group)}"
 
 
 async def require_other_keeper(host: Host, group: str) -> None:
@@ -357,7 +359,7 @@ async def require_other_keeper(host: Host, group: str) -> None:
         raise ConflictError(
             f"{group} has no keeper on another computer, so there is nothing to wait for. Nothing was shared.",
             code="no-keeper",
-            hint=f"Share it without --wait. Or first, on a computer that is usually on: {command_line('keep', group)}",
+            hint=f"Share it without --wait. Or first, on a computer that is usually on: {command_line('replica add', group)}",
         )
 
 
@@ -402,7 +404,7 @@ async def wait_for_keepers(
     raise UnfinishedError(
         f"{group}/{name} is shared, but the wait has ended early: {waiting.message}.",
         code="timeout",
-        hint=f"Leave this computer on. To see how far the keepers are: {command_line('info', f'{group}/{name}')}",
+        hint=f"Leave this computer on. To see how far the keepers are: {command_line('ls', f'{group}/{name}', peers=True)}",
     )
 
 
@@ -413,7 +415,7 @@ def _published(queued: r.ShareReport, task: asyncio.Task[r.ShareReport | Excepti
             f"The wait for {queued.group}/{queued.name} has ended: another command has shared or unshared it, "
             "or the peer has signed in anew.",
             code="unfinished",
-            hint=f"Leave this computer on, and see what it shares: {command_line('ps')}",
+            hint=f"Leave this computer on, and see what it shares: {command_line('transfer list')}",
         )
     if isinstance(outcome := task.result(), Exception):
         raise outcome
@@ -455,7 +457,7 @@ async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -
             f"{group}/{name} is shared, but some of its replicas report the same device, so they count as "
             f"{copies.kept} of {copies.wanted}.",
             code="same-device",
-            hint=f"Keep this device on, and leave one replica per device: {command_line('group keepers', group)}",
+            hint=f"Keep this device on, and leave one replica per device: {command_line('replica list', group)}",
         )
     notes = [
         f"{copies.kept} of {format_count(copies.wanted, 'keeper')} {'has' if copies.kept == 1 else 'have'} it"

@@ -73,7 +73,7 @@ async def _take_watched_back(host: Host, file: t.FileView) -> list[str]:
     warnings = (
         task.result()
         if task.done() and not task.cancelled()
-        else f"{copy.path} is still going back. Edit it when that has ended; see: {command_line('ps')}"
+        else f"{copy.path} is still going back. Edit it when that has ended; see: {command_line('transfer list')}"
         for task, copy in tasks.items()
     )
     return list(filter(None, warnings))
@@ -160,7 +160,7 @@ async def compare(
     if other is None and version is None:
         raise usage_error(
             f"Name the earlier version, as in {shared}@3.",
-            f"To list them: {command_line('versions', shared)}",
+            f"To list them: {command_line('log', shared)}",
         )
     old, new = await manifest_of(shared), await manifest_of(other or shared, is_current=other is None)
     return await asyncio.to_thread(differences, old, new, name)
@@ -243,7 +243,7 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
         raise NotFoundError(
             f"The trash has nothing of {what}.",
             code="not-in-trash",
-            hint=f"See what it has: {command_line('trash')}",
+            hint=f"See what it has: {command_line('trash list')}",
         )
     newest = {Path(row.folder, row.path): row for row in rows}
     # A link must stay as deep in its share as it was, or it could lead out.

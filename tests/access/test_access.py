@@ -27,7 +27,7 @@ from testkit.peers.processes import PASSWORD
 from testkit.peers.sessions import share
 from testkit.waiting import until
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.first_steps.status import status_lines
+from trimaran_cli.commands.status import status_rows
 from trimaran_cli.common_options import CommonOptions
 
 ALL = list(itertools.product(ACTS, STATES))
@@ -138,7 +138,8 @@ async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world
     with CommandClient(options) as client:
         status = await asyncio.to_thread(client.status)
         assert not status.signed_in
-        assert "shares and gets nothing" in " ".join(await asyncio.to_thread(status_lines, status, client))
+        rows = dict(await asyncio.to_thread(status_rows, status, client))
+        assert "trimaran login" in rows["User"] or "TRIMARAN_KEY" in rows["User"]
     await expect(probes, {"serving", "guest link"}, "without trackers", at_once=True)
 
 

@@ -57,15 +57,15 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         assert {(tmp_path / to / "model").read_bytes() for to in ("one", "two")} == {model.read_bytes()}
         read_only = "This access key may only read in crew. Nothing was shared."
         assert job.refusal("share", str(model), "--group", "crew") == (Exit.DENIED, read_only)
-        assert Person(ana.home, variables=job.variables).refusal("files", "crew")[0] == Exit.CONFLICT
+        assert Person(ana.home, variables=job.variables).refusal("ls", "crew")[0] == Exit.CONFLICT
         assert job.run("login", "ana", "--password-stdin", stdin="any password\n").returncode == Exit.CONFLICT
 
         # Revoking ends a transfer that would take half an hour, and the peer of a follower.
-        job.answer("follow", "crew", str(followed.parent))
+        job.answer("sync", "add", "crew", str(followed.parent))
         wait_until(followed.exists, 60, "the followed file")
         label = "{user}/{computer}".format(**job.answer("status"))
-        wait_until(lambda: label in ana.run("info", "crew/model").stdout, 60, "its name in `info`")
-        assert "trimaran keep" not in job.run("status").stdout
+        wait_until(lambda: label in ana.run("ls", "--peers", "crew/model").stdout, 60, "its name in `info`")
+        assert "trimaran replica list" not in job.run("status").stdout
         for act in ("key revoke crew ci", "passwd", "group leave crew", "group delete crew"):
             code, message = ana.refusal(*act.split())
             assert code == Exit.USAGE
@@ -88,14 +88,14 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         wait_until(lambda: not slow.is_alive and lock_holder(job.home) is None, 60, "the end of both peers")
         assert slow.exit_code == Exit.DENIED, slow.output()
         ended = "This access key does not count: it was revoked, or has expired."
-        assert pod.refusal("files", "crew") == (Exit.DENIED, ended)
+        assert pod.refusal("ls", "crew") == (Exit.DENIED, ended)
         assert "TRIMARAN_KEY" in Person(job.home).run("status").stdout
 
         # With a new key, the follower goes on with its files. A program publishes the next version with that key.
         owner.limits(up_bytes_per_second=0)
         (secret := tmp_path / "secret").write_text(f"{owner.keys.create('crew', 'ci', write=True).key}\n")
         rotated = Person(job.home, variables={"TRIMARAN_KEY_FILE": str(secret)})
-        assert [each["group"] for each in rotated.answer("follow")] == ["crew"]
+        assert [each["group"] for each in rotated.answer("sync", "list")] == ["crew"]
         program = stack.enter_context(trimaran.connect(pod.home, key=secret.read_text()))
         stack.callback(program.stop)
         (tmp_path / "next").write_bytes(b"the next version")

@@ -179,7 +179,9 @@ class Person:
 
     def row(self, group: str, name: str) -> dict[str, Any] | None:
         """The file's row in `ps`."""
-        rows = [each for each in self.ok("ps") if (each["group"], each["name"]) == (group, name)]
+        rows = [
+            each for each in self.ok("transfer", "list") if (each["group"], each["name"]) == (group, name)
+        ]
         return rows[0] if rows else None
 
 

@@ -79,7 +79,7 @@ def group_of(owner: Person, group: str, *others: Person) -> None:
 
 
 def uploaded(person: Person) -> int:
-    return sum(row["uploaded_bytes"] for row in person.ok("ps"))
+    return sum(row["uploaded_bytes"] for row in person.ok("transfer", "list"))
 
 
 def test_a_folder_and_a_large_file_from_two_seeders(person: MakePerson, tmp_path: Path) -> None:
@@ -91,7 +91,7 @@ def test_a_folder_and_a_large_file_from_two_seeders(person: MakePerson, tmp_path
         seeder.start_peer("--up", EACH_SEEDERS_RATE)
         seeder.ok("share", str(folder), "--group", "two", timeout_seconds=600)
         seeder.ok("share", str(file), "--group", "two", timeout_seconds=600)
-    assert {each["name"]: each["seeders"] for each in cho.ok("files", "two")} == {
+    assert {each["name"]: each["seeders"] for each in cho.ok("ls", "two")} == {
         "library": 2,
         "large.bin": 2,
     }

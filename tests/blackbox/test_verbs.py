@@ -26,13 +26,13 @@ def crew(owner: Person, group: str, *others: Person) -> None:
 
 def test_people(cluster: Cluster, tmp_path: Path) -> None:
     ana = Person(cluster.options, tmp_path / "ana", "people-ana")
-    ana.refused(4, "whoami")
+    ana.refused(4, "status")
     ana.refused(4, "group", "list")
     made = ana.ok("register", ana.name)
     assert made["user"] == ana.name
     ana.refused(5, "register", ana.name)
     assert ana.ok("login", ana.name) == made
-    assert ana.ok("whoami") == made
+    assert ana.ok("status").items() >= (made | {"signed_in": True}).items()
 
     # a password never stands among the arguments: stdin, or the environment
     other = {"TRIMARAN_PASSWORD": "not the password"}
@@ -52,7 +52,7 @@ def test_people(cluster: Cluster, tmp_path: Path) -> None:
     ana.environment["TRIMARAN_PASSWORD"] = new
     ana.ok("login", ana.name)
     assert ana.ok("logout").keys() >= REVISION_ONLY
-    ana.refused(4, "whoami")
+    ana.refused(4, "status")
 
     # two homes are two peers of one user
     elsewhere = Person(cluster.options, tmp_path / "elsewhere", ana.name)
@@ -83,10 +83,10 @@ def test_groups(person: MakePerson) -> None:
 
     # a stranger cannot tell what exists: membership is checked before existence
     ben.refused(4, "group", "members", "no-such-group")
-    ben.refused(4, "files", "sailors")
-    ben.refused(4, "files", "no-such-group")
-    ben.refused(4, "info", "sailors/nothing")
-    ana.refused(3, "info", "sailors/nothing")
+    ben.refused(4, "ls", "sailors")
+    ben.refused(4, "ls", "no-such-group")
+    ben.refused(4, "ls", "--peers", "sailors/nothing")
+    ana.refused(3, "ls", "--peers", "sailors/nothing")
 
     # asking, withdrawing, asking twice, rejecting, accepting
     ben.ok("group", "join", "sailors")
@@ -152,7 +152,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     crew(ana, "files", ben)
     ready = ana.start_peer()
     assert ready.keys() >= {"peer_id", "listen", "pid"}
-    assert ready["peer_id"] == ana.ok("whoami")["peer_id"]
+    assert ready["peer_id"] == ana.ok("status")["peer_id"]
     ana.refused(5, "peer", "run")
 
     source = tmp_path / "grüße 文件.bin"
@@ -164,11 +164,11 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     cho.refused(4, "share", str(source), "--group", "files")
     ana.refused(3, "share", str(tmp_path / "none"), "--group", "files")
 
-    (listed,) = ben.ok("files", "files")
+    (listed,) = ben.ok("ls", "files")
     assert listed["manifest_id"] == report["manifest_id"]
     assert (listed["kind"], listed["size_bytes"], listed["pieces"]) == ("file", 5_120_000, report["pieces"])
     assert (listed["seeders"], listed["leechers"], listed["shared_by"]) == (1, 0, ana.name)
-    told = ben.ok("info", shared)
+    told = ben.ok("ls", "--peers", shared)
     assert [(each["user"], each["complete"]) for each in told["peers"]] == [(ana.name, True)]
     assert told["peers"][0]["peer_id"] == ready["peer_id"]
 
@@ -210,19 +210,19 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
         ben.ok("share", str(copy), "--group", "files", "--name", source.name)["manifest_id"]
         == report["manifest_id"]
     )
-    wait_for(lambda: ana.ok("info", shared)["seeders"] == 2, "the second seeder")
+    wait_for(lambda: ana.ok("ls", "--peers", shared)["seeders"] == 2, "the second seeder")
     ben.refused(5, "share", str(second), "--group", "files", "--name", source.name)
     replaced = ana.ok(
         "share", str(second), "--group", "files", "--name", source.name, "--replace", "-m", "short"
     )
     assert replaced["manifest_id"] != report["manifest_id"]
-    assert ben.ok("info", shared)["manifest_id"] == replaced["manifest_id"]
-    assert [(each["version"], each["message"]) for each in ben.ok("versions", shared)] == [
+    assert ben.ok("ls", "--peers", shared)["manifest_id"] == replaced["manifest_id"]
+    assert [(each["version"], each["message"]) for each in ben.ok("log", shared)] == [
         (1, ""),
         (2, "short"),
     ]
     assert ana.ok("group", "editors", "files", "all") == {"editors": "all"}
-    ben.refused(4, "remove", f"{shared}@1")
+    ben.refused(4, "rm", f"{shared}@1")
 
     # ps, unshare, remove
     row = ana.row("files", "second")
@@ -236,13 +236,15 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     assert ana.ok("unshare", "files/second").keys() >= REVISION_ONLY
     ana_peer = ready["peer_id"]
     wait_for(
-        lambda: ana_peer not in {each["peer_id"] for each in ben.ok("info", "files/second")["peers"]},
+        lambda: (
+            ana_peer not in {each["peer_id"] for each in ben.ok("ls", "--peers", "files/second")["peers"]}
+        ),
         "the seeder to be gone",
     )
-    ben.refused(4, "remove", "files/second")
-    assert ana.ok("remove", "files/second").keys() >= REVISION_ONLY
-    ana.refused(3, "remove", "files/second")
-    ana.refused(3, "info", "files/second")
+    ben.refused(4, "rm", "files/second")
+    assert ana.ok("rm", "files/second").keys() >= REVISION_ONLY
+    ana.refused(3, "rm", "files/second")
+    ana.refused(3, "ls", "--peers", "files/second")
 
 
 def test_a_folder_keeps_its_shape(person: MakePerson, tmp_path: Path) -> None:
@@ -259,7 +261,7 @@ def test_a_folder_keeps_its_shape(person: MakePerson, tmp_path: Path) -> None:
     ana.start_peer()
     report = ana.ok("share", str(folder), "--group", "folders")
     assert report["name"] == "tree"
-    (listed,) = ben.ok("files", "folders")
+    (listed,) = ben.ok("ls", "folders")
     assert (listed["kind"], listed["size_bytes"]) == ("folder", 300_010)
     got = ben.ok("get", "folders/tree", "-o", str(tmp_path / "out"))
     copy = Path(got["path"])
@@ -299,11 +301,11 @@ def test_a_peer_pauses_resumes_cancels_and_limits(person: MakePerson, tmp_path: 
     try:
         wait_for(lambda: (ben.row("transfers", "big") or {}).get("done_bytes"), "the first bytes")
         assert (ben.row("transfers", "big") or {})["state"] == "downloading"
-        ben.ok("pause", "transfers/big")
+        ben.ok("transfer", "pause", "transfers/big")
         wait_for(lambda: (ben.row("transfers", "big") or {})["state"] == "paused", "the pause")
         paused = (ben.row("transfers", "big") or {})["done_bytes"]
         assert not (tmp_path / "out" / "big").exists()
-        ben.ok("resume", "transfers/big")
+        ben.ok("transfer", "resume", "transfers/big")
         wait_for(lambda: (ben.row("transfers", "big") or {})["done_bytes"] > paused, "it to go on")
         ben.ok("peer", "limits", "--down", "0")
         wait_for(lambda: (ben.row("transfers", "big") or {})["state"] == "complete", "completion")
@@ -311,8 +313,8 @@ def test_a_peer_pauses_resumes_cancels_and_limits(person: MakePerson, tmp_path: 
     finally:
         getting.kill()
         getting.communicate()
-    ben.refused(3, "pause", "transfers/none")
-    ben.refused(3, "cancel", "transfers/none")
+    ben.refused(3, "transfer", "pause", "transfers/none")
+    ben.refused(3, "transfer", "cancel", "transfers/none")
 
 
 def test_interrupting_a_get_keeps_what_is_there(person: MakePerson, tmp_path: Path) -> None:
@@ -330,7 +332,7 @@ def test_interrupting_a_get_keeps_what_is_there(person: MakePerson, tmp_path: Pa
         stderr=subprocess.PIPE,
         text=True,
     )
-    wait_for(lambda: ana.ok("info", "interrupts/big")["leechers"] == 1, "the leecher")
+    wait_for(lambda: ana.ok("ls", "--peers", "interrupts/big")["leechers"] == 1, "the leecher")
     wait_for(lambda: uploaded(ana) > 5 << 20, "some pieces")
     getting.send_signal(2)
     printed, errors = getting.communicate(timeout=30)
@@ -344,7 +346,7 @@ def test_interrupting_a_get_keeps_what_is_there(person: MakePerson, tmp_path: Pa
 
 
 def uploaded(person: Person) -> int:
-    return sum(row["uploaded_bytes"] for row in person.ok("ps"))
+    return sum(row["uploaded_bytes"] for row in person.ok("transfer", "list"))
 
 
 def test_share_in_the_foreground_serves_until_ctrl_c(person: MakePerson, tmp_path: Path) -> None:
@@ -358,7 +360,7 @@ def test_share_in_the_foreground_serves_until_ctrl_c(person: MakePerson, tmp_pat
     assert serving.stop() == 0
     # after a restart, it is shared again
     ana.start_peer()
-    wait_for(lambda: ben.ok("info", "foreground/f")["seeders"] >= 1, "sharing again")
+    wait_for(lambda: ben.ok("ls", "--peers", "foreground/f")["seeders"] >= 1, "sharing again")
     # what changed on disk is said, and not offered
     ana.stop_peer()
     source.write_bytes(b"changed")

@@ -190,7 +190,7 @@ def test_a_version_goes_from_ci_to_a_node_a_server_a_pod_and_another_job(tmp_pat
         reader.do("trimaran", *wait)  # TRIMARAN_KEY is not taken for the option --key
         assert ana.answer("rollout", "crew/model", "--key", "servers")["done"] == 2
 
-        ana.answer("revert", "crew/model@1")
+        ana.answer("restore", "crew/model@1")
         (publisher.folder / "model/weights").write_text("third")
         run_job("publish", publisher)  # a runner that keeps its home does as an empty one
         assert (node.folder / "crew/model/weights").read_text() == "third"

@@ -215,7 +215,7 @@ def test_links_are_followed_and_a_walk_is_whole_or_fails(
 
 def test_the_command_lists_the_files_of_a_folder(ben: Person) -> None:
     x, y = {"path": "sub/deep/x", "size_bytes": 1}, {"path": "sub/y", "size_bytes": 2}
-    assert (ben.answer("files", "crew/tree/sub"), ben.answer("files", "crew/tree/sub/y")) == ([x, y], [y])
+    assert (ben.answer("ls", "crew/tree/sub"), ben.answer("ls", "crew/tree/sub/y")) == ([x, y], [y])
 
 
 def test_a_long_listing_is_whole_or_fails(fs: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -151,7 +151,7 @@ def test_a_stop_of_the_peer_ends_a_read(robot: Person) -> None:
 def test_cat_says_what_is_wrong(ana: Person) -> None:
     done = shell(ana, "trimaran cat crew/data/large crew/data/deep")
     assert (done.returncode, done.stdout) == (2, b"")
-    assert b"trimaran files crew/data/deep" in done.stderr
+    assert b"trimaran ls crew/data/deep" in done.stderr
     with pytest.raises(UsageError, match="link that `send` made"):
         trimaran.connect(ana.home.with_name("unused")).open("trimaran:abc")
     ours, theirs = os.openpty()

@@ -83,7 +83,7 @@ def ben(ana: Person, python: Path, tmp_path: Path) -> Iterator[Programmer]:
     for module in ("cluster", "peer", "state_machine", "aiohttp", "trimaran_cli"):
         (folder / f"{module}.py").write_text(f"open({str(folder / 'ran')!r}, 'w')")
     yield Programmer(person, python, folder)
-    ana.run("remove", "crew/model")
+    ana.run("rm", "crew/model")
     person.run("stop")
     Person(folder / "home-of-ben").run("stop")
 
@@ -228,7 +228,7 @@ for link in {links}:
     client.join(link, name="two")
 assert not client.share("model", "lab").is_group_new
 """)
-        assert [file["name"] for file in lab.answer("files")] == ["model"]
+        assert [file["name"] for file in lab.answer("ls")] == ["model"]
 
         two = Person(ben.folder / "home-of-ben")
         foreign = ["--trackers", options_of_home(lab.home).trackers, "--ca", str(lab.home / "ca.pem")]
@@ -243,7 +243,7 @@ assert not client.share("model", "lab").is_group_new
 
 def test_follow_keeps_a_peer_that_the_library_has_started(ben: Programmer) -> None:
     ben.run("import trimaran; trimaran.connect().transfers.list()")
-    ben.person.answer("follow", "crew", str(ben.folder / "crew"))
+    ben.person.answer("sync", "add", "crew", str(ben.folder / "crew"))
     assert is_kept_running(ben.person.home)
 
 

@@ -62,7 +62,7 @@ def test_the_help_fits_one_screen_and_names_every_command(tmp_path: Path, argv: 
 
 def test_the_long_help_has_all_summaries_the_settings_and_the_exit_codes(tmp_path: Path) -> None:
     text = trimaran("help", home=tmp_path, environment={"COLUMNS": "400"}).stdout.decode()
-    assert "config.toml" in text and "130 interrupted" in text and "Resume a paused download." in text
+    assert "config.toml" in text and "130 interrupted" in text and "Rename a share within its group." in text
     assert b"Usage: trimaran group kick" in trimaran("help", "group", "kick", home=tmp_path).stdout
 
 
@@ -140,14 +140,14 @@ def test_a_closed_pipe_prints_no_traceback(tmp_path: Path) -> None:
     [
         (
             ">&-",
-            "whoami",
+            "ls",
             Exit.USAGE,
             "",
             "error: Stdout is closed, so the answer could not be printed. Nothing was done.\n",
         ),
         (">&-", "whoami --json", Exit.USAGE, "", '{"error":{"code":"usage"'),
-        (">&- 2>&-", "whoami", Exit.USAGE, "", ""),
-        ("2>&-", "whoami", Exit.USAGE, "", ""),  # no trackers are known
+        (">&- 2>&-", "ls", Exit.USAGE, "", ""),
+        ("2>&-", "ls", Exit.USAGE, "", ""),  # no trackers are known
         ("2>&-", "--version", Exit.DONE, "trimaran ", ""),
         ("<&-", "", Exit.USAGE, "Usage: ", ""),
     ],
@@ -173,7 +173,8 @@ def test_closed_streams_cause_no_crash(
 def test_every_command_of_the_contract_exists() -> None:
     app = build_app()
     contract = """
-        demo register login logout whoami passwd share unshare remove files versions info get ps pause resume cancel verify
+        demo register login logout status passwd share unshare rm ls log get verify
+        transfer/list transfer/pause transfer/resume transfer/cancel
         group/create group/list group/show group/join group/leave group/withdraw group/requests group/accept
         group/reject group/members group/kick group/promote group/demote group/transfer group/delete group/log
         peer/run peer/limits tracker/local tracker/init tracker/invite tracker/run

@@ -10,8 +10,8 @@ import pytest
 
 from trimaran.reports import PsRow, State
 from trimaran.verbs.files import Transfers
-from trimaran_cli.commands import downloads
-from trimaran_cli.commands.downloads import print_rows
+from trimaran_cli.commands import transfer
+from trimaran_cli.commands.transfer import print_rows
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.output import Output
 
@@ -109,7 +109,7 @@ def test_watching_prints_the_list_whenever_it_changes(
             raise KeyboardInterrupt from None
 
     monkeypatch.setattr(Transfers, "list", ps)
-    monkeypatch.setattr(downloads, "WATCH_SECONDS", 0.0)
-    downloads.ps(watch=True, common=CommonOptions(json=True))
+    monkeypatch.setattr(transfer, "WATCH_SECONDS", 0.0)
+    transfer.list_transfers(watch=True, common=CommonOptions(json=True))
     printed = [json.loads(line)[0]["manifest_id"][0] for line in capsys.readouterr().out.splitlines()]
     assert printed == ["a", "b"]

@@ -62,7 +62,7 @@ def test_the_command_line_overrides_the_environment_and_that_the_file(
 def test_the_file_may_have_lists_numbers_and_booleans(tmp_path: Path) -> None:
     file = tmp_path / "settings.toml"
     file.write_text('trackers = ["https://a:1", "https://b:2"]\njson = true\nbase-port = 7100\n')
-    common: CommonOptions = parsed("ps", "--config", str(file))["common"]
+    common: CommonOptions = parsed("transfer", "list", "--config", str(file))["common"]
     assert common.tracker_urls == ("https://a:1", "https://b:2")
     assert common.json
 
@@ -75,19 +75,19 @@ def test_a_broken_file_is_a_usage_error(tmp_path: Path, content: str, says: str)
     file = tmp_path / "settings.toml"
     file.write_text(content)
     with pytest.raises(TrimaranError, match=says) as caught:
-        parsed("ps", "--config", str(file))
+        parsed("transfer", "list", "--config", str(file))
     assert caught.value.exit_code is Exit.USAGE
 
 
 def test_a_named_file_must_exist(tmp_path: Path) -> None:
     with pytest.raises(TrimaranError, match="no settings file"):
-        parsed("ps", "--config", str(tmp_path / "none.toml"))
+        parsed("transfer", "list", "--config", str(tmp_path / "none.toml"))
 
 
 def test_trackers_are_saved_once(tmp_path: Path) -> None:
     common = CommonOptions(home=str(tmp_path), trackers="localhost:7000,localhost:7001")
     assert settings_file.save_trackers(common) == tmp_path / "config.toml"
-    again: CommonOptions = parsed("ps", "--home", str(tmp_path))["common"]
+    again: CommonOptions = parsed("transfer", "list", "--home", str(tmp_path))["common"]
     assert again.tracker_urls == ("https://localhost:7000", "https://localhost:7001")
     other = CommonOptions(home=str(tmp_path), trackers="https://elsewhere:1")
     assert settings_file.save_trackers(other) is None
@@ -99,7 +99,7 @@ def test_a_home_keeps_the_content_of_the_ca_file_so_the_file_may_be_deleted(tmp_
     downloaded.write_text("the certificate")
     settings_file.save_trackers(CommonOptions(home=str(home), trackers="localhost:7000", ca=str(downloaded)))
     downloaded.unlink()
-    again: CommonOptions = parsed("ps", "--home", str(home))["common"]
+    again: CommonOptions = parsed("transfer", "list", "--home", str(home))["common"]
     assert again.ca_file is not None
     assert again.ca_file.read_text() == "the certificate"
 
@@ -133,7 +133,7 @@ def test_common_options_may_stand_before_the_subcommand() -> None:
 
 
 def test_an_argument_may_begin_with_a_dash_after_two_dashes() -> None:
-    assert parsed("files", "--json", "--", "-odd")["group"] == "-odd"
+    assert parsed("ls", "--json", "--", "-odd")["path"] == "-odd"
 
 
 def test_a_group_of_another_cluster_cannot_claim_further_names(tmp_path: Path) -> None:

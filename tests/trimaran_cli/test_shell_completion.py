@@ -42,7 +42,7 @@ def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
 def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, tmp_path: Path) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")
-    (script := tmp_path / "script").write_text(Person(tmp_path / "home").run("completion", shell).stdout)
+    (script := tmp_path / "script").write_text(installed_script(tmp_path, shell).read_text())
     environment = ana.environment | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     for line, word in (
         ("trimaran unsh", "unshare"),
@@ -66,10 +66,9 @@ def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, t
     assert not (tmp_path / "ran").exists()  # the zsh of this test has run the completed line
 
 
-def test_completion_is_installed_for_new_shells(tmp_path: Path) -> None:
-    person = Person(
-        tmp_path / "home", variables={"HOME": str(tmp_path), "XDG_DATA_HOME": str(tmp_path / "data")}
-    )
-    said = person.run("--install-completion", "--shell", "bash").stdout
-    assert Path(said.split()[-1]).is_relative_to(tmp_path)
-    assert "unshare" in Path(said.split()[-1]).read_text()
+def installed_script(folder: Path, shell: str) -> Path:
+    """Install the completion script for a user whose home directory is `folder`, and return its path."""
+    person = Person(folder / "home", variables={"HOME": str(folder), "XDG_DATA_HOME": str(folder / "data")})
+    script = Path(person.run("--install-completion", "--shell", shell).stdout.split()[-1])
+    assert script.is_relative_to(folder)
+    return script

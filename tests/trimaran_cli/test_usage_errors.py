@@ -23,11 +23,14 @@ from trimaran_cli.cli import main as front
         ("get", "trimaran-join:crew"),
         ("get", "trimaran-join:crew/where/secret/pin"),
         ("get", "g/n", "--nonsense"),
-        ("files",),
-        ("files", "a", "b"),
+        ("ls",),
+        ("ls", "a", "b"),
         ("share", "x"),
-        ("ps", "--trackers", "https://a:99999"),
-        ("ps",),  # no trackers are known
+        ("transfer", "list", "--trackers", "https://a:99999"),
+        (
+            "transfer",
+            "list",
+        ),  # no trackers are known
         ("register", "ana", "--trackers", "ftp://a:1"),
         ("login", "ana", "--trackers", "http://127.0.0.1:1"),  # plain, without --insecure
         ("tracker", "run"),
@@ -67,10 +70,9 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
         (("register",), "`trimaran register` needs USER.", "See: trimaran register --help"),
         (("share",), "`trimaran share` needs PATH.", "See: trimaran share --help"),
         (("version",), 'Unknown command "version". Did you mean "--version"?', "See: trimaran --help"),
-        (("ls",), 'Unknown command "ls". Did you mean "files"?', "See: trimaran --help"),
-        (("list", "crew"), 'Unknown command "list". Did you mean "files"?', "See: trimaran --help"),
+        (("list", "crew"), 'Unknown command "list". Did you mean "ls"?', "See: trimaran --help"),
         (("download", "a/b"), 'Unknown command "download". Did you mean "get"?', "See: trimaran --help"),
-        (("rm", "a/b"), 'Unknown command "rm". Did you mean "remove"?', "See: trimaran --help"),
+        (("remove", "a/b"), 'Unknown command "remove". Did you mean "rm"?', "See: trimaran --help"),
         (
             ("register", "a" * 80),
             f'Invalid value "{"a" * 80}" for USER. A name has at most 64 characters; this one has 80.',
@@ -102,7 +104,7 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
             "See: trimaran send --help",
         ),
         (("--quiet", "--versio"), "The command is missing.", "See: trimaran --help"),
-        (("files", ""), 'Invalid value "" for GROUP. A name cannot be empty.', "See: trimaran files --help"),
+        (("ls", ""), 'Invalid value "" for PATH. A name cannot be empty.', "See: trimaran ls --help"),
         (
             ("share", "", "-g", "crew"),  # not the folder where one happens to be
             "A path cannot be empty.",
@@ -114,7 +116,7 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
             "See: trimaran share --help",
         ),
         (
-            ("files", "g", "--trackers", "https://127.0.0.1:1", "--ca", "/nowhere.pem"),
+            ("ls", "g", "--trackers", "https://127.0.0.1:1", "--ca", "/nowhere.pem"),
             "Cannot use /nowhere.pem as the cluster's CA: No such file or directory.",
             "Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
         ),

@@ -38,7 +38,7 @@ def test_an_unforeseen_error_leaves_a_crash_log_and_no_traceback(
         raise ZeroDivisionError("by a test")
 
     monkeypatch.setattr(front, "_run", broken)
-    assert front.dispatch(["ps", "--home", str(tmp_path)]) == Exit.UNEXPECTED
+    assert front.dispatch(["transfer", "list", "--home", str(tmp_path)]) == Exit.UNEXPECTED
     printed = capsys.readouterr()
     (log,) = tmp_path.glob("crash-*.log")
     assert "ZeroDivisionError: by a test" in log.read_text()
@@ -81,7 +81,7 @@ def test_each_exception_has_its_exit_code(
         raise error
 
     monkeypatch.setattr(front, "_run", failing)
-    assert front.dispatch(["ps", "--json", "--home", str(tmp_path)]) == exit_code
+    assert front.dispatch(["transfer", "list", "--json", "--home", str(tmp_path)]) == exit_code
     assert orjson.loads(capsys.readouterr().err)["error"]["code"] == code
 
 

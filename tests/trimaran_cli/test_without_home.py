@@ -16,7 +16,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_a_peers_command_asks_for_a_home() -> None:
-    done = run("ps")
+    done = run("transfer", "list")
     assert (done.returncode, "TRIMARAN_HOME" in done.stderr) == (2, True), done.stderr
 
 

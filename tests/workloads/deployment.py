@@ -79,15 +79,15 @@ class Device:
 
     def watch(self, path: Path) -> Any:
         """Share a folder, and publish its changes automatically."""
-        return self.cli.answer("share", str(path), "--group", GROUP, "--watch")
+        return self.cli.answer("sync", "add", f"{GROUP}/{path.name}", str(path), "--mode", "send-only")
 
     def sync(
         self, *, mirror: bool = False, hook: str = "", exclude: str = "", from_now: bool = False
     ) -> None:
         """Receive the group's shares in the folder `synced`."""
-        arguments = ["follow", GROUP, str(self.synced)]
+        arguments = ["sync", "add", GROUP, str(self.synced)]
         if mirror:
-            arguments += ["--mirror"]
+            arguments += ["--mode", "mirror"]
         if hook:
             arguments += ["--exec", hook]
         if exclude:
@@ -97,7 +97,7 @@ class Device:
         self.cli.answer(*arguments)
 
     def is_sync_idle(self) -> bool:
-        return bool(self.cli.answer("follow")[0]["coming"] == 0)
+        return bool(self.cli.answer("sync", "list")[0]["coming"] == 0)
 
     def get(self, name: str, folder: Path) -> None:
         self.cli.answer("get", f"{GROUP}/{name}", "--output", str(folder), "--replace")
@@ -111,23 +111,23 @@ class Device:
         download = self.cli.start("get", f"{GROUP}/{name}", "--output", str(self.folder), "--down", "50K")
         try:
             wait_until(
-                lambda: any(row["state"] == "downloading" for row in self.cli.answer("ps")),
+                lambda: any(row["state"] == "downloading" for row in self.cli.answer("transfer", "list")),
                 TIMEOUT_SECONDS,
                 "the start of the download",
                 [download],
             )
-            self.cli.answer("pause", f"{GROUP}/{name}")
+            self.cli.answer("transfer", "pause", f"{GROUP}/{name}")
         finally:
             download.stop()
 
     def rename(self, name: str, new_name: str) -> None:
-        self.cli.answer("rename", f"{GROUP}/{name}", new_name)
+        self.cli.answer("mv", f"{GROUP}/{name}", new_name)
 
     def remove(self, name: str) -> None:
-        self.cli.answer("remove", f"{GROUP}/{name}", "--yes")
+        self.cli.answer("rm", f"{GROUP}/{name}", "--yes")
 
     def count_versions(self, name: str) -> int:
-        return len(self.cli.answer("versions", f"{GROUP}/{name}"))
+        return len(self.cli.answer("log", f"{GROUP}/{name}"))
 
     def try_rollout(self, name: str, timeout_seconds: int = TIMEOUT_SECONDS) -> str | None:
         """Wait for the rollout of a share. Returns the error code, or None if every device is done."""
@@ -189,8 +189,8 @@ class Deployment:
     def add_replica(self, user: str) -> Device:
         """Return the device of a new member, which stores an approved replica in its folder `replica`."""
         device = self.add_member(user)
-        device.cli.answer("keep", GROUP, str(device.replica))
-        self.owner.cli.answer("group", "keepers", GROUP, "--accept", f"{user}/{user}")
+        device.cli.answer("replica", "add", GROUP, str(device.replica))
+        self.owner.cli.answer("replica", "approve", GROUP, f"{user}/{user}")
         return device
 
     def save_snapshot(self) -> None:

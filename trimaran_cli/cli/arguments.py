@@ -9,7 +9,9 @@ from pathlib import Path
 from trimaran.home import home_folder
 from trimaran.settings import from_environment
 
-_WITH_SUBCOMMANDS = frozenset({"group", "key", "trash", "peer", "tracker", "cluster"})
+_WITH_SUBCOMMANDS = frozenset(
+    {"link", "replica", "sync", "transfer", "group", "key", "trash", "peer", "tracker", "cluster"}
+)
 _OPTIONS_WITH_VALUE = frozenset({"--home", "--trackers", "--ca", "--config"})
 _FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})
 

@@ -29,7 +29,7 @@ from .arguments import command_first, home_of, with_streams
 from .command_tree import build_app, overview
 from .usage_errors import parser_error
 
-_WITHOUT_ACCOUNT = ("tracker", "cluster", "demo", "send", "stop", "logout", "completion", "--complete-names")
+_WITHOUT_ACCOUNT = ("tracker", "cluster", "demo", "send", "stop", "logout", "--complete-names")
 
 
 def main() -> NoReturn:
@@ -92,7 +92,7 @@ def _run(arguments: list[str]) -> int:
     if common is not None and key and words[0] not in _WITHOUT_ACCOUNT:
         _use_key(common, key)
         return _run(arguments)  # the home's settings name the cluster now
-    # `completion` takes the parser.
+    # `--install-completion` takes the parser.
     result = function(*bound.args, **bound.kwargs, **dict.fromkeys(unparsed, app))
     if inspect.iscoroutine(result):
         from .async_commands import run_async  # noqa: PLC0415

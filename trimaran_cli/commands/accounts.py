@@ -9,7 +9,7 @@ from cyclopts import Parameter
 from peer.settings import peer_settings
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import NEXT_COMPUTER
-from trimaran_cli.client import CommandClient, show_each_cluster
+from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -72,17 +72,6 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
     """Sign out. This peer stops sharing."""
     with CommandClient(common) as client:
         Output.of(common).answer(client.account.logout(), "Signed out.")
-
-
-def whoami(*, common: CommonOptions = DEFAULTS) -> int:
-    """Show who is signed in on this peer."""
-    out = Output.of(common)
-    return show_each_cluster(
-        common,
-        out,
-        lambda client: client.account.whoami(),
-        lambda who: out.lines(f"{who.user} (peer {who.peer_id})"),
-    )
 
 
 def passwd(

@@ -19,27 +19,26 @@ Shell = Annotated[
 Program = Annotated[App, Parameter(parse=False)]
 NAMES_SECONDS_MAX = 5  # for which a press of Tab may wait
 NAMES_MAX = 1000
-# The commands whose first argument is GROUP/NAME, and those whose first argument is a group.
+# The commands whose first argument is GROUP/NAME. For all others that take a name, it is a group.
 _TAKE_SHARE = [
     "get",
     "cat",
-    "info",
-    "versions",
+    "log",
     "diff",
-    "revert",
-    "rename",
+    "restore",
+    "mv",
     "unshare",
-    "remove",
+    "rm",
     "rollout",
-    "link",
-    "pause",
-    "resume",
-    "cancel",
     "verify",
+    "transfer",
+    "link",
 ]
-_TAKE_GROUP = ["files", "follow", "unfollow", "invite", "keep", "unkeep", "removed"]
 # Matches "COMMAND POSITION PREVIOUS-WORD" where a name may follow. Elsewhere a Tab starts no process.
-_PLACES = f"^({'|'.join(_TAKE_SHARE + _TAKE_GROUP)}) 2 |^(group|key) 3 | (-g|--group)$"
+_PLACES = (
+    "^(get|cat|ls|log|diff|restore|mv|unshare|rm|rollout|verify) 2 "
+    "|^(group|member|invite|key|link|replica|sync|transfer) 3 | (-g|--group)$"
+)
 # They ask `names` first. Without `-o default`, bash offers no files where cyclopts has nothing.
 _LAST_LINES = {
     "bash": r"""
@@ -82,17 +81,6 @@ complete -c trimaran -a '(__trimaran_names)'
 complete -c trimaran -n '__fish_seen_subcommand_from share get' -s g -l group -r -a '(__trimaran_names)'
 """,
 }
-
-
-def completion(shell: Shell = None, /, *, program: Program) -> None:
-    """Print a script with which a shell completes commands, options, groups and shared files.
-
-    Groups and files are those of the running peer, in the home that `TRIMARAN_HOME` names or the usual one.
-
-    To try it in bash: `source <(trimaran completion bash)`. To keep it for your shell: `trimaran --install-completion`
-    """
-    chosen = shell or _present_shell()
-    print(program.generate_completion(shell=chosen), _last_lines(chosen))
 
 
 def install_completion(*, shell: Shell = None, program: Program) -> None:

@@ -1,9 +1,8 @@
-"""Files of a group: sharing and listing them."""
+"""The `share` and `unshare` commands."""
 
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -11,10 +10,10 @@ from cyclopts import Parameter
 
 from peer.settings import PeerOptions, peer_settings
 from trimaran.errors import Exit, TrimaranError, usage_error
-from trimaran.formatting import format_count, format_size, format_time
-from trimaran.hints import command_line, shell_line
+from trimaran.formatting import format_count, format_size
+from trimaran.hints import shell_line
 from trimaran.reports import ShareReport
-from trimaran.values import parse_shared_name, parse_time
+from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -30,8 +29,6 @@ from .arguments import (
     check_name,
     check_not_empty,
 )
-from .copies import copies_text
-from .keys import peer_label
 from .piped_input import is_stream, opened_stream
 from .questions import confirm
 
@@ -69,20 +66,13 @@ def share(
         tuple[str, ...],
         Parameter(metavar="PATTERN", help="Share these files although they look secret. May be repeated."),
     ] = (),
-    watch: Annotated[
-        bool | None,
-        Parameter(
-            negative="--no-watch",
-            help="Share it again whenever it has changed and then been quiet for a while.",
-        ),
-    ] = None,
     dereference: Annotated[
         bool | None,
         Parameter(
             negative="--no-dereference", help="Share what links point to, if they lead out of the folder."
         ),
     ] = None,
-    wait: Annotated[bool, Parameter(help="End only when the group's keepers have it.")] = False,
+    wait: Annotated[bool, Parameter(help="Wait until the group's replicas have it.")] = False,
     timeout: Annotated[
         str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
     ] = "",
@@ -94,37 +84,31 @@ def share(
 ) -> int:
     """Share files or folders with a group.
 
-    Each path becomes a share of its own. If a path does not exist, nothing is shared. If some are refused,
-    the others are shared, and the exit code is that of the first refusal.
+    Each path becomes its own share, which the daemon serves. If the group already has the same content under that name,
+    this device becomes another seeder. A missing group is created, after a confirmation if you have other groups. If some
+    paths are rejected, the others are still shared, and the exit code is that of the first error.
 
-    If `trimaran peer run` runs in this home, it serves the file, and this command ends at once. Otherwise this command
-    serves the file until Ctrl-C. If the group already has the same content under this name, this peer becomes one more
-    seeder. A group that does not exist yet is created; if you have other groups, you are asked first.
+    Temporary files (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are ignored; `--exclude '!NAME'` includes them. If files
+    look secret (`.env`, `.ssh`, `.git`, private keys), nothing is shared until you name each with `--exclude` or
+    `--allow-secret`. A new version inherits the patterns of the previous one; `'!PATTERN'` removes one. A relative symbolic
+    link within the folder is shared as a link. Any other link needs `--dereference`.
 
-    While no tracker answers, the share waits in the peer, also across restarts. `status` shows it, and `unshare` ends it.
+    While no tracker is reachable, the share is queued. `status` shows it, and `unshare` cancels it.
 
-    Files that editors and systems leave behind in folders (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are left out;
-    `--exclude '!NAME'` takes them again. If a folder has files that look secret (`.env`, `.ssh`, `.git`, private keys),
-    they are listed with the reason, and nothing is shared until you name each with `--exclude` or `--allow-secret`.
+    `--wait` needs a replica on another device. When it returns, you can switch this device off.
 
-    A new version keeps the name and the options of the earlier one, and the command says which. `--exclude` and
-    `--allow-secret` add to the patterns. To take a choice back, use `'!PATTERN'` or `--no-watch`.
+    `-` shares standard input, and saves it in `~/Trimaran/GROUP`. To publish each change automatically, use
+    `sync add --mode send-only`.
 
-    A relative symbolic link that stays inside the folder arrives as a link. Any other needs `--dereference`.
+    For example:
 
-    `--watch` publishes each file when it has been quiet for 10 seconds. If most of the content is gone, it waits until you
-    share the folder again with `--replace`.
-
-    `--wait` needs a keeper on another computer (`trimaran keep`). When it ends, you can switch this computer off. It
-    also waits for trackers that do not answer.
-
-    `pg_dump | trimaran share - --name db.sql --replace` shares what a program writes. It is saved in `~/Trimaran/GROUP`, and
-    the earlier version there goes to the trash. An empty input is refused. A new group needs `--yes`.
+        trimaran share model.safetensors --group crew
+        trimaran share build --replace -m "Release 2.1" --wait
+        pg_dump app | trimaran share - --name db.sql --replace
     """
-    if any(map(is_stream, paths)) and (len(paths) > 1 or watch or exclude):
+    if any(map(is_stream, paths)) and (len(paths) > 1 or exclude):
         raise usage_error(
-            "The input is shared by itself, without --watch and --exclude. Nothing was read.",
-            "Leave them out.",
+            "Standard input cannot be combined with other paths or with --exclude. Nothing was read."
         )
     if timeout and not wait:
         raise usage_error("--timeout is for --wait.", "Add: --wait")
@@ -169,7 +153,6 @@ def share(
                         exclude=exclude,
                         # Naming one file is consent to share it, but several may come from the shell's `*`.
                         allow_secrets=allow_secret if allow_secret or len(paths) > 1 else None,
-                        watch=watch,
                         dereference=dereference,
                         creates_group=creates_group,
                         wait=wait,
@@ -186,8 +169,6 @@ def share(
             try:
                 _print_share(out, report := share_one(path, creates_group=yes or not sys.stdin.isatty()))
                 is_waiting |= report.is_waiting
-                if watch and not out.json:
-                    out.note("It is watched: changes are published by themselves.")
             except TrimaranError as error:
                 if len(paths) == 1 or error.code in (
                     "declined",
@@ -201,11 +182,7 @@ def share(
                 errors.append(error)
         if wait and not errors and not out.json:
             out.lines("You can switch this computer off.")
-        if (
-            len(errors) < len(paths)
-            and (watch or not wait)
-            and not (is_waiting and client.has_lasting_peer(group))
-        ):
+        if len(errors) < len(paths) and not wait and not (is_waiting and client.has_lasting_peer(group)):
             client.serve_unless_peer_runs(group, out)
     return errors[0].exit_code if errors else Exit.DONE
 
@@ -232,10 +209,13 @@ def _print_share(out: Output, report: ShareReport) -> None:
 
 
 def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
-    """Stop sharing a file from this peer. No copy is deleted.
+    """Stop serving a share from this device. No file is deleted.
 
-    With only the name of a group that was deleted, or that you are no member of any more, remove all of its shares and
-    unfinished downloads from this peer, and stop following it.
+    With the name of a group that was deleted or that you have left, forget all of its shares, downloads and synced folders.
+
+    For example:
+
+        trimaran unshare crew/model.safetensors
     """
     out = Output.of(common)
     with CommandClient(common) as client:
@@ -256,152 +236,3 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
                 confirm("Nobody else can get it afterwards. Stop sharing it?", yes=yes)
                 done = client.unshare(shared, force=True)
             out.answer(done, f"{shared} is no longer shared from this peer.")
-
-
-def remove(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
-    """Remove a shared file, or one version of it, from its group.
-
-    The user who shared the file may do this, and so may the group's admins. Members keep their copies. Keepers that have the
-    file hold it for 30 days, in which an admin can bring it back with `trimaran restore`. Without a keeper there is no undo.
-
-    GROUP/NAME@3 withdraws only version 3, which its author may do, too. It must not be the current version.
-    """
-    parse_shared_name(shared)  # a wrong name needs no question
-    confirm(
-        f"Unless a keeper holds it, there is no undo. Remove {shared} from the group, for all members?",
-        yes=yes,
-    )
-    with CommandClient(common) as client:
-        Output.of(common).answer(
-            client.rm(shared),
-            f"{shared} is removed from the group. Members keep what they have fetched of it.",
-        )
-
-
-def files(
-    group: Annotated[
-        str | None,
-        Parameter(
-            help="A group, else your only one; or GROUP/FOLDER, a shared folder.",
-            validator=lambda kind, given: check_name(kind, given and given.partition("/")[0]),
-        ),
-    ] = None,
-    /,
-    *,
-    common: CommonOptions = DEFAULTS,
-) -> None:
-    """List the files of a group, and how many computers have each.
-
-    COPIES also counts computers that are off. A file is at risk unless two computers that were on within a day have it.
-
-    With GROUP/FOLDER, list the files in a shared folder. While no tracker answers, list those that this peer knew.
-    """
-    out = Output.of(common)
-    with CommandClient(common) as client:
-        group = group or client.only_group()
-        if "/" in group:
-            top = client.files.stat(group)
-            entries = client.files.entries(top, recursive=True) if top.kind == "folder" else [top]
-            found = sorted(
-                (each.path or each.name, each.size_bytes) for each in entries if each.kind == "file"
-            )
-            listed = [{"path": path, "size_bytes": size_bytes} for path, size_bytes in found]
-            sizes = [(format_size(size_bytes), path) for path, size_bytes in found]
-            out.answer_table(listed, ("SIZE", "NAME"), sizes, empty=f"{group} has no files.")
-            if listed and not out.json:
-                folder = "/".join(group.split("/")[:2])
-                out.note(f"To download some of them: {command_line('get', f'{folder}/PATH')}")
-            return
-        files, hint = client.ls(group), f" To share one: {command_line('share', 'PATH', group=group)}"
-        with suppress(TrimaranError):
-            if not files and not out.json and client.groups.show(group).role == "reader":
-                hint = ""
-    out.answer_table(
-        files,
-        ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "COPIES", "SHARED BY"),
-        [
-            (
-                f.name,
-                f.kind,
-                format_size(f.size_bytes),
-                f.pieces,
-                f.seeders,
-                f.leechers,
-                copies_text(f.copies),
-                f.shared_by,
-            )
-            for f in files
-        ],
-        empty=f"{group} has no files yet.{hint}",
-    )
-    _note_if_old(out, files[0].as_of if files else None)
-
-
-def _note_if_old(out: Output, as_of: str | None) -> None:
-    if as_of is not None:
-        out.note(
-            f"No tracker answers, so this is old: it is what this computer knew on {format_time(as_of)}."
-        )
-
-
-def versions(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """List the versions of a shared file, the oldest first.
-
-    AVAILABLE says whether a running peer has all of a version. A replaced version stays listed for at least 30 days,
-    but those of `share --watch` are thinned: to one for each hour, and after a day to one for each day.
-    """
-    with CommandClient(common) as client:
-        listed = client.log(shared)
-    rows = [
-        (
-            each.version,
-            each.shared_by,
-            format_time(each.shared_at),
-            format_size(each.size_bytes),
-            "yes" if each.seeders else "no",
-            copies_text(each.copies),
-            each.message,
-        )
-        for each in listed
-    ]
-    columns = ("VERSION", "SHARED BY", "WHEN", "SIZE", "AVAILABLE", "COPIES", "MESSAGE")
-    Output.of(common).answer_table(listed, columns, rows, empty=f"{shared} has no versions.")
-
-
-HOLDERS_SHOWN_MAX = 30
-
-
-def info(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Show a shared file and the peers that have it."""
-    with CommandClient(common) as client:
-        file = client.files.info(shared)
-    out = Output.of(common)
-
-    def print_for_people() -> None:
-        pieces = f"{format_count(file.pieces, 'piece')} of {format_size(file.piece_bytes)}"
-        out.lines(
-            f"{file.group}/{file.name}  ({file.kind}, shared by {file.shared_by})",
-            f"{format_size(file.size_bytes)} in {pieces}",
-            f"manifest {file.manifest_id}",
-        )
-        out.table(
-            ("PEER", "USER", "COMPLETE"),
-            [(peer.peer_id[:12], peer_label(peer), "yes" if peer.complete else "no") for peer in file.peers],
-            empty="At the moment no peer has it.",
-        )
-        if file.peers and (total := file.seeders + file.leechers) > len(file.peers):
-            out.lines(f"These are {len(file.peers)} of {total} peers. {file.seeders} have all of it.")
-        if file.copies is not None:
-            kept = f"{file.copies.kept} of {format_count(file.copies.wanted, 'keeper')}"
-            out.lines(
-                f"Copies: {copies_text(file.copies)}. {f'Held by {kept}.' if file.copies.wanted else 'No keeper.'}"
-            )
-        holders = sorted(file.holders, key=lambda each: not each.kept)[:HOLDERS_SHOWN_MAX]
-        for each in holders:
-            state = f"off since {format_time(each.off_since)}" if each.off_since else "online"
-            out.lines(f"  {each.user}/{each.computer}: {state}{', keeper' if each.kept else ''}")
-        if more := len(file.holders) - len(holders):
-            out.lines(f"  and {more} more; --json has all")
-
-    out.answer(file, print_for_people)
-    _note_if_old(out, file.as_of)

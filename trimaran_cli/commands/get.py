@@ -58,7 +58,7 @@ def get(
             validator=check_name,
         ),
     ] = None,
-    only: Annotated[
+    include: Annotated[
         tuple[str, ...],
         Parameter(
             metavar="PATTERN",
@@ -78,18 +78,21 @@ def get(
     meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> int:
-    """Download shared files, each from all its peers at once. Every byte is verified.
+    """Download shares from all their peers at once, verifying every byte.
 
-    After any interruption, run the same command again: it downloads only what is missing. A file gets its name when it
-    is complete. If several downloads fail, the exit code is that of the first.
+    After an interruption, run the same command again: it downloads only what is missing. A file gets its final name only when
+    it is complete. If several downloads fail, the exit code is that of the first.
 
-    Files from a folder get the same place in a folder of its name. To complete that folder, download it as a whole.
+    A link from `send` needs no account. This device then uploads to other recipients until they are done.
 
-    With a link that `trimaran send` made, download its file, without an account. Then pass it on until nobody downloads
-    from this peer any more.
+    Magnet links and torrent files use public BitTorrent, where every participant sees this device's address. They need the
+    `torrent` extra. In your clone: `pipx install --force '.[torrent]'`.
 
-    Magnet links and torrent files are downloaded by BitTorrent, which is public: everyone who takes part sees this
-    computer's address. They need the extra `torrent`. In your clone: `pipx install --force '.[torrent]'`.
+    For example:
+
+        trimaran get crew/model.safetensors
+        trimaran get crew/dataset@3 --include 'train/*.parquet' --output data
+        trimaran get crew/dataset --replace
     """
     out, rate = Output.of(common), parse_rate(down or "0")
     source, *others = {source_of(each) for each in shared}
@@ -98,7 +101,7 @@ def get(
     with CommandClient(common, PeerOptions(listen=listen, advertise=advertise, up=up)) as client:
         if output == STDOUT:
             unfit = {
-                "--only": only,
+                "--include": include,
                 "--down": rate,
                 "--seed": seed,
                 "--replace": replace,
@@ -110,13 +113,17 @@ def get(
             return Exit.DONE
         if source is Source.FILE_LINK:
             choices = GetChoices(
-                only=only, replace=replace, checksum=checksum, down_bytes_per_second=rate, umask=own_umask()
+                only=include,
+                replace=replace,
+                checksum=checksum,
+                down_bytes_per_second=rate,
+                umask=own_umask(),
             )
             _receive(client, shared[0], output, choices, meeting.places, out, seed=seed)
             return Exit.DONE
         if source is Source.TORRENT:
             given = {
-                "--only": only,
+                "--include": include,
                 "--replace": replace,
                 "--checksum": checksum,
                 "--seed without --group": seed and not group,
@@ -130,7 +137,7 @@ def get(
                 out.note(f"The group can get it while this peer runs: {command_line('peer run')}")
             exit_code: int = Exit.DONE
         else:
-            selected = _selected(shared, only)
+            selected = _selected(shared, include)
             group, *other_groups = dict.fromkeys(name.partition("/")[0] for name in selected)
             if seed and any(client.home_of(other) != client.home_of(group) for other in other_groups):
                 raise usage_error("--seed is for groups of one cluster.", "Run one command for each group.")
@@ -153,13 +160,13 @@ def get(
         return exit_code
 
 
-def _selected(shared: Sequence[str], only: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
+def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
     """Return the patterns for the files to take, by GROUP/NAME; no patterns for all files."""
     selected: dict[str, tuple[str, ...]] = {}
     whole = set()
     for each in shared:
         group, name, path = parse_path_in_group(each)
-        patterns = (pattern_of(path),) if path else only
+        patterns = (pattern_of(path),) if path else include
         key = f"{group}/{name}"
         if not patterns:
             whole.add(key)
@@ -262,7 +269,7 @@ def _print_report(out: Output, report: GetReport) -> None:
         yours = (
             f", with your changes to {format_names(report.trashed_changes)}" if report.trashed_changes else ""
         )
-        listing = command_line("trash", report.path)
+        listing = command_line("trash list", report.path)
         lines.append(f"  {format_count(report.trashed, 'file')} went to the trash{yours}. To list: {listing}")
     if report.obeyed:
         lines.append(

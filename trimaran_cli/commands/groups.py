@@ -18,7 +18,6 @@ from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
-from . import copies
 from .arguments import GroupName, UserName, Yes
 from .keys import ending_keys, foresee
 from .questions import confirm
@@ -270,7 +269,7 @@ def links(
 ) -> None:
     """Let the members give files of a group to people outside it, or end all their guest links (owner).
 
-    It is off until you allow it. A member makes a guest link with `trimaran link GROUP/NAME`.
+    It is off until you allow it. A member makes a guest link with `trimaran link create GROUP/NAME`.
     """
     out = Output.of(common)
     if allowed is None:
@@ -281,7 +280,7 @@ def links(
         confirm(f"End all guest links to {group} for good?", yes=yes)
     out.answer(
         _call(common, lambda groups: groups.allow_guest_links(group, allowed == "on")),
-        f"Members of {group} may make guest links: {command_line('link', f'{group}/NAME')}"
+        f"Members of {group} may make guest links: {command_line('link create', f'{group}/NAME')}"
         if allowed == "on"
         else f"All guest links to {group} have ended, and no new ones can be made.",
     )
@@ -329,8 +328,26 @@ def quarantine(
     out.answer_table(peers, ("PEER", "USER", "REPORTED BY"), rows, empty="No peer is in quarantine.")
 
 
-app.command(copies.copies)
-app.command(copies.keepers)
+@app.command
+def copies(
+    group: GroupName,
+    count: Annotated[int | None, Parameter(name="NUMBER", help="Without it, show what is set.")] = None,
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Set how many keepers should hold each version (admins).
+
+    The default is 2. While the group has fewer keepers, all of them hold it.
+    """
+    with CommandClient(common) as client:
+        if count is not None:
+            client.replicas.set(group, count)
+        listed = client.replicas.list(group)
+    text = f"{format_count(listed.copies, 'keeper')} should hold each version in {group}."
+    if listed.wanted < listed.copies:
+        text += f" It has {listed.wanted} now."
+    Output.of(common).answer({"copies": listed.copies, "wanted": listed.wanted}, text)
 
 
 @app.command

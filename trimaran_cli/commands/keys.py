@@ -57,7 +57,7 @@ def create(
             "",
             f"  {made.key}",
             "",
-            f"Put it into TRIMARAN_KEY on any computer, and type there: {command_line('files', group)}",
+            f"Put it into TRIMARAN_KEY on any computer, and type there: {command_line('ls', group)}",
             "It ends when you are no longer an admin, change your password, or remove one of your computers.",
             f"To take it back: {command_line('key revoke', group, name)}",
         ),

@@ -21,10 +21,10 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
-from .first_steps.status import request_line
 from .groups import note_unaware_peers
 from .keys import ending_keys, foresee
 from .links.options import NO_GUEST_OPTIONS, GuestOptions
+from .status import request_line
 
 app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other computers.")
 

@@ -30,16 +30,19 @@ def rollout(
     ] = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Show which followers have a version, are fetching it, are off, or have failed.
+    """Show which syncing devices have a version.
 
-    A follower is done when it has this version or a later one, and its `--exec` command has succeeded. A computer that is
-    off is never done. Those that need attention are listed first.
+    A device is done when it has this version or a later one, and its `--exec` command has succeeded. An offline device is never
+    done. Devices that need attention are listed first.
 
-    `--wait` ends with exit code 0 when all are done. If one has failed, it ends with 5 as soon as no other is fetching.
-    Without any follower it ends with 3. It waits for a computer that is off, unless that has been off for an hour. It does
-    not wait for those whose options leave the file out.
+    `--wait` exits with 0 when all devices are done, with 5 when one has failed and no other is downloading, and with 3 if no
+    device syncs the group. It does not wait for devices that exclude the share or have been offline for an hour.
 
-    All followers count, also the laptops of members. In a release job, name the key of your servers with `--key`.
+    Every syncing device counts, including members' laptops. In a release job, select your servers with `--key`.
+
+    For example:
+
+        trimaran rollout prod/model --key servers --wait --timeout 30m
     """
     if timeout and not wait:
         raise usage_error("--timeout is for --wait.", "Add: --wait")

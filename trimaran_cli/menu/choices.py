@@ -71,7 +71,7 @@ FIRST: tuple[Section, ...] = (
     Section(
         "Files and people",
         (
-            Choice("Open the page in a browser", lambda _: ["open"]),
+            Choice("Open the page in a browser", lambda _: ["ui"]),
             Choice("Share a file or a folder", _share),
             Choice("Download files", _get),
             Choice("Invite a person to a group", lambda ask: ["invite", ask.my_group()]),
@@ -85,17 +85,17 @@ SIGNED_IN: tuple[Section, ...] = (
     Section(
         "Files",
         (
-            Choice("List a group's files", lambda ask: ["files", ask.my_group()]),
+            Choice("List a group's files", lambda ask: ["ls", ask.my_group()]),
             Choice("Download files", _get),
             Choice("Share a file or a folder", _share),
-            Choice("List my downloads and shares", lambda _: ["ps"]),
-            Choice("Show which peers have a file", lambda ask: ["info", _shared_name(ask)]),
-            Choice("Pause a download", lambda ask: ["pause", ask.download()]),
-            Choice("Resume a download", lambda ask: ["resume", ask.download()]),
-            Choice("Cancel a download", lambda ask: ["cancel", ask.download()]),
+            Choice("List my downloads and shares", lambda _: ["transfer", "list"]),
+            Choice("Show which peers have a file", lambda ask: ["ls", "--peers", _shared_name(ask)]),
+            Choice("Pause a download", lambda ask: ["transfer", "pause", ask.download()]),
+            Choice("Resume a download", lambda ask: ["transfer", "resume", ask.download()]),
+            Choice("Cancel a download", lambda ask: ["transfer", "cancel", ask.download()]),
             Choice("Verify a file", lambda ask: ["verify", ask.download()]),
             Choice("Stop sharing a file", lambda ask: ["unshare", ask.download()]),
-            Choice("Remove a file from its group", lambda ask: ["remove", _shared_name(ask)]),
+            Choice("Remove a file from its group", lambda ask: ["rm", _shared_name(ask)]),
         ),
     ),
     Section(
@@ -130,7 +130,7 @@ SIGNED_IN: tuple[Section, ...] = (
         (
             Choice("Limit the bandwidth", _limits),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),
-            Choice("Show who is signed in", lambda _: ["whoami"]),
+            Choice("Show who is signed in", lambda _: ["status"]),
             Choice("Change my password", lambda _: ["passwd"]),
             Choice("Sign out", lambda _: ["logout"]),
         ),

@@ -20,7 +20,7 @@ from trimaran.formatting import format_count, format_size, printable
 from trimaran.reports import Group, JoinRequest
 from trimaran.settings import default_options
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.first_steps.status import request_line
+from trimaran_cli.commands.status import request_line
 from trimaran_cli.output import Output
 
 T = TypeVar("T")

@@ -91,7 +91,7 @@ function Side({ names, groups, elsewhere, current, me }) {
 function Banners({ line, account, trackers }) {
   const awaySince = account?.as_of || (trackers?.error && trackers.since * 1000);
   return html`${line === "ended" && html`<div class="banner" role="alert">
-      The peer does not answer. To start it, type in a terminal: <code>trimaran open</code></div>`}
+      The peer does not answer. To start it, type in a terminal: <code>trimaran ui</code></div>`}
     ${line === "live" && awaySince && html`<div class="banner" role="status">No tracker answers since ${time(awaySince)}, so the lists are
       ${" "}from then. You can get files from other members; changes have to wait.</div>`}
     ${account?.error && html`<${Trouble} error=${account.error}/>`}`;
@@ -101,12 +101,12 @@ function App({ refusal }) {
   const line = useDocuments(), place = usePlace(), last = useRef(""); // the last group that was shown
   if (line === "out") {
     return html`<${Message} title=${refusal ? refusal.message : "This page belongs to the person who runs this peer"}>
-      <p>To open it, type in a terminal:</p><p><code>trimaran open</code></p><//>`;
+      <p>To open it, type in a terminal:</p><p><code>trimaran ui</code></p><//>`;
   }
   const account = documents.get("account"), trackers = documents.get("trackers");
   if (!account && !trackers) {
     return html`<${Message} title="Trimaran"><p class="late quiet" role="status">
-      ${line === "ended" ? html`The peer does not answer. Start it: <code>trimaran open</code>` : "Loading…"}</p><//>`;
+      ${line === "ended" ? html`The peer does not answer. Start it: <code>trimaran ui</code>` : "Loading…"}</p><//>`;
   }
   const me = account?.user ?? "", groups = below("group/"), rows = () => [...below("transfer/").values()];
   const names = [...new Set([...groups.keys(), ...(!account || account.error ? rows().map((row) => row.group) : [])])].sort();

@@ -137,7 +137,7 @@ function Follow({ group, followed, onChoose, onClose }) {
         html`<li key=${each.name}><${Name}>${each.name}<//>: <span class="quiet">${withCommands(each.why)}</span></li>`)}</ul>`}
     ${error && html`<${Trouble} error=${error}/>`}
     ${isForTerminal ? html`<p class="quiet">It ${followed.command ? "runs a command"
-      : "is a mirror"}. To stop it: <code>trimaran unfollow ${quoted(group)}</code></p>`
+      : "is a mirror"}. To stop it: <code>trimaran sync remove ${quoted(group)}</code></p>`
       : followed ? html`<div class="buttons"><button disabled=${busy} onClick=${send("sync.remove")}>Stop following</button></div>`
       : html`<div class="buttons"><button onClick=${onChoose}>Another folder…</button>
         <button class="main" disabled=${busy} onClick=${send("sync.add")}>Get all files, and new ones</button></div>`}<//>`;

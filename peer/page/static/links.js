@@ -40,7 +40,7 @@ export function Invite({ group, onClose }) {
     act("group_links.create", { group: group.name, read_only: role === "reader", valid_seconds: Number(seconds) });
   const shown = (made) => html`<p>Send this link to one person. It is shown only now.</p><${Copy} text=${made.link} label="Link"/>
     <p class="quiet">It makes one ${made.read_only ? "reader" : "member"}, until ${time(made.expires_at)}. ${made.makes_accounts
-      ? html`They install Trimaran, type <code>trimaran open</code>, and paste it there.`
+      ? html`They install Trimaran, type <code>trimaran ui</code>, and paste it there.`
       : "It works only for people who have an account here. New people need a link from the tracker's owner first."}</p>`;
   return html`<${MakeSecret} title=${title} yes="Make a link" make=${make} shown=${shown} onClose=${onClose}>
     <div class="fields">
@@ -75,7 +75,7 @@ function NewKey({ group, onClose }) {
       Each person who has it can read${made.write && " and change"} the files of ${group}.</p>
     <${Copy} text=${made.key} label="Key"/>
     <p>Put it into the variable <code>TRIMARAN_KEY</code> on any computer, and type there:${" "}
-      <code>trimaran files ${quoted(group)}</code></p>
+      <code>trimaran ls ${quoted(group)}</code></p>
     <p class="quiet">It ends when you are no longer an admin, change your password, or remove one of your computers.</p>`;
   return html`<${MakeSecret} title=${`New access key to ${group}`} yes="Make the key" make=${make} shown=${shown} onClose=${onClose}>
     <label>Name<input name="name" required autofocus maxlength="32" autocomplete="off" placeholder="servers"/></label>

@@ -19,7 +19,7 @@ export class PeerError extends Error {
 export const hinting = (hints) => (error) => { throw Object.assign(error, { hint: hints[error.code] ?? error.hint }); };
 
 const silent = () => new PeerError({
-  message: "The peer does not answer.", hint: "Start it again, in a terminal: trimaran open",
+  message: "The peer does not answer.", hint: "Start it again, in a terminal: trimaran ui",
   code: "peer-silent", outcome: "indefinite",
 });
 const authorization = () => ({ Authorization: `Bearer ${sessionStorage.getItem(TOKEN) || ""}` });

@@ -113,4 +113,4 @@ def test_two_homes_need_no_server_if_one_router_opens_ports(stack: ExitStack, tm
     ana.answer("stop")
     assert not forwards_a_port(router)
     ana.answer("start")
-    assert len(ben.answer("files", "crew")) == 2
+    assert len(ben.answer("ls", "crew")) == 2

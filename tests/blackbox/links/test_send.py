@@ -89,4 +89,6 @@ def check_what_a_stranger_learns(dht: Process, secrets: list[bytes], ask_the_sen
 
 def test_send_ends_after_its_time(tmp_path: Path) -> None:
     (tmp_path / "note").write_text("soon gone")
-    assert Person(tmp_path / "ana").answer("send", str(tmp_path / "note"), "--for", "1s")["size_bytes"] == 9
+    assert (
+        Person(tmp_path / "ana").answer("send", str(tmp_path / "note"), "--expires", "1s")["size_bytes"] == 9
+    )

@@ -51,7 +51,10 @@ def ana(hosts: list[Host], tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 @pytest.fixture(scope="module")
 def links(ana: Person) -> list[dict[str, str]]:
-    return [ana.answer("link", f"crew/{name}", "--torrent", f"{name}.torrent") for name in (FILE, FOLDER)]
+    return [
+        ana.answer("link", "create", f"crew/{name}", "--torrent", f"{name}.torrent")
+        for name in (FILE, FOLDER)
+    ]
 
 
 def command_of(client: str, torrent: str, target: Path) -> list[str]:
@@ -123,6 +126,6 @@ def test_a_torrent_downloads_from_its_web_seed(
 
 
 def test_a_torrent_replaces_no_file_and_then_leaves_no_link(ana: Person) -> None:
-    before = len(ana.answer("links"))
-    assert ana.refusal("link", f"crew/{FILE}", "--torrent", f"my {FILE}")[0] == 5
-    assert len(ana.answer("links")) == before
+    before = len(ana.answer("link", "list"))
+    assert ana.refusal("link", "create", f"crew/{FILE}", "--torrent", f"my {FILE}")[0] == 5
+    assert len(ana.answer("link", "list")) == before

@@ -66,7 +66,7 @@ def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path:
         )
         nodes.start("n1")
         (ana.home / "ca.pem").write_text(first_ca)  # as on a machine that was off all the time
-        assert [file["name"] for file in ana.ok("files", "crew")] == ["film"]
+        assert [file["name"] for file in ana.ok("ls", "crew")] == ["film"]
 
 
 async def test_a_running_client_refuses_a_tracker_with_the_old_key(tmp_path: Path) -> None:

@@ -23,7 +23,8 @@ def test_nodes_whose_addresses_change_are_found_again(tmp_path: Path) -> None:
         )
         new = f"https://127.0.0.5:{nodes.port + 2}"
         wait_for(
-            lambda: ana.run("whoami", environment={"TRIMARAN_TRACKERS": new}).code == 0, "an answer there"
+            lambda: ana.run("group", "list", environment={"TRIMARAN_TRACKERS": new}).code == 0,
+            "an answer there",
         )
 
         nodes.stop(*IDS)

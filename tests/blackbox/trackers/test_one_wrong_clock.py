@@ -34,6 +34,6 @@ def test_sharing_and_getting_go_on(tmp_path: Path) -> None:
                 ben.ok("login", "ben")
                 ana.ok("share", str(file), "--group", "crew")
                 ben.ok("get", f"crew/{file.name}", "-o", str(tmp_path / "copy"))
-                assert {row["state"] for row in ana.ok("ps")} == {"complete"}, offset
+                assert {row["state"] for row in ana.ok("transfer", "list")} == {"complete"}, offset
         finally:
             ana.stop_peer()

@@ -49,7 +49,7 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
     nodes.start("n3")
     nodes.wait_for_quorum("n3")
     assert nodes.status("n3")["revision"] > 1_000_000_000
-    assert ana.ok("whoami")["user"] == "ana", "the session goes on"
+    assert ana.ok("status").items() >= {"user": "ana", "signed_in": True}.items(), "the session goes on"
     ana.ok("group", "create", "after")
     assert nodes.run("cluster", "policy", "open", "--operator", str(nodes.folder("n1"))).code == 4, (
         "a lost disk"
@@ -134,7 +134,9 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     assert nodes.run(*argv, **secret).code == 2, "the folder is used now"
     nodes.start("n1")
     nodes.wait_for_quorum("n1")
-    assert ana.ok("whoami")["user"] == "ana", "the session goes on, and so does the CA"
+    assert ana.ok("status").items() >= {"user": "ana", "signed_in": True}.items(), (
+        "the session goes on, and so does the CA"
+    )
     assert nodes.can_sign_in("ana", "n1")
     assert not nodes.can_sign_in("ben", "n1")
 

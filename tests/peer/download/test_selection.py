@@ -105,7 +105,7 @@ async def test_a_path_that_is_not_in_the_folder_is_not_found(peers: Peers, tmp_p
     with pytest.raises(TrimaranError) as missing:
         await get(ben, "photos", tmp_path / "there", only=("/day9/",))
     assert missing.value.exit_code is Exit.NOT_FOUND
-    assert "trimaran files boats/photos" in missing.value.hint
+    assert "trimaran ls boats/photos" in missing.value.hint
     assert not (tmp_path / "there").exists()
 
 

@@ -237,7 +237,7 @@ async def test_replaced_files_are_evicted_for_the_quota_and_deleted_files_are_no
         if new == "a":
             await ben.until_sync(lambda report: report.here == 1 and (crew / "data/a").exists())
     (held,) = (await ben.until_held_back("data", "no-room")).held_back
-    assert "trimaran trash" in held.why
+    assert "trimaran trash list" in held.why
     assert "5" * size in await in_trash(ben)
     await ben.trash.empty()
     await arrives(crew / "data/c", "c" * size)

@@ -38,15 +38,15 @@ async def says(crew: Crew, *parts: str) -> Any:
 async def test_status_asks_for_two_keepers_and_names_those_that_wait(crew: Crew) -> None:
     await crew.share(write(crew.folder / "model", weights=b"1"), wait=False)
     await get(await crew.on("eve"), "model", crew.folder / "eves")
-    await says(crew, "it needs two keepers", "trimaran keep boats")
+    await says(crew, "it needs two keepers", "trimaran replica add boats")
     await crew.keeper("ben")
     await crew.until_kept("model", 1)
-    await says(crew, "only ben/ben keeps it", "trimaran keep boats")
+    await says(crew, "only ben/ben keeps it", "trimaran replica add boats")
     for user, machine in (("dan", "ben"), ("cho", "cho")):  # dan would not help
         await crew.on(user, machine)
         await crew.do(user, "replicas.add", group="boats", folder=crew.kept(user))
     await crew.do("ana", "replicas.set", group="boats", copies=1)
-    await says(crew, "trimaran group keepers boats --accept cho/cho")
+    await says(crew, "trimaran replica approve boats cho/cho")
     await crew.do("ana", "replicas.approve", group="boats", device="cho/cho")
     await says(crew, "trimaran group copies boats 2")
     await crew.do("ana", "replicas.set", group="boats", copies=2)
@@ -65,7 +65,7 @@ async def test_status_looks_at_each_version_that_a_computer_has(crew: Crew) -> N
     await crew.keeper("ben")
     await crew.keeper("cho")
     await crew.until_kept("model", 0, 0, 2)
-    await says(crew, "version 2 of model", "Switch eve/eve on", "trimaran remove boats/model@2")
+    await says(crew, "version 2 of model", "Switch eve/eve on", "trimaran rm boats/model@2")
     await crew.on("eve")
     await says(crew, YES)
 
@@ -77,7 +77,7 @@ async def test_status_looks_at_each_version_that_a_computer_has(crew: Crew) -> N
     shutil.rmtree(model)
     for user in ("ben", "cho"):
         await crew.on(user)
-    await says(crew, "no computer has model", "trimaran revert boats/model@3")
+    await says(crew, "no computer has model", "trimaran restore boats/model@3")
     third = swarm_key("boats", "model", state.history("boats", "model")[2].manifest_id)
     await until(lambda: state.swarm_count(third).seeders == 2)
     await crew.do("ana", "client.restore", shared="boats/model@3")
@@ -85,7 +85,7 @@ async def test_status_looks_at_each_version_that_a_computer_has(crew: Crew) -> N
 
     await crew.off("ben")
     crew.let_pass("ben", 2 * DAY_MS)
-    await says(crew, "only cho/cho keeps it", "Switch ben/ben on", "trimaran keep boats")
+    await says(crew, "only cho/cho keeps it", "Switch ben/ben on", "trimaran replica add boats")
 
 
 async def test_yes_rests_only_on_keepers_that_run_and_an_admin_can_end_each_no(crew: Crew) -> None:
@@ -95,7 +95,7 @@ async def test_yes_rests_only_on_keepers_that_run_and_an_admin_can_end_each_no(c
     await crew.share(model)
     await says(crew, YES)
     await crew.off("ben")
-    await says(crew, "Switch ben/ben on", "trimaran group keepers boats --remove ben/ben")
+    await says(crew, "Switch ben/ben on", "trimaran replica remove boats ben/ben")
     await crew.keeper("dan")
     await crew.share(write(model, weights=b"22"))  # the spare takes it, and not the first version
     await says(crew, "version 1 of model", "Switch ben/ben on", "--remove ben/ben")
@@ -122,9 +122,9 @@ async def test_an_admin_can_give_up_what_only_a_lost_computer_has(crew: Crew) ->
     await crew.off("eve")
     for user in ("ben", "cho"):
         await crew.on(user)
-    await says(crew, "Switch eve/eve on", "trimaran revert boats/model@1")
+    await says(crew, "Switch eve/eve on", "trimaran restore boats/model@1")
     await crew.do("ana", "client.restore", shared="boats/model@1")
-    await says(crew, "Switch eve/eve on", "trimaran remove boats/model@2")
+    await says(crew, "Switch eve/eve on", "trimaran rm boats/model@2")
     await crew.do("ana", "client.rm", shared="boats/model@2")
     await says(crew, YES)
 

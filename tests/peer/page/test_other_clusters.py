@@ -21,7 +21,7 @@ async def test_a_link_to_another_cluster_is_pasted_on_the_page(browser: Browser,
             person.answer("start", "--name", person.home.name, "--listen", "0.0.0.0:0", "--base-port", port)
             (tmp_path / f"{group}.txt").write_text(group)
             person.answer("share", str(tmp_path / f"{group}.txt"), "--group", group)
-        page = await browser.open(dan.answer("open", "--print")["address"])
+        page = await browser.open(dan.answer("ui", "--print")["address"])
         await page.get_by_role("link", name="New group").click()
         await page.get_by_label("Link, or name of the group to join").fill(
             ana.answer("invite", "choir")["link"]

@@ -85,7 +85,7 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
     try:
         ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
-        page = await people_of(browser, ana.answer("open", "--print")["address"])
+        page = await people_of(browser, ana.answer("ui", "--print")["address"])
         await page.get_by_text("crew cannot lose a computer: it needs two keepers").wait_for()
 
         revoked = await invite(page)
@@ -108,7 +108,7 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         await page.get_by_label("Name", exact=True).fill("servers")
         server.variables["TRIMARAN_KEY"] = await secret(page, "Make the key", "Key")
         server.answer("start")
-        keys_page = await people_of(browser, server.answer("open", "--print")["address"])
+        keys_page = await people_of(browser, server.answer("ui", "--print")["address"])
         await keys_page.get_by_text("No computer keeps or follows this group.").wait_for()
         assert await section(keys_page, "People").get_by_role("button").count() == 0
         assert await keys_page.get_by_role("group", name="Safety").count() == 0
@@ -120,12 +120,12 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         await choose(page, "key servers", "Revoke")
         await agree(page, "Revoke")
         await page.get_by_text("The key servers no longer works.").wait_for()
-        server.refusal("files", "crew")
+        server.refusal("ls", "crew")
 
         await choose(page, "ben", "Remove from the group")
         await agree(page, "Remove", "This ends 1 invitation link.", "has the last copy of log.txt in crew.")
         await page.get_by_text("This has ended 1 invitation link.").wait_for()
-        ben.refusal("files", "crew")
+        ben.refusal("ls", "crew")
 
         await page.get_by_role("link", name="Settings").click()
         await button(page, "Add a computer").click()

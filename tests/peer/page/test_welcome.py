@@ -1,4 +1,4 @@
-"""Two newcomers type only `trimaran open`. Everything else happens in their browsers."""
+"""Two newcomers type only `trimaran ui`. Everything else happens in their browsers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ async def test_a_file_goes_from_one_newcomer_to_another_by_the_page_alone(
     browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
     ana, ben = Person(tmp_path / "ana"), Person(tmp_path / "ben")
-    commands = [each.start("open", "--print") for each in (ana, ben)]
+    commands = [each.start("ui", "--print") for each in (ana, ben)]
     film = tmp_path / "holiday.mkv"
     film.write_bytes(os.urandom(1 << 20))
 

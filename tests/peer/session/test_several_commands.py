@@ -59,7 +59,7 @@ async def test_a_waiting_get_reports_that_its_download_was_paused(
         await waiting
     assert error.value.exit_code is Exit.UNFINISHED
     assert "was paused" in error.value.message
-    assert "trimaran resume boats/hull.bin" in error.value.hint
+    assert "trimaran transfer resume boats/hull.bin" in error.value.hint
 
 
 async def test_a_waiting_get_reports_that_its_download_was_cancelled(

@@ -256,7 +256,8 @@ async def test_a_large_loss_waits_for_the_users_word(peers: Peers, tmp_path: Pat
     (photos / "note").write_text("saved later")
     row = await row_with(ada, "most of its content is gone: 1 of 2 files (a.jpg)")
     assert (row.manifest_id, f"share {photos}" in row.reason) == (first.manifest_id, True)
-    assert (await share(ada, photos, replace=True)).kept == ("--watch",)
+    await share(ada, photos, replace=True)
+    assert [row.is_watched for row in await ada.ps()] == [True]
 
 
 async def test_an_open_database_is_warned_of(peers: Peers, tmp_path: Path) -> None:

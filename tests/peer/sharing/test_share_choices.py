@@ -45,7 +45,7 @@ async def test_all_choices_are_kept(peers: Peers, course: Path, tmp_path: Path, 
     (course / ".env").write_text("new")
     report = await share(ana, course)
     assert (report.name, report.files) == (name, 2)
-    assert {"--exclude=solutions", "--allow-secret=/.env", "--watch", "--dereference"} <= set(report.kept)
+    assert {"--exclude=solutions", "--allow-secret=/.env", "--dereference"} <= set(report.kept)
 
 
 async def test_choices_change_only_when_the_user_says_so(peers: Peers, course: Path) -> None:

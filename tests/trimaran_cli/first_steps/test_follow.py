@@ -31,11 +31,11 @@ async def test_a_followed_group_survives_what_people_do(
     ben.home.mkdir()
     (ben.home / "config.toml").write_text(f'listen = "127.0.0.1:{port}"\n')
     ben.answer("join", link, "--name", "ben")
-    ben.answer("follow", "followed", str(crew), "--exclude", "*.iso")
+    ben.answer("sync", "add", "followed", str(crew), "--exclude", "*.iso")
 
     async def reported(is_right: Callable[[dict[str, Any]], bool]) -> None:
         async def is_reported() -> bool:
-            return is_right(ben.answer("follow")[0])
+            return is_right(ben.answer("sync", "list")[0])
 
         await until(is_reported, 30.0, "the report is right")
 
@@ -68,8 +68,8 @@ async def test_a_followed_group_survives_what_people_do(
         "notes.conflict.txt",
     }
 
-    ben.answer("unfollow", "followed")
-    assert ben.answer("follow") == []
+    ben.answer("sync", "remove", "followed")
+    assert ben.answer("sync", "list") == []
     assert {path.name for path in crew.iterdir()} == {
         ".trimaran",
         "film.mkv",

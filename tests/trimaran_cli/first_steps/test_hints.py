@@ -43,7 +43,7 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     (source := tmp_path / FILE).write_text("one")
     paste(ana, says(ana, "group", "list"), GROUP="family")
     says(ana, "group", "create", "--", GROUP)
-    paste(ana, says(ana, "files", "--", GROUP), PATH=source)
+    paste(ana, says(ana, "ls", "--", GROUP), PATH=source)
     paste(ana, says(ana, "invite", "--", GROUP), "take it back: ")
     invited = paste(ana, says(ana, "invite", "--list", "--", GROUP))
 
@@ -51,25 +51,25 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     (link,) = re.findall(r"trimaran-join:\S+", invited)
     joined = says(ben, "join", link, "--name", "ben")
     assert FILE[-4:] in paste(ben, says(ben, "get", "--", f"{GROUP}/typo", exit_code=3))
-    paste(ana, says(ben, "link", "--", SHARED, exit_code=4))  # the owner allows guest links
-    paste(ben, says(ben, "link", "--", SHARED, exit_code=3))  # he gets the file
+    paste(ana, says(ben, "link", "create", "--", SHARED, exit_code=4))  # the owner allows guest links
+    paste(ben, says(ben, "link", "create", "--", SHARED, exit_code=3))  # he gets the file
     paste(ben, joined, "To get one: ")
-    paste(ben, says(ben, "link", "--", SHARED), "To end it: ")
-    assert ben.answer("links") == []
+    paste(ben, says(ben, "link", "create", "--", SHARED), "To end it: ")
+    assert ben.answer("link", "list") == []
 
     source.write_text("two")
     says(ana, "share", str(source), f"--group={GROUP}", "--replace")
-    wait_until(lambda: "new version" in says(ben, "ps"), 60, "the news of a version")
-    paste(ben, says(ben, "ps"), "To get it: ")
+    wait_until(lambda: "new version" in says(ben, "transfer", "list"), 60, "the news of a version")
+    paste(ben, says(ben, "transfer", "list"), "To get it: ")
     assert (ben.home.parent / FILE).read_text() == "two"
-    paste(ben, says(ben, "cancel", "--", SHARED, exit_code=5))
-    paste(ben, says(ben, "pause", "--", SHARED, exit_code=3))
-    paste(ben, says(ben, "unlink", "typo", exit_code=3))
-    paste(ben, says(ben, "unfollow", "family", exit_code=3))
+    paste(ben, says(ben, "transfer", "cancel", "--", SHARED, exit_code=5))
+    paste(ben, says(ben, "transfer", "pause", "--", SHARED, exit_code=3))
+    paste(ben, says(ben, "link", "revoke", "typo", exit_code=3))
+    paste(ben, says(ben, "sync", "remove", "family", exit_code=3))
 
     says(ana, "invite", "--", GROUP)
     paste(ana, says(ana, "group", "kick", "--", GROUP, "ben"), "a new one: ")
-    paste(ben, says(ben, "files", "--", GROUP, exit_code=4))  # he asks to join
+    paste(ben, says(ben, "ls", "--", GROUP, exit_code=4))  # he asks to join
     paste(ana, says(ana, "status"), "To accept: ")
     paste(ben, says(ben, "group", "kick", "--", GROUP, "ben", exit_code=2))
     assert [member["user"] for member in ana.answer("group", "members", "family")["members"]] == ["ana"]
@@ -92,7 +92,7 @@ def test_the_hints_of_a_home_that_is_new_stopped_or_signed_out(person: Callable[
     paste(cho, says(cho, "group", "list", exit_code=6))
     says(cho, "logout")
     paste(cho, says(cho, "group", "list", exit_code=4), USER="cho")
-    assert cho.answer("whoami")["user"] == "cho"
+    assert cho.answer("status").items() >= {"user": "cho", "signed_in": True}.items()
 
 
 def test_a_hint_names_the_home_that_the_command_named(

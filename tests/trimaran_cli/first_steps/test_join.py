@@ -104,17 +104,17 @@ def test_a_home_belongs_to_two_clusters(
     ana.answer("share", str(tmp_path / "notes"), "--group", "choir")
     dan.answer("join", ana.answer("invite", "choir")["link"], "--name", "dan")
     assert dan.answer("get", "choir/notes", "-o", str(tmp_path / "copy"), "--home", str(dan.home))["verified"]
-    listed = dan.run("ps").stdout
+    listed = dan.run("transfer", "list").stdout
     assert listed.index("crew") < listed.index("In another cluster") < listed.index("choir")
 
     ana.answer("group", "links", "choir", "on")
-    dan.answer("unlink", dan.answer("link", "choir/notes")["id"])
+    dan.answer("link", "revoke", dan.answer("link", "create", "choir/notes")["id"])
 
     # Both clusters have a group crew. The name keeps its meaning.
     said = dan.run("join", ana.answer("invite", "crew")["link"]).stdout
     other_home = said.split("--home ")[1].split()[0]
-    assert [file["name"] for file in dan.answer("files", "crew")] == ["notes"]
-    assert [file["name"] for file in dan.answer("files", "crew", "--home", other_home)] == ["holiday.mkv"]
+    assert [file["name"] for file in dan.answer("ls", "crew")] == ["notes"]
+    assert [file["name"] for file in dan.answer("ls", "crew", "--home", other_home)] == ["holiday.mkv"]
     dan.answer("group", "leave", "crew", "--home", other_home)
     # Nor does a link to the first cluster take a name, unless the user agrees.
     own = parse_link(dan.answer("invite", "crew")["link"])._replace(group="choir")
@@ -157,5 +157,5 @@ async def test_status_tells_of_a_new_version(
     await until(lambda: "planners/plan has a new version" in eve.run("status").stdout)
     eve.answer(*eve.run("status").stdout.split("To get it: trimaran ")[1].split())
     assert (tmp_path / "copy/plan").read_text() == "second"
-    assert "new version" not in eve.run("ps").stdout
+    assert "new version" not in eve.run("transfer", "list").stdout
     assert eve.answer("status").keys() >= {"peer_id", "user", "listen", "pid", "page", "reachable", "groups"}

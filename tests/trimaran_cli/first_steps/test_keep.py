@@ -45,7 +45,7 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     assert "the last copy of film.mkv" in ana.on_terminal("peer", "remove", computer, typed="n\n")
 
     link = ana.answer("invite", "crew")["link"]
-    assert "trimaran keep crew" in ben.run("join", link, "--name", "ben").stderr
+    assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
     follow_hint(ben, safety(ana))  # keep
     follow_hint(ana, safety(ana))  # accept
     assert "it needs two keepers, and only ben/bens keeps it" in safety(ana)
@@ -60,8 +60,8 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     ana.answer("stop")
     shutil.rmtree(ana.home)
     film.unlink()
-    assert "3 (2 online)" in ben.run("files").stdout
-    assert "ana/anas: off since" in ben.run("info", "crew/film.mkv").stdout
+    assert "3 (2 online)" in ben.run("ls").stdout
+    assert "ana/anas: off since" in ben.run("ls", "--peers", "crew/film.mkv").stdout
     assert (
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
     )
@@ -76,8 +76,8 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     together = re.compile(r"the trackers chos-\w+, chos-\w+ run on one computer")
     wait_until(lambda: together.search(safety(ben)), 60, "two trackers on one computer")
 
-    cho.answer("remove", "crew/film.mkv")
-    assert "ben/bens" in cho.run("removed").stdout
-    cho.answer("group", "keepers", "crew", "--remove", "bens")
-    assert "the last copy of 1 removed file" in cho.on_terminal("unkeep", "crew", typed="n\n")
+    cho.answer("rm", "crew/film.mkv")
+    assert "ben/bens" in cho.run("ls", "--deleted").stdout
+    cho.answer("replica", "remove", "crew", "bens")
+    assert "the last copy of 1 removed file" in cho.on_terminal("replica", "remove", "crew", typed="n\n")
     assert "is back" in cho.run("restore", "crew/film.mkv").stdout

@@ -105,7 +105,7 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
     for each in (ben, cho):
         wrong_first = link._replace(tracker=link.others[0], others=(link.tracker,))
         each.answer("join", str(wrong_first), "--name", each.home.name)
-        each.answer("follow", "crew", str(each.home.with_suffix(".crew")))
+        each.answer("sync", "add", "crew", str(each.home.with_suffix(".crew")))
     share(ben, "of-ben")
     wait_for("Cho has the files", lambda: has(cho, "first") and has(cho, "of-ben"))
 

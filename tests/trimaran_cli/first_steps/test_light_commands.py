@@ -27,7 +27,7 @@ def test_several_paths_go_to_the_only_group(
     assert ana.refusal("share", str(a), "without", "quotes")[0] == 3
     (key := tmp_path / "id_ed25519").write_text("")
     assert ana.refusal("share", str(key), str(ana.home / "account.json"))[0] == 2
-    assert ana.answer("files") == []
+    assert ana.answer("ls") == []
     ana.answer("share", str(other_a))
     done = ana.run("share", str(b), str(a), str(c), "--json")
     assert (done.returncode, [json.loads(line)["name"] for line in done.stdout.splitlines()]) == (
@@ -38,7 +38,7 @@ def test_several_paths_go_to_the_only_group(
     ben = person("ben")
     ben.variables["XDG_CONFIG_HOME"] = str(tmp_path)
     ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
-    assert [file["name"] for file in ben.answer("files")] == ["a", "b", "c"]
+    assert [file["name"] for file in ben.answer("ls")] == ["a", "b", "c"]
     assert "invite --tracker" in ana.run("status").stdout
     assert "invite --tracker" not in ben.run("status").stdout, "it would fail"
     said = ben.run("start", "--at-login").stdout
@@ -57,9 +57,9 @@ def test_start_replaces_a_daemon_of_another_version(person: Callable[[str], Pers
     before = other.answer(
         "start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
     )
-    assert json.loads(current.run("ps", "--json").stderr)["error"]["code"] == "other-version"
+    assert json.loads(current.run("transfer", "list", "--json").stderr)["error"]["code"] == "other-version"
     assert current.answer("start")["pid"] != before["pid"]
-    assert current.answer("ps") == []
+    assert current.answer("transfer", "list") == []
 
 
 def test_a_port_in_use_is_not_kept_for_the_tracker(person: Callable[[str], Person]) -> None:

@@ -12,7 +12,7 @@ from testkit.people import Person
 
 
 def test_the_background_peer_serves_the_page(ana: Person) -> None:
-    first, second = ana.answer("open")["address"], ana.answer("open", "--print")["address"]
+    first, second = ana.answer("ui")["address"], ana.answer("ui", "--print")["address"]
     site, code = first.split("#")
     assert site.startswith("http://127.0.0.1:")
     assert second.startswith(site)
@@ -26,7 +26,7 @@ def test_the_page_makes_a_link_that_another_person_can_use(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
     ana.answer("group", "create", "readers")
-    site, code = ana.answer("open", "--print")["address"].split("#")
+    site, code = ana.answer("ui", "--print")["address"].split("#")
 
     def ask(path: str, body: object, token: str = "") -> Any:
         request = urllib.request.Request(

@@ -51,7 +51,7 @@ def test_no_kill_loses_a_run(ana: Person, person: Callable[[str], Person], tmp_p
         kill_peer()
         share("two")
         server.answer("start")
-        wait_until(lambda: server.answer("follow")[0]["coming"] == 1, 60, "news of version 2")
+        wait_until(lambda: server.answer("sync", "list")[0]["coming"] == 1, 60, "news of version 2")
         assert ana.refusal("rollout", "fleet/model@1", "--wait", "--timeout", "1s")[0] == 7
         (tmp_path / "go-1").touch()
         logs("begin 1", "end one", "begin 2")

@@ -137,7 +137,7 @@ def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, com
     assert laptop.run("passwd", "--password-stdin", stdin="chosen by dan\n").returncode == 0
     desktop.answer("join", laptop.answer("invite", "--device")["link"])
     own, session = kept(desktop, "account.json", "password"), kept(desktop, "session.json", "session")
-    peer_id = desktop.answer("whoami")["peer_id"]
+    peer_id = desktop.answer("status")["peer_id"]
 
     async def take_over(at: TrackerClient) -> None:
         lie = t.DeviceLinkBody(secret_hash="0" * 64, valid_seconds=60, kept_password="not the password")
@@ -154,7 +154,7 @@ def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, com
 def test_who_lost_the_only_computer_gets_a_link_from_the_operator(ana: Person, computer: Computer) -> None:
     lost, new = member(ana, computer("lost"), "eli"), computer("new")
     link = ana.answer("cluster", "users", "link", "eli")["link"]
-    assert lost.refusal("whoami")[0] == DENIED
+    assert lost.refusal("group", "list")[0] == DENIED
     assert "no longer works" in lost.run("login", "eli").stderr
     assert new.answer("join", link) == {"user": "eli", "computer": "new", "groups": ["crew"]}
 
@@ -165,7 +165,7 @@ def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
 ) -> None:
     old, desktop = member(ana, computer("first"), "fay"), computer("desktop")
     desktop.answer("join", old.answer("invite", "--device")["link"])
-    peer_id = old.answer("whoami")["peer_id"]
+    peer_id = old.answer("status")["peer_id"]
     old.answer("stop")
     moved, twin = (
         copy_home(old, computer("first")),
@@ -177,7 +177,7 @@ def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
         each.answer("share", str(tmp_path / name), "--group", "crew")
 
     wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
-    assert moved.answer("whoami")["peer_id"] == peer_id
+    assert moved.answer("status")["peer_id"] == peer_id
     assert "is a copy of that on first." in twin.run("status").stdout
     assert "was copied to first-2" in moved.run("status").stdout
     assert kept(twin, "account.json", "password") != kept(moved, "account.json", "password")
@@ -186,7 +186,7 @@ def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
 
     desktop.answer("peer", "remove", "first")
     assert computers(desktop) == {"desktop"}
-    assert twin.refusal("whoami")[0] == DENIED
+    assert twin.refusal("group", "list")[0] == DENIED
     assert "no longer works" in twin.run("login", "fay").stderr
 
 

@@ -28,7 +28,7 @@ def move_to_another_network(tracker: Path) -> None:
 
 
 def test_a_name_is_enough_and_no_password_is_readable_by_others(ana: Person) -> None:
-    assert ana.answer("whoami")["user"] == "ana"
+    assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
     assert (ana.home / "account.json").stat().st_mode & 0o777 == 0o600
 
 
@@ -67,7 +67,7 @@ def test_the_address_that_works_is_kept_and_the_status_names_what_waits(
     assert eve.answer("start")["listen"] == listen
 
     eve.answer("group", "create", "crew")
-    assert "only *.jpg" in eve.run("follow", "crew", str(tmp_path / "crew"), "--only", "*.jpg").stdout
+    assert "only *.jpg" in eve.run("sync", "add", "crew", str(tmp_path / "crew"), "--include", "*.jpg").stdout
     (tmp_path / "crew").rename(tmp_path / "moved")
     assert "Nothing of crew arrives" in eve.run("status").stdout
     eve.answer("stop")
@@ -77,7 +77,7 @@ def test_other_commands_use_the_background_peer(ana: Person, tmp_path: Path) -> 
     (tmp_path / "song.flac").write_bytes(b"la" * 1000)
     ana.answer("group", "create", "choir")
     ana.answer("share", str(tmp_path / "song.flac"), "--group", "choir")  # ends at once
-    assert [row["name"] for row in ana.answer("ps")] == ["song.flac"]
+    assert [row["name"] for row in ana.answer("transfer", "list")] == ["song.flac"]
 
 
 def test_the_status_names_who_waits_and_what_to_type(ana: Person) -> None:
@@ -113,7 +113,7 @@ async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(
 
     await until(has_ended, 10.0, "the peer has ended")
     threading.Timer(3.0, os.kill, (tracker, signal.SIGCONT)).start()
-    assert ana.answer("whoami")["user"] == "ana"
+    assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
     assert ana.answer("start")["pid"] != port["pid"]
 
     assert ana.answer("stop") == {"stopped": True}

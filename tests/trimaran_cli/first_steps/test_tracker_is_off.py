@@ -34,7 +34,7 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
         assert (tmp_path / "bens" / name).read_bytes() == (tmp_path / name).read_bytes()
 
     def names(who: Person) -> list[str]:
-        return [file["name"] for file in who.answer("files")]
+        return [file["name"] for file in who.answer("ls")]
 
     with closing(wall_clock.WallClock(shim, tmp_path / "clock")) as clock:
         for each in people:
@@ -48,7 +48,7 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
             cho.run("share", *(str(tmp_path / name) for name in ("poster", "film", "song"))).returncode == 0
         )
         assert ben.refusal("group", "offline", "crew", "1h")[0] == 4
-        assert ben.answer("files")[0]["as_of"] is None  # Ben has downloaded nothing
+        assert ben.answer("ls")[0]["as_of"] is None  # Ben has downloaded nothing
         cho.answer("stop")  # so the last news of Cho's peer is that it has left
         ana.answer("stop")
 
@@ -60,10 +60,10 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
         shared = ben.run("share", str(tmp_path / "notes"), "-g", "crew")
         assert shared.returncode == 0 and "crew/notes (1 file, 195.3 KiB) waits" in shared.stdout, shared
         ben.answer("stop")
-        listed = ben.run("files", "crew")  # no peer runs
+        listed = ben.run("ls", "crew")  # no peer runs
         assert "film" in listed.stdout and "this is old" in listed.stderr, listed
         assert "crew/notes: not shared yet" in ben.run("start").stdout + ben.run("status").stdout
-        heard_at = datetime.fromisoformat(ben.answer("info", "crew/film")["as_of"])
+        heard_at = datetime.fromisoformat(ben.answer("ls", "--peers", "crew/film")["as_of"])
         assert heard_at < datetime.now(UTC) + timedelta(minutes=1)
         ben_gets("film")
 

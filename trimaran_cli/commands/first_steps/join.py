@@ -14,8 +14,8 @@ from trimaran.reports import JoinReport
 from trimaran.settings import from_environment
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.arguments import check_name
-from trimaran_cli.commands.copies import offer_to_keep
 from trimaran_cli.commands.questions import ask_text, confirm, with_name
+from trimaran_cli.commands.replica import offer_replica
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -92,22 +92,22 @@ def join(
             "Allow that port in this computer's firewall; then the tracker joins by itself.",
         )
     with CommandClient(common) as client:
-        offer_to_keep(client, out, report)
+        offer_replica(client, out, report)
 
 
 def _group_lines(report: JoinReport) -> list[str]:
     group, files, home = report.group, report.files, report.home
     if report.asked:
         return [
-            f"You have asked to join {group}. When an admin accepts, see its files with: {command_line('files', group, home=home)}"
+            f"You have asked to join {group}. When an admin accepts, see its files with: {command_line('ls', group, home=home)}"
         ]
     size = format_size(sum(file.size_bytes for file in files))
     people = "1 person" if report.members == 1 else f"{report.members} people"
     lines = [f"You are in {group}: {people}, {format_count(len(files), 'file')} ({size})."]
     lines += [f"  {file.name}  {format_size(file.size_bytes)}" for file in files[:FILES_SHOWN_MAX]]
     if not files and report.role == "reader":
-        return [*lines, f"To get the files when they come: {command_line('follow', group, home=home)}"]
+        return [*lines, f"To get the files when they come: {command_line('sync add', group, home=home)}"]
     if not files:
         return [*lines, f"To share a file: {command_line('share', 'FILE', group=group, home=home)}"]
     lines.append(f"To get one: {command_line('get', f'{group}/{files[0].name}', home=home)}")
-    return [*lines, f"To get all, also later ones: {command_line('follow', group, home=home)}"]
+    return [*lines, f"To get all, also later ones: {command_line('sync add', group, home=home)}"]

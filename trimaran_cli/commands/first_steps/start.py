@@ -79,7 +79,7 @@ def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
             lines.append(
                 f"The router opened no port, so only this network reaches it. The reason is in {router_log}"
             )
-    lines.append(f"To see it in a browser: {command_line('open')}")
+    lines.append(f"To see it in a browser: {command_line('ui')}")
     if is_key_user(report.user):
         return lines
     return [

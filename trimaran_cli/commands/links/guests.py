@@ -1,4 +1,4 @@
-"""Guest links: making, listing and ending them."""
+"""The `link` commands: public links, with which anybody can download a share over HTTP."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import ipaddress
 from typing import Annotated
 from urllib.parse import urlsplit
 
-from cyclopts import Parameter
+from cyclopts import App, Parameter
 
 from peer.settings import PeerOptions
 from trimaran.formatting import format_size, format_time
@@ -21,13 +21,17 @@ from trimaran_cli.progress import ProgressDisplay
 
 from .options import NO_GUEST_OPTIONS, GuestOptions
 
+app = App(name="link", help="Create, list and revoke public download links.")
 
-def link(
+
+@app.command
+def create(
     shared: SharedName,
     /,
     *,
     valid: Annotated[
-        str, Parameter(name="--for", metavar="TIME", help="How long it works, like 12h or 7d (7d).")
+        str,
+        Parameter(name="--expires", metavar="TIME", help="Expire after this time, like 12h. Defaults to 7d."),
     ] = "7d",
     torrent: Annotated[
         str, Parameter(metavar="FILE", help="Also write a .torrent, for BitTorrent clients.")
@@ -35,20 +39,24 @@ def link(
     guests: GuestOptions = NO_GUEST_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Make a link with which anybody can fetch a shared file, without Trimaran and without an account.
+    """Create a public link, with which anybody can download a share without Trimaran or an account.
 
-    The link opens in a browser, and in programs like curl and aria2. The owner of the group must allow such links:
-    `trimaran group links GROUP on`. Your peer sends the file, so it must run, and others must reach this computer.
+    The link works in browsers and in programs like curl and aria2. The group's owner must allow public links (see
+    `group config`). This device serves the download, so its daemon must be running and reachable.
 
-    The link ends with its time, when the file is removed from the group or from this peer, when you leave the group, and
-    with `trimaran unlink`.
+    The link stops working when it expires or is revoked, when the share is deleted or unshared, and when you leave the group.
+
+    For example:
+
+        trimaran link create crew/trailer.mp4 --expires 12h
+        trimaran link create crew/dataset --torrent dataset.torrent
     """
     out = Output.of(common)
     with CommandClient(common, PeerOptions(guests=guests.address)) as client:
         with ProgressDisplay(out) as display:
             made = client.links.create(
                 shared,
-                valid_seconds=parse_time(valid, "--for"),
+                valid_seconds=parse_time(valid, "--expires"),
                 torrent=torrent or None,
                 on_progress=display.update,
             )
@@ -65,7 +73,7 @@ def _print_link(out: Output, made: GuestLinkReport) -> None:
         out.lines("It is not encrypted on the way: others on the network can read the link and the file.")
     if _is_local(made.url):
         out.lines("It has an address of your local network, so it works only there.")
-    out.lines(f"To end it: {command_line('unlink', made.link_id)}")
+    out.lines(f"To revoke it: {command_line('link revoke', made.link_id)}")
 
 
 def _is_local(url: str) -> bool:
@@ -76,8 +84,14 @@ def _is_local(url: str) -> bool:
         return False  # a name
 
 
-def links(*, common: CommonOptions = DEFAULTS) -> int:
-    """List the guest links of this peer."""
+@app.command(name="list")
+def list_links(*, common: CommonOptions = DEFAULTS) -> int:
+    """List the public links of this device.
+
+    For example:
+
+        trimaran link list
+    """
     out = Output.of(common)
 
     def show(found: list[GuestLinkReport]) -> None:
@@ -92,9 +106,9 @@ def links(*, common: CommonOptions = DEFAULTS) -> int:
             for each in found
         ]
         out.table(
-            ("ID", "NAME", "ENDS", "FETCHED", "LINK"),
+            ("ID", "NAME", "EXPIRES", "FETCHED", "LINK"),
             rows,
-            empty=f"This peer has no guest links. To make one: {command_line('link', 'GROUP/NAME')}",
+            empty=f"This device has no public links. To create one: {command_line('link create', 'GROUP/NAME')}",
         )
         for reason in dict.fromkeys(each.reason for each in found if each.reason):
             out.note(f"Not all links work now: {reason}.")
@@ -102,13 +116,19 @@ def links(*, common: CommonOptions = DEFAULTS) -> int:
     return show_each_cluster(common, out, lambda client: client.links.list(), show)
 
 
-def unlink(
+@app.command
+def revoke(
     link: Annotated[str, Parameter(help="The link, or its id.", validator=check_not_empty)],
     /,
     *,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """End a guest link, and the transfers that use it. What was fetched already stays with whoever has it."""
+    """Revoke a public link, and abort the downloads that use it.
+
+    For example:
+
+        trimaran link revoke 3f9c2a1b
+    """
     with CommandClient(common) as client:
         ended = client.links.revoke(link)
-    Output.of(common).answer(ended, f"The link to {ended.group}/{ended.name} has ended.")
+    Output.of(common).answer(ended, f"Revoked the link to {ended.group}/{ended.name}.")

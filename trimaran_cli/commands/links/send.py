@@ -35,7 +35,9 @@ def send(
     ] = None,
     valid: Annotated[
         str,
-        Parameter(name="--for", metavar="TIME", help="End after this time, like 2h or 1d. Else at Ctrl-C."),
+        Parameter(
+            name="--expires", metavar="TIME", help="End after this time, like 2h or 1d. Else at Ctrl-C."
+        ),
     ] = "",
     exclude: Annotated[
         tuple[str, ...],
@@ -83,7 +85,7 @@ def send(
     this command ends, the input is kept in the home.
     """
     out, reports = Output.of(common), []
-    valid_seconds = parse_time(valid, "--for") if valid else None
+    valid_seconds = parse_time(valid, "--expires") if valid else None
     for each in address:
         parse_host_port(each, "--address")
 

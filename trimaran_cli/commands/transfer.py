@@ -1,4 +1,4 @@
-"""Downloads and shares of this peer: listing, pausing, resuming, cancelling and verifying them."""
+"""The `transfer` commands, which list and control downloads and shares, and `verify`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-from cyclopts import Parameter
+from cyclopts import App, Parameter
 
 from trimaran.formatting import format_rate, format_size
 from trimaran.hints import command_line
@@ -29,16 +29,23 @@ _LEGEND = {"[C]": "C: complete, and shared while the peer runs.", "[D]": "D: on 
 _RUNNING = frozenset({State.HASHING, State.DOWNLOADING, State.VERIFYING})
 
 
-def ps(
+app = App(name="transfer", help="List, pause, resume and cancel transfers.")
+
+
+@app.command(name="list")
+def list_transfers(
     *,
     watch: Annotated[bool, Parameter(help="Print it again whenever it changes, until Ctrl-C.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> int:
-    """List the downloads and shares of this peer.
+    """List the downloads and shares of this device.
 
-    [D] is running. [C] is complete, and is shared while the peer runs. For other states, the reason is printed below
-    the list. If there are several versions of one file, the list shows their numbers, and the
-    path of each is printed below.
+    [D] is downloading. [C] is complete, and is served while the daemon runs. The reason for any other state is printed below
+    the list.
+
+    For example:
+
+        trimaran transfer list --watch
     """
     out = Output.of(common)
     if not watch:
@@ -61,20 +68,38 @@ def ps(
     return 0
 
 
+@app.command
 def pause(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Pause a download. Complete pieces are kept, and stay shared."""
+    """Pause a download. Complete pieces are kept and still served.
+
+    For example:
+
+        trimaran transfer pause crew/dataset
+    """
     with CommandClient(common) as client:
         Output.of(common).answer(client.transfers.pause(shared), f"{shared} is paused.")
 
 
+@app.command
 def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Resume a paused download."""
+    """Resume a paused download.
+
+    For example:
+
+        trimaran transfer resume crew/dataset
+    """
     with CommandClient(common) as client:
         Output.of(common).answer(client.transfers.resume(shared), f"{shared} is resumed.")
 
 
+@app.command
 def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
-    """Cancel a download, and delete its unfinished file."""
+    """Cancel a download, and delete its partial data.
+
+    For example:
+
+        trimaran transfer cancel crew/dataset
+    """
     parse_shared_name(shared)  # a wrong name needs no question
     confirm(f"Cancel {shared}, and delete what has arrived of it?", yes=yes)
     with CommandClient(common) as client:
@@ -82,7 +107,14 @@ def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
 
 
 def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Read a share or download again, and check every byte. The exit code is 8 if the content has changed."""
+    """Check every byte of this device's copy of a share.
+
+    The exit code is 8 if the content has changed.
+
+    For example:
+
+        trimaran verify crew/dataset
+    """
     with CommandClient(common) as client:
         row = client.verify(shared)
     Output.of(common).answer(
@@ -128,7 +160,7 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
     if repeated:
         out.lines(
             "",
-            f"Some files have several versions. To see which one the group has: {command_line('info', 'GROUP/NAME')}",
+            f"Some files have several versions. To see which one the group has: {command_line('ls', 'GROUP/NAME', peers=True)}",
         )
         out.table(("VERSION", "PATH"), [(name_of(row), row.path) for row in repeated], empty="")
 

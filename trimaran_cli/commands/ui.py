@@ -1,4 +1,4 @@
-"""The command `open`, which shows this peer's page in a browser."""
+"""The `ui` command, which opens the web UI in a browser."""
 
 from __future__ import annotations
 
@@ -19,21 +19,24 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 
-def open_page(
+def ui(
     *,
     print_only: Annotated[bool, Parameter(name="--print", help="Only print the address.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> Awaitable[None] | None:
-    """Open this peer's page in a browser: groups, files and transfers.
+    """Open the web UI in a browser.
 
-    The address counts once, and only on this computer. If no peer runs in this home, this command runs it until Ctrl-C.
+    The address works once, and only on this device. On first use, the web UI asks for your name and an invite, and then does
+    what `start` or `join` does.
 
-    The first time, the page asks for your name and a link, and then does what `trimaran start` or `trimaran join` does.
+    For example:
+
+        trimaran ui
     """
     out = Output.of(common)
 
     def show(address: str) -> None:
-        out.answer({"address": address}, f"The page: {address}")
+        out.answer({"address": address}, f"Web UI: {address}")
         if not print_only and _has_screen():
             webbrowser.open(address)
 

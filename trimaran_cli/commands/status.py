@@ -1,0 +1,116 @@
+"""The `status` command, which prints labelled rows about this device, its cluster and its groups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from state_machine.names import is_key_user
+from trimaran.client import Client
+from trimaran.formatting import format_time
+from trimaran.hints import NEW_KEY, command_line
+from trimaran.reports import FollowReport, PsRow, Safety, Status, WaitingRequest
+from trimaran_cli.client import show_each_cluster
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output, abridged
+
+from .replica import replica_problems, replica_summary
+from .sync import folder_summary
+from .transfer import new_version_line
+
+PROBLEMS_SHOWN_MAX = 3
+
+
+def status(*, common: CommonOptions = DEFAULTS) -> int:
+    """Show the state of this device, its trackers and its groups.
+
+    **Network** says whether other peers can connect to this device. **Trackers** says how many tracker nodes are online;
+    changes need a majority of them. **Redundancy** says whether a group would survive the loss of any one device, which
+    takes two replicas and three trackers. **Requests** are users who ask to join a group that you administer.
+
+    For example:
+
+        trimaran status
+    """
+    out = Output.of(common)
+
+    def read(client: Client) -> Status:
+        status = client.status()
+        if not out.json:
+            out.labelled(status_rows(status, client))
+        return status
+
+    return show_each_cluster(common, out, read, lambda _: None)
+
+
+def status_rows(status: Status, client: Client) -> list[tuple[str, str]]:
+    """Return the label and value of each row that has something to say."""
+    is_running = status.since is not None
+    sections: dict[str, Sequence[str | None]] = {
+        "User": [_user(status)],
+        "Daemon": [_daemon(status), status.copied_home],
+        "Network": [status.reachability],
+        "Trackers": [status.trackers_health, status.own_tracker],
+        "Redundancy": [line for safety in status.safety for line in _redundancy(safety)],
+        "Access keys": status.key_warnings,
+        "Requests": [request_line(request) for request in status.requests],
+        "Sync": _sync(client.sync.list()) if is_running and status.signed_in else [],
+        "Replicas": [
+            line
+            for report in client.replicas.local()
+            for line in (replica_summary(report), *replica_problems(report))
+        ]
+        if is_running or not status.signed_in
+        else [],
+        "Transfers": _transfers(client.transfers.list()) if is_running and status.signed_in else [],
+    }
+    return [(label, value) for label, values in sections.items() for value in values if value]
+
+
+def _user(status: Status) -> str:
+    if status.signed_in:
+        return f"{status.user} on {status.computer}" if status.computer else status.user
+    if is_key_user(status.user):
+        return f"{status.user}: the access key was revoked or has expired. {NEW_KEY}"
+    return (
+        f"{status.user}: logged out, so nothing is shared. Log in again: {command_line('login', status.user)}"
+    )
+
+
+def _daemon(status: Status) -> str:
+    if status.since is None:
+        return f"not running. Start it: {command_line('start')}"
+    return f"running since {format_time(status.since)} (pid {status.pid})"
+
+
+def _redundancy(safety: Safety) -> list[str]:
+    lines = [safety.sentence]
+    for device in safety.waiting_keepers[:PROBLEMS_SHOWN_MAX]:
+        command = command_line("replica approve", safety.group, device)
+        if not safety.sentence.endswith(command):
+            lines.append(f"{safety.group}: the replica on {device} awaits an admin's approval: {command}")
+    return lines
+
+
+def request_line(request: WaitingRequest) -> str:
+    accepting = command_line("group accept", request.group, request.user, request.role)
+    return f"{request.user} asks to join {request.group}. To accept: {accepting}"
+
+
+def _sync(folders: list[FollowReport]) -> list[str]:
+    lines, problems = [], []
+    for folder in folders:
+        behind = f"; out of date since {format_time(folder.behind_since)}" if folder.behind_since else ""
+        lines.append(folder_summary(folder) + behind)
+        problems += [f"{folder.group}/{failure.name}: {failure.why}" for failure in folder.command_failures]
+        problems += [
+            f"{folder.group}/{share.name} is skipped: {share.why}"
+            for share in folder.held_back
+            if not share.is_chosen
+        ]
+    return lines + abridged(problems, PROBLEMS_SHOWN_MAX, f"see: {command_line('sync list')}")
+
+
+def _transfers(rows: list[PsRow]) -> list[str]:
+    stalled = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason and not row.is_watched]
+    outdated = [new_version_line(row) for row in rows if row.has_new_version]
+    return abridged(stalled + outdated, PROBLEMS_SHOWN_MAX, f"see: {command_line('transfer list')}")
