@@ -55,6 +55,10 @@ def cat(
     this command, with the exit code 0. If it fails in the middle, it says that the output is incomplete.
 
     Stdout gets nothing but the files, also with `--json`, which only changes how errors are printed.
+
+    For example:
+
+        trimaran cat crew/dataset/train.csv
     """
     with CommandClient(common) as client:
         # Behind a pipe, `less` or `head` may write to the terminal, and a bar would disturb that.

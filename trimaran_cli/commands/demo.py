@@ -31,5 +31,9 @@ async def demo(
 
     The demo starts three trackers and three peers in a temporary folder, shares a file, and compares the copy with the
     original. Then it destroys a sharer's computer, whose file a keeper has. At the end it stops all processes and removes the folder.
+
+    For example:
+
+        trimaran demo --file holiday.mkv
     """
     return await run_demo(file=file, keep=keep, kill=kill, picture=picture, common=common)

@@ -83,6 +83,10 @@ def send(
 
     `tar c . | trimaran send - --name x.tar` sends what a program writes. The link comes when that program has ended. Until
     this command ends, the input is kept in the home.
+
+    For example:
+
+        trimaran send holiday.mkv --expires 1d
     """
     out, reports = Output.of(common), []
     valid_seconds = parse_time(valid, "--expires") if valid else None
