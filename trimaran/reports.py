@@ -63,6 +63,7 @@ class SourceReport(Struct, frozen=True, kw_only=True):
     pieces: int
     user: str = ""
     computer: str = ""  # its name, if `user` is an access key and a tracker has told it
+    address: str = ""  # the first URL at which the peer says that it accepts connections
 
 
 class Conflict(Struct, frozen=True, kw_only=True):

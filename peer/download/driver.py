@@ -73,6 +73,7 @@ class Contribution(msgspec.Struct):
     pieces: int = 0
     user: str = ""
     computer: str = ""
+    address: str = ""
 
 
 class RetryAfter(Struct):
@@ -206,7 +207,9 @@ class DownloadDriver:
             self._schedule_step()
 
     def on_connected(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None:
-        self._source(peer_id).user = user
+        source = self._source(peer_id)
+        source.user = user
+        source.address = addresses[0] if addresses else ""
         self.feed(ev.Connected(peer_id, have, addresses))
 
     def note_computer(self, peer: t.SwarmPeer) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from peer.bitfield import density_map
@@ -43,9 +44,7 @@ _WAIT_CODES: Final = {
 def sources(contributions: Mapping[str, Contribution]) -> list[SourceReport]:
     """Return the peers that sent pieces, the largest contribution first."""
     return [
-        SourceReport(
-            peer_id=peer_id, bytes=each.bytes, pieces=each.pieces, user=each.user, computer=each.computer
-        )
+        SourceReport(peer_id=peer_id, **msgspec.structs.asdict(each))
         for peer_id, each in sorted(contributions.items(), key=lambda pair: (-pair[1].bytes, pair[0]))
         if each.pieces
     ]

@@ -287,8 +287,10 @@ def _print_report(out: Output, report: GetReport) -> None:
         lines.append(f"  reused {format_size(report.reused_bytes)} from files on this computer")
     for source in sorted(report.sources, key=lambda source: -source.bytes):
         percentage = f"{source.bytes / max(1, report.received_bytes):.0%}"
+        # The peers of a send link have no accounts, so only their addresses mean anything to the user.
+        sender = source.address if source.address and not report.group else peer_label(source)
         lines.append(
-            f"  from {peer_label(source)}: {format_size(source.bytes)} ({percentage}), "
+            f"  from {sender}: {format_size(source.bytes)} ({percentage}), "
             f"{format_count(source.pieces, 'piece')}"
         )
     if report.sha256:
