@@ -115,8 +115,18 @@ def _is_private(url: str) -> bool:
         return False
 
 
+def _is_loopback(url: str) -> bool:
+    host = urlsplit(url).hostname or ""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:  # a host name
+        return host == "localhost"
+
+
 def _describe(checks: list[t.AddressCheck], relay: RelayedAddress) -> str:
     reached = [check.address for check in checks if check.result == "reached"]
+    if reached and all(map(_is_loopback, reached)):
+        return f"Only peers on this device can reach this one at {', '.join(reached)}."
     if reached:
         where = " in the same network" if all(map(_is_private, reached)) else ""
         return f"Other peers{where} can reach this one at {', '.join(reached)}."

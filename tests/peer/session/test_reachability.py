@@ -42,7 +42,7 @@ async def test_ps_says_whether_other_peers_can_reach_this_one(
 
     await until(report)
     expected = (
-        "in the same network can reach this one at http://127.0.0.1"
+        "Only peers on this device can reach this one at http://127.0.0.1"
         if is_open
         else f"cannot download from it ({blocked}"
     )
