@@ -37,8 +37,7 @@ from trimaran.settings import HomeOptions, options_of_home, read_file, uses_clus
 
 TRACKER_SECONDS_MAX: Final = 3.0
 NO_TRACKER: Final = (
-    "No tracker answers. Members get known files from each other for the offline time of their group; new shares "
-    "wait, and nobody can join."
+    "none reachable, so changes wait; downloads between members continue until their tokens expire."
 )
 
 

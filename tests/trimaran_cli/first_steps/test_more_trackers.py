@@ -41,9 +41,7 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     assert parse_link(link).tracker != parse_link(ben.answer("invite", "band")["link"]).tracker, (
         "that tracker is off"
     )
-    assert (
-        "-1 does not answer. Everything works, but no other tracker may fail now." in cho.run("status").stdout
-    )
+    assert "-1 offline); another failure would block changes" in cho.run("status").stdout
 
     # It was stolen. What `peer remove` advises works as it is printed.
     said = desktop.run("peer", "remove", stolen).stderr
@@ -60,18 +58,12 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
 @pytest.mark.parametrize(
     ("answers", "says"),
     [
-        (
-            [True],
-            "The only tracker answers. While it is off, nothing can be changed; of three, one may be off.",
-        ),
-        (
-            [True, True],
-            "Two are worse than one: when either is off, nothing can be changed. Of three, one may be off. To add one",
-        ),
-        ([True, False], "n2 does not answer. Sharing and joining wait until 1 more of the 2 trackers"),
-        ([True, True, True], "All 3 trackers answer. Any one of them may fail."),
-        ([False, True, False], "n1 and n3 do not answer. Sharing and joining wait until 1 more of the 3"),
-        ([True] * 5, "All 5 trackers answer. Any 2 of them may fail."),
+        ([True], "1 of 1 online; failover needs 3. Add one: "),
+        ([True, True], "2 of 2 online; failover needs 3. Add one: "),
+        ([True, False], "1 of 2 online (n2 offline): no quorum, so changes wait until 1 more"),
+        ([True, True, True], "3 of 3 online; tolerates 1 failure"),
+        ([False, True, False], "1 of 3 online (n1, n3 offline): no quorum, so changes wait until 1 more"),
+        ([True] * 5, "5 of 5 online; tolerates 2 failures"),
     ],
 )
 def test_the_health_of_the_trackers_in_words(answers: list[bool], says: str) -> None:
