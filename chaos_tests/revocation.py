@@ -150,7 +150,7 @@ class Setup:
             await client.enable_user(self.seeder.name)
         await self.seeder.stop()  # a sign-in would move it to another free port
         await self.seeder.run("login", self.seeder.name)
-        await self.seeder.start("--up", UPLOAD)
+        await self.seeder.start("--limit-upload", UPLOAD)
 
     async def heal(self) -> None:
         self.cluster.heal()
@@ -179,7 +179,7 @@ async def running_setup(
         seeder = Peer("ada", cluster.folder / "peers" / "ada", list(cluster.urls.values()), cluster.ca)
         await seeder.run("register", seeder.name)
         await seeder.run("group", "create", GROUP)
-        await seeder.start("--up", upload)
+        await seeder.start("--limit-upload", upload)
         source = cluster.folder / SOURCE
         with source.open("wb") as file:
             for _ in range(file_bytes >> 20):

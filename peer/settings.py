@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Literal, TypeAlias
@@ -12,8 +11,9 @@ from msgspec import Struct, field
 from cluster.api.network.addresses import host_and_port
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
+from trimaran.reports import Limits
 from trimaran.settings import HomeOptions
-from trimaran.values import parse_host_port, parse_rate, parse_urls
+from trimaran.values import parse_urls
 
 ANY_ADDRESS: Final = "0.0.0.0:0"
 
@@ -80,31 +80,23 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     up_bytes_per_second: int = 0
     down_bytes_per_second: int = 0
     memory_bytes: int = 128 << 20
-    compress: Compress = field(default_factory=lambda: _compress_in_environment())
+    compress: Compress = "auto"
     map_port: bool = False  # ask the router to forward a port to this peer
     # Called when the requests to join any group of the user may have changed.
     on_join_requests: Callable[[], None] = lambda: None
-    guests: GuestAddress | None = None  # None: as at the last start
+    guests: GuestAddress = GuestAddress()
     downloads_max: int = 8  # that run at once, not counting stalled ones
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
 
-
-class PeerOptions(Struct, frozen=True, kw_only=True):
-    """The options of a command for a peer that it runs itself, as the user wrote them. Empty ones leave the default."""
-
-    listen: str = ""
-    advertise: str = ""
-    up: str = ""
-    down: str = ""
-    map_port: bool = False
-    guests: GuestAddress | None = None
+    @property
+    def limits(self) -> Limits:
+        return Limits(
+            up_bytes_per_second=self.up_bytes_per_second, down_bytes_per_second=self.down_bytes_per_second
+        )
 
 
-NO_PEER_OPTIONS: Final = PeerOptions()
-
-
-def peer_settings(options: HomeOptions, given: PeerOptions = NO_PEER_OPTIONS) -> PeerSettings:
-    """The settings that follow from the options. Raises TrimaranError, also if they name no tracker."""
+def peer_settings(options: HomeOptions) -> PeerSettings:
+    """Return the typed settings of a home that belongs to a cluster. Raises `UsageError`, also if no tracker is known."""
     trackers = options.tracker_urls
     if not trackers:
         raise usage_error(
@@ -115,33 +107,30 @@ def peer_settings(options: HomeOptions, given: PeerOptions = NO_PEER_OPTIONS) ->
     plain = [url for url in trackers if url.startswith("http:")]
     if plain and not options.insecure:
         raise usage_error(f"{plain[0]} is not encrypted.", "Use https, or allow plain HTTP with --insecure.")
-    if given.listen:
-        parse_host_port(given.listen, "--listen")
+    entries = options.entries()
+    values = {key: entry.parse() for key, entry in entries.items()}
     return PeerSettings(
         home=options.home_folder,
         trackers=trackers,
         ca=options.ca_file,
         insecure=options.insecure,
-        listen=given.listen or ANY_ADDRESS,
-        advertise=_peer_addresses(given.advertise, insecure=options.insecure),
-        up_bytes_per_second=parse_rate(given.up or "0"),
-        down_bytes_per_second=parse_rate(given.down or "0"),
-        map_port=given.map_port,
-        guests=given.guests,
+        listen=values["listen"] or ANY_ADDRESS,
+        advertise=peer_addresses(entries["advertise"].value, insecure=options.insecure),
+        up_bytes_per_second=values["limit_upload"],
+        down_bytes_per_second=values["limit_download"],
+        compress=values["compress"],
+        map_port=values["map_port"],
+        guests=GuestAddress(
+            listen=values["link_listen"],
+            url=next(iter(values["link_url"]), ""),
+            certificate=values["link_cert"],
+            key=values["link_key"],
+        ),
     )
 
 
-def _compress_in_environment() -> Compress:
-    """Raises TrimaranError."""
-    match os.environ.get("TRIMARAN_COMPRESS") or "auto":
-        case "auto" | "always" | "never" as value:
-            return value
-        case other:
-            raise usage_error(f"TRIMARAN_COMPRESS is {other!r}.", "Set it to auto, always or never.")
-
-
-def _peer_addresses(text: str, *, insecure: bool) -> tuple[str, ...]:
-    """The URLs of `--advertise`. Other peers connect to no other form."""
+def peer_addresses(text: str, *, insecure: bool) -> tuple[str, ...]:
+    """Parse the setting `advertise`. Raises `UsageError` for a URL to which other peers would not connect."""
     urls = parse_urls(text, insecure=insecure)
     for url in urls:
         try:

@@ -20,7 +20,7 @@ from trimaran.errors import TrimaranError as TrimaranError
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
 from trimaran.open_file import OpenFile
-from trimaran.settings import default_options, key_in_environment
+from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path, key_in_environment
 from trimaran.spool import NOTHING_KEPT, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 from trimaran.verbs.account import Account, Peers
@@ -349,13 +349,14 @@ class Client(Subject):
         port: int | None = None,
         addresses: Sequence[str] = (),
         map_port: bool = False,
+        up_bytes_per_second: int = 0,
         meeting: r.Meeting = r.NO_MEETING,
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
     ) -> None:
         """Serve a file or a folder to everyone with its link, for `valid_seconds` or until Ctrl-C. `on_ready` gets the link.
 
-        `name` is what the receivers get; else the path's own name.
+        `name` is what the receivers get; else the path's own name. `up_bytes_per_second` overrides `limit_upload`.
 
         The same path has the same link next time, unless `new_link`. `addresses` (HOST:PORT) replace those of this
         computer in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.
@@ -454,11 +455,23 @@ class Client(Subject):
     def trackers(self) -> r.Trackers:
         """Show the trackers of the cluster. Needs no account."""
 
+    def config(self, key: str | None = None, value: str | None = None) -> list[ConfigEntry]:
+        """Return all settings, or only `key`, each with its value and source. With `value`, change the setting first.
+
+        A value is written as on the command line, and an empty one restores the default. It is saved in the home's
+        `config.toml`. Raises `UsageError` for an unknown key (`unknown-setting`) or an invalid value.
+        """
+        return self._config(key, absolute_path(value) if value and key in PATH_KEYS else value)
+
+    @verb(repeatable=True, runs=Runs.ANYWHERE)
+    def _config(self, key: str | None, value: str | None) -> list[ConfigEntry]:
+        """`config`, for a value that does not depend on the working directory."""
+
     @verb(page=True, repeatable=True)
     def limits(
         self, *, up_bytes_per_second: int | None = None, down_bytes_per_second: int | None = None
     ) -> r.Limits:
-        """Change this peer's bandwidth limits for good, and return them. None leaves a limit as it is; 0 is unlimited."""
+        """Return the settings `limit_upload` and `limit_download` as numbers, after changing those that are not None."""
 
     @verb(repeatable=True)
     def ui(self) -> str:
@@ -492,16 +505,14 @@ def connect(
     """
     urls = trackers if isinstance(trackers, str) else ",".join(trackers or ())
     try:
-        options = default_options(home=os.fspath(home or ""), trackers=urls, ca=os.fspath(ca or ""))
+        options = HomeOptions(home=os.fspath(home or ""), trackers=urls, ca=os.fspath(ca or "")).resolved()
     except (RuntimeError, ValueError) as error:  # such as ~nobody
         raise usage_error(f"That is no path of a home or a CA: {error}") from None
     if key is not None and not key.strip():
         raise usage_error("`key` is empty. Nothing was done.", "Pass an access key, or None.")
     if key := key or key_in_environment():
         Account(Connection(options)).use_key(key)
-        options = default_options(
-            home=options.home, trackers=urls, ca=options.ca
-        )  # the home knows its cluster now
+        options = options.reloaded()  # The home knows its cluster now.
     return Client(Clusters(Connection(options)))
 
 

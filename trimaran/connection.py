@@ -10,6 +10,7 @@ import socket
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -58,7 +59,9 @@ class Connection:
 
     @property
     def options(self) -> HomeOptions:
-        return options_of_home(self._options.home_folder) if self.follows_home else self._options
+        if not self.follows_home:
+            return self._options
+        return replace(options_of_home(self._options.home_folder), overrides=self._options.overrides)
 
     def to(self, options: HomeOptions) -> Self:
         """Return a connection of the same kind to another home."""

@@ -23,6 +23,7 @@ BACKGROUND_LOG: Final = "background.log"
 CHOSEN_ADDRESS: Final = (
     "chosen-address"  # where the peer listens, if `start` has chosen that, and not the user
 )
+CONFIG_FILE: Final = "config.toml"
 CONTROL_SOCKET: Final = "control.sock"
 GROUPS_FILE: Final = "groups.json"  # in a further home: the names that lead to it
 KEEP_RUNNING: Final = "keep-running"  # a mark that `start` writes, and `stop` deletes

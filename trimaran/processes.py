@@ -21,8 +21,8 @@ import msgspec
 from trimaran.child_processes import child_options, module_command
 from trimaran.errors import ErrorDocument, Exit, TrimaranError, usage_error
 from trimaran.hints import option_words, shell_line
-from trimaran.home import BACKGROUND_LOG, first_home, is_kept_running, lock_holder
-from trimaran.settings import HomeOptions, from_environment, read_file
+from trimaran.home import BACKGROUND_LOG, is_kept_running, lock_holder
+from trimaran.settings import HomeOptions
 
 READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 5.0
@@ -121,14 +121,12 @@ def start_peer(options: HomeOptions, listen: str | None = None) -> None:
     home = options.home_folder
     if lock_holder(home) is not None:
         return
-    if listen is None and first_home(home) == home:  # the peer gets no variables of ours, nor `--config`
-        listen = from_environment("--listen") or read_file(options.config, options.home).get("listen")
     with _one_at_a_time(home):
         if lock_holder(home) is None:
             BackgroundCommand(
                 *("peer", "run", "--on-demand", *option_words(listen=listen)),
                 log=home / BACKGROUND_LOG,
-                environment=options.cluster_environment() | {"TRIMARAN_HOME": str(home)},
+                environment=options.environment(),
             ).wait_until_ready(leaves=True)
 
 
@@ -173,22 +171,16 @@ def _error_in(stderr: bytes, exit_code: int) -> TrimaranError | None:
 @contextmanager
 def helper_process(options: HomeOptions) -> Iterator[socket.socket]:
     """Run a process that performs one call. Yields the socket to it. Raises TrimaranError."""
-    ca, config = (
-        str(Path(path).expanduser().absolute()) if path else None for path in (options.ca, options.config)
-    )
-    words = option_words(
-        home=options.home_folder,
-        trackers=options.trackers or None,
-        ca=ca,
-        insecure=options.insecure,
-        config=config,
-    )
     ours, theirs = socket.socketpair()
     ours.settimeout(None)
     with ours:
         with theirs:
             process = _start(
-                ["peer", "answer", *words, "--json"], None, theirs, subprocess.DEVNULL, subprocess.PIPE
+                ["peer", "answer", "--json"],
+                options.environment(),
+                theirs,
+                subprocess.DEVNULL,
+                subprocess.PIPE,
             )
         try:
             yield ours

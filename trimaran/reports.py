@@ -237,7 +237,7 @@ class WhoReport(Struct, frozen=True, kw_only=True):
 
 
 class Limits(Struct, frozen=True, kw_only=True):
-    """Rate limits; 0 is unlimited. They are saved in the home: fields keep their names, and new ones need a default."""
+    """Rate limits; 0 is unlimited."""
 
     up_bytes_per_second: int = 0
     down_bytes_per_second: int = 0

@@ -1,73 +1,95 @@
-"""The home and the cluster that a client uses: from its arguments, then from the environment, then from the settings file.
+"""The settings of a home, and their sources: a flag, else the environment, else `config.toml`, else the default.
 
-The option `--base-port` is `TRIMARAN_BASE_PORT` in the environment, and `base_port` or `base-port` in the file.
-The file is TOML, and is named by `--config` or `TRIMARAN_CONFIG`; otherwise it is `config.toml` in the home.
-`peer/home/settings_file.py` writes it.
+`SETTINGS` is the complete list. The setting `limit_upload` is `TRIMARAN_LIMIT_UPLOAD` in the environment. Arguments of a
+single command are not settings, and come only from its command line.
 """
 
 from __future__ import annotations
 
+import difflib
 import os
 import tomllib
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, Literal, NamedTuple, Self
 
-from trimaran.errors import usage_error
-from trimaran.home import STATE_FILE, check_home_format, home_folder, kept_ca
+from msgspec import Struct
+
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, home_folder, kept_ca
 from trimaran.ownership import refuse_foreign_home, refuse_planted
-from trimaran.values import parse_urls
+from trimaran.values import parse_address, parse_boolean, parse_compression, parse_rate, parse_urls
 
-# All keys that the file may hold: the options of all commands. A test compares them with the commands.
-FILE_KEYS = frozenset(
-    """
-    address advertise all ask at_login base_port ca ca_key checksum count data_dir dereference dht dht_nodes
-    down exclude file for from_now group guest_cert guest_key guest_url guests home http http_listen
-    if_needed insecure interval_seconds invitation join json keep key_fingerprint kill lan lift limit list
-    listen log_level map_port max_size name node_id new_ca new_link nodes only operator output
-    password_stdin peers picture port print quiet raft raft_listen read_only replace revoke room seed
-    torrent tracker trackers up uses valid_seconds watch with_keys
-    """.split()  # noqa: SIM905 - easier to read than a word on each line
-)
-# Options that count only on the command line. A forgotten setting must not answer a question for the user.
-COMMAND_LINE_ONLY = frozenset(
-    {
-        "accept",
-        "allow_secret",
-        "device",
-        "exec",
-        "file_id",
-        "force",
-        "foreground",
-        "forgotten",
-        "key",
-        "message",
-        "mirror",
-        "on_demand",
-        "remove",
-        "shell",
-        "timeout",
-        "wait",
-        "write",
-        "yes",
-    }
-)
-# Paths of keys, certificates and further settings. A relative one begins at the settings file, not at the current folder.
-PATH_KEYS = frozenset({"ca", "ca_key", "data_dir", "guest_cert", "guest_key", "home", "operator"})
+
+class Setting(NamedTuple):
+    parse: Callable[[str], Any]  # Returns the typed value. Raises `UsageError`.
+    default: str
+    help: str
+
+
+def absolute_path(text: str) -> str:
+    return text and str(Path(text).expanduser().absolute())
+
+
+SETTINGS: Final = {
+    "trackers": Setting(parse_urls, "", "URLs of the cluster's trackers, separated by commas."),
+    "ca": Setting(absolute_path, "", "The cluster's CA certificate, if not the home's own copy."),
+    "insecure": Setting(parse_boolean, "false", "Use plain HTTP, without certificates."),
+    "listen": Setting(parse_address, "", "HOST:PORT on which the daemon accepts other peers."),
+    "advertise": Setting(parse_urls, "", "URLs at which other peers reach this device."),
+    "map_port": Setting(parse_boolean, "false", "Ask the router to forward ports (NAT-PMP or UPnP)."),
+    "limit_upload": Setting(parse_rate, "0", "Upload limit per second, like 20M; 0 is unlimited."),
+    "limit_download": Setting(parse_rate, "0", "Download limit per second, like 20M; 0 is unlimited."),
+    "compress": Setting(parse_compression, "auto", "Compress pieces: auto, always or never."),
+    "link_listen": Setting(parse_address, "", "HOST:PORT on which public links are served."),
+    "link_url": Setting(parse_urls, "", "The base URL of public links, if not this device's address."),
+    "link_cert": Setting(absolute_path, "", "A TLS certificate for link_url, as PEM."),
+    "link_key": Setting(absolute_path, "", "The private key of link_cert, as PEM."),
+}
+PATH_KEYS: Final = frozenset(key for key, setting in SETTINGS.items() if setting.parse is absolute_path)
 KEY_VARIABLES = ("TRIMARAN_KEY", "TRIMARAN_KEY_FILE")
 _KEY_CHARS_MAX = 8192
-_TRUE = frozenset({"1", "true", "yes", "on", "y", "t"})
+
+Source = Literal["flag", "environment", "file", "default"]
+
+
+class ConfigEntry(Struct, frozen=True):
+    """The value of a setting as it is written on a command line, and where it comes from."""
+
+    key: str
+    value: str
+    source: Source
+
+    def parse(self) -> Any:
+        """Return the typed value. Raises `UsageError`, which names the setting and its source."""
+        try:
+            return find_setting(self.key).parse(self.value)
+        except TrimaranError as error:
+            origin = variable_of(self.key) if self.source == "environment" else f"{self.key} ({self.source})"
+            error.message = f"Invalid setting {origin}: {error.message}"
+            raise
+
+
+def find_setting(key: str) -> Setting:
+    """Raises `UsageError` (`unknown-setting`)."""
+    if key in SETTINGS:
+        return SETTINGS[key]
+    similar = difflib.get_close_matches(key, SETTINGS, n=1)
+    hint = f"Did you mean {similar[0]}?" if similar else f"The settings are: {', '.join(SETTINGS)}"
+    raise usage_error(f"There is no setting “{key}”.", hint, code="unknown-setting")
 
 
 @dataclass(frozen=True, kw_only=True)
 class HomeOptions:
-    """A home and its cluster, as the user wrote them. An empty text is an option that was not given."""
+    """A home, its cluster, and the settings that override its `config.toml`. An empty string means "not given"."""
 
     home: str = ""
     trackers: str = ""  # URLs, with commas between them
     ca: str = ""
     insecure: bool = False
-    config: str = ""
+    config: str = ""  # A further settings file. Its values are among the overrides.
+    overrides: dict[str, ConfigEntry] = field(default_factory=dict, hash=False)
 
     @property
     def home_folder(self) -> Path:
@@ -85,42 +107,59 @@ class HomeOptions:
         kept = kept_ca(self.home_folder)
         return kept if kept.exists() and not self.insecure else None
 
-    def cluster_environment(self) -> dict[str, str]:
-        """Environment variables that make another `trimaran` process use the same cluster."""
-        variables = {"TRIMARAN_TRACKERS": ",".join(self.tracker_urls), "TRIMARAN_CA": str(self.ca_file or "")}
-        return {name: value for name, value in variables.items() if value} | (
-            {"TRIMARAN_INSECURE": "1"} if self.insecure else {}
+    def with_flags(self, **flags: str | bool | None) -> Self:
+        """Return these options with the given flags as overrides. Empty flags are ignored. Raises `UsageError`."""
+        entries = {key: ConfigEntry(key, as_text(value), "flag") for key, value in flags.items() if value}
+        for entry in entries.values():
+            entry.parse()
+        return replace(self, overrides=self.overrides | entries)
+
+    def entries(self) -> dict[str, ConfigEntry]:
+        """Return the current value of every setting. Reads `config.toml`, and raises `UsageError` if it is invalid."""
+        defaults = {key: ConfigEntry(key, setting.default, "default") for key, setting in SETTINGS.items()}
+        return defaults | saved_settings(self.home_folder) | self.overrides
+
+    def reloaded(self) -> Self:
+        """Return these options with the cluster that the settings name now. Raises `UsageError`."""
+        entries = self.entries()
+        trackers, ca, insecure = entries["trackers"].value, entries["ca"].parse(), entries["insecure"].parse()
+        return replace(self, trackers=trackers, ca=ca, insecure=insecure)
+
+    def resolved(self) -> Self:
+        """Treat the fields as flags, and complete them from the environment and the files. Raises `UsageError`.
+
+        All paths become absolute, because the daemon has another working directory.
+        """
+        home = home_folder(self.home or os.environ.get("TRIMARAN_HOME", ""))
+        config = absolute_path(self.config or os.environ.get("TRIMARAN_CONFIG", ""))
+        overrides = _read_named_file(Path(config)) if config else {}
+        for key in SETTINGS:
+            if text := os.environ.get(variable_of(key)):
+                overrides[key] = ConfigEntry(
+                    key, absolute_path(text) if key in PATH_KEYS else text, "environment"
+                )
+        options = replace(self, home=str(home), config=config, overrides=overrides)
+        options = options.with_flags(
+            trackers=self.trackers, ca=absolute_path(self.ca), insecure=self.insecure
         )
+        for entry in options.overrides.values():
+            entry.parse()
+            if entry.key in PATH_KEYS and entry.value:
+                refuse_planted(Path(entry.value))
+        return options.reloaded()
 
-
-def default_options(*, home: str = "", trackers: str = "", ca: str = "") -> HomeOptions:
-    """These options, and the others from the environment and the settings file. Raises TrimaranError."""
-    config = from_environment("--config")
-    table = read_file(config, home or from_environment("--home"))
-
-    def value_of(key: str) -> str:
-        return os.environ.get(variable_of(key), as_text(table.get(key, "")))
-
-    if ca := ca or value_of("ca"):
-        refuse_planted(Path(ca))
-    return HomeOptions(
-        home=str(home_folder(home or value_of("home"))),  # absolute: the program may change its folder later
-        trackers=trackers or value_of("trackers"),
-        ca=ca and str(Path(ca).expanduser().absolute()),
-        insecure=is_true(value_of("insecure")),
-        config=config and str(Path(config).expanduser().absolute()),
-    )
+    def environment(self) -> dict[str, str]:
+        """Return the environment variables that give another `trimaran` process the same home and settings."""
+        values = {key: entry.value for key, entry in self.overrides.items()}
+        values |= {"home": str(self.home_folder), "trackers": self.trackers, "ca": str(self.ca_file or "")}
+        return {variable_of(key): value for key, value in values.items()} | {
+            "TRIMARAN_INSECURE": as_text(self.insecure)
+        }
 
 
 def options_of_home(home: Path) -> HomeOptions:
-    """The options that a home's own settings file gives."""
-    saved = read_file("", str(home))
-    return HomeOptions(
-        home=str(home),
-        trackers=as_text(saved.get("trackers", "")),
-        ca=saved.get("ca", ""),
-        insecure=is_true(as_text(saved.get("insecure", ""))),
-    )
+    """Return the options that a home's own `config.toml` gives."""
+    return HomeOptions(home=str(home)).reloaded()
 
 
 def uses_cluster_of_home(options: HomeOptions) -> bool:
@@ -142,11 +181,6 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
         return options.ca_file is not None and options.ca_file.read_bytes() in own
     urls = replace(options, trackers=saved.trackers).tracker_urls
     return not urls or set(options.tracker_urls) <= set(urls)
-
-
-def from_environment(option: str) -> str:
-    """The value of an option in the environment, or an empty text."""
-    return os.environ.get(variable_of(option), "")
 
 
 def key_in_environment() -> str:
@@ -173,48 +207,47 @@ def key_in_environment() -> str:
     return key
 
 
-def is_true(text: str) -> bool:
-    return text.lower() in _TRUE
+def saved_settings(home: Path) -> dict[str, ConfigEntry]:
+    """Return the entries of the home's `config.toml`, which may be missing. Raises `UsageError`."""
+    refuse_foreign_home(home)
+    check_home_format(home / STATE_FILE)
+    return _read_file(home / CONFIG_FILE)
 
 
-def read_file(config: str, home: str) -> dict[str, Any]:
-    """The settings file as a table whose keys have underscores. It may be missing unless `config` names it."""
-    refuse_foreign_home(home_folder(home))
-    check_home_format(home_folder(home) / STATE_FILE)
-    if config:
-        refuse_planted(Path(config))
-    path = Path(config).expanduser() if config else home_folder(home) / "config.toml"
+def _read_named_file(path: Path) -> dict[str, ConfigEntry]:
+    refuse_planted(path)
+    if not path.exists():
+        raise usage_error(f"There is no settings file {path}.", "Check --config or TRIMARAN_CONFIG.")
+    return _read_file(path)
+
+
+def _read_file(path: Path) -> dict[str, ConfigEntry]:
+    """Read a settings file. A relative path in it starts at the file, never at the working directory."""
     try:
         table = tomllib.loads(path.read_text(encoding="utf-8"))
     except (FileNotFoundError, NotADirectoryError):
-        if config:
-            raise usage_error(
-                f"There is no settings file {path}.", "Check --config or TRIMARAN_CONFIG."
-            ) from None
         return {}
     except OSError as error:
         raise usage_error(f"The settings file {path} cannot be read: {error.strerror}.") from error
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise usage_error(f"The settings file {path} is not valid TOML: {error}.") from error
-    settings = {key.replace("-", "_"): value for key, value in table.items()}
-    unknown = sorted(settings.keys() - FILE_KEYS - COMMAND_LINE_ONLY)
-    if unknown:
-        raise usage_error(
-            f"The settings file {path} has an unknown setting “{unknown[0]}”.",
-            "Settings have the names of the options: trackers, ca, home, listen, ...",
-        )
-    for key in PATH_KEYS & settings.keys():
-        if settings[key]:
-            settings[key] = str(path.absolute().parent / Path(as_text(settings[key])).expanduser())
-    if settings.get("home") and not home:
-        refuse_foreign_home(Path(settings["home"]))
-        check_home_format(Path(settings["home"]) / STATE_FILE)
-    return settings
+    entries = {}
+    for key, value in table.items():
+        if key not in SETTINGS:
+            raise usage_error(
+                f"The settings file {path} has an unknown setting “{key}”.",
+                f"Remove it. The settings are: {', '.join(SETTINGS)}",
+                code="unknown-setting",
+            )
+        text = as_text(value)
+        if key in PATH_KEYS and text:
+            text = str(path.parent / Path(text).expanduser())
+        entries[key] = ConfigEntry(key, text, "file")
+    return entries
 
 
-def variable_of(option: str) -> str:
-    """`--base-port` as `TRIMARAN_BASE_PORT`."""
-    return "TRIMARAN_" + option.lstrip("-").replace("-", "_").upper()
+def variable_of(key: str) -> str:
+    return f"TRIMARAN_{key.upper()}"
 
 
 def as_text(value: object) -> str:
@@ -222,5 +255,5 @@ def as_text(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, list):
-        return ",".join(as_text(each) for each in value)
+        return ",".join(as_text(item) for item in value)
     return str(value)

@@ -21,6 +21,9 @@ _TIME = re.compile(r"(\d{1,9})([smhdw])")
 _TIME_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 _SIZE = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_UNITS = _RATE_UNITS | {"t": 1 << 40}
+_BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(
+    ("0", "false", "no", "off"), False
+)
 _VERSION = re.compile(r"(.+)@([1-9][0-9]{0,17})")
 
 
@@ -88,6 +91,25 @@ def parse_host_port(text: str, option: str) -> tuple[str, int]:
             "Write it like 0.0.0.0:7000; port 0 picks a free one.",
         )
     return host.removeprefix("[").removesuffix("]"), int(port)
+
+
+def parse_address(text: str) -> str:
+    """Check a HOST:PORT to listen on, and return it unchanged. An empty string stands for the default."""
+    if text:
+        parse_host_port(text, "listening")
+    return text
+
+
+def parse_boolean(text: str) -> bool:
+    if text.lower() not in _BOOLEANS:
+        raise usage_error(f"“{text}” is neither true nor false.", "Write true or false.")
+    return _BOOLEANS[text.lower()]
+
+
+def parse_compression(text: str) -> str:
+    if text not in ("auto", "always", "never"):
+        raise usage_error(f"“{text}” is not a compression mode.", "Write auto, always or never.")
+    return text
 
 
 def parse_shared_name(text: str) -> tuple[str, str]:

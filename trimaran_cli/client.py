@@ -12,11 +12,10 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from peer.settings import NO_PEER_OPTIONS, PeerOptions, peer_settings
 from trimaran.client import Client
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection, has_background_peer, peer_lifetime
@@ -38,14 +37,10 @@ R = TypeVar("R")
 
 
 class CommandConnection(Connection):
-    def __init__(self, options: HomeOptions, peer_options: PeerOptions = NO_PEER_OPTIONS) -> None:
+    def __init__(self, options: HomeOptions) -> None:
         super().__init__(options)
-        self._peer_options = peer_options
         self._host: HostThread | None = None
         self._host_lock = threading.Lock()
-
-    def to(self, options: HomeOptions) -> Self:
-        return type(self)(options, self._peer_options)
 
     def close(self) -> None:
         super().close()
@@ -66,18 +61,14 @@ class CommandConnection(Connection):
             if self._host is None:
                 from .own_peer import HostThread  # noqa: PLC0415 - the engine takes long to load
 
-                self._host = HostThread(options, self._peer_options)
+                self._host = HostThread(options)
             self._host.serve(theirs)
         return ours
 
 
 class CommandClient(Client):
-    """`peer_options` count for a peer that the command runs itself."""
-
-    def __init__(self, options: HomeOptions, peer_options: PeerOptions = NO_PEER_OPTIONS) -> None:
-        super().__init__(Clusters(CommandConnection(options, peer_options)))
-        if peer_options != NO_PEER_OPTIONS and options.trackers:
-            peer_settings(options, peer_options)  # refuses wrong options, also while a peer runs
+    def __init__(self, options: HomeOptions) -> None:
+        super().__init__(Clusters(CommandConnection(options)))
 
     def only_group(self) -> str:
         return self._clusters.only_group()

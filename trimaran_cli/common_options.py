@@ -2,41 +2,26 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from getpass import getuser
 from typing import Annotated
 
 from cyclopts import Group, Parameter
 
-from trimaran.settings import HomeOptions
+from trimaran.settings import ConfigEntry, HomeOptions
 
-_GROUP = Group("Common options", sort_key=90)
+# The program's own help documents these options once, so the help of each command hides them.
+_GROUP = Group("Global options", show=False)
 
 
-@Parameter(name="*")
+@Parameter(name="*", group=_GROUP, negative="")
 @dataclass(frozen=True, kw_only=True)
 class CommonOptions(HomeOptions):
-    home: Annotated[
-        str, Parameter(group=_GROUP, help="The folder of this peer. Each home is a peer of its own.")
-    ] = ""
-    trackers: Annotated[
-        str,
-        Parameter(group=_GROUP, metavar="URL,URL", help="Addresses of the cluster's nodes; one is enough."),
-    ] = ""
-    ca: Annotated[
-        str, Parameter(group=_GROUP, metavar="FILE", help="The certificate of the cluster's CA.")
-    ] = ""
-    insecure: Annotated[
-        bool, Parameter(group=_GROUP, negative="", help="Use plain HTTP, without certificates.")
-    ] = False
-    config: Annotated[str, Parameter(group=_GROUP, metavar="FILE", help="A TOML file with settings.")] = ""
-    json: Annotated[
-        bool, Parameter(group=_GROUP, negative="", help="Print JSON on stdout, and nothing else there.")
-    ] = False
-    quiet: Annotated[
-        bool,
-        Parameter(name=["--quiet", "-q"], group=_GROUP, negative="", help="Print no progress and no notes."),
-    ] = False
+    overrides: Annotated[dict[str, ConfigEntry], Parameter(parse=False)] = field(
+        default_factory=dict, hash=False
+    )
+    json: bool = False
+    quiet: Annotated[bool, Parameter(name=["--quiet", "-q"])] = False
 
 
 DEFAULTS = CommonOptions()

@@ -13,7 +13,6 @@ from peer.page.welcome import welcome as welcome
 from peer.process.control_server import ControlServer
 from peer.process.serving import RETRY_SECONDS, ServingHost
 from peer.process.serving import run_peer as run_peer
-from peer.settings import PeerOptions
 from trimaran.connection import CANCEL_SECONDS_MAX
 from trimaran.errors import UnavailableError
 from trimaran.protocol import Lifetime
@@ -25,9 +24,9 @@ from .log import log_to_home, showing_log
 class HostThread:
     """Performs the calls of a command on an event loop of its own, so that the command can block. For any thread."""
 
-    def __init__(self, options: HomeOptions, peer_options: PeerOptions) -> None:
+    def __init__(self, options: HomeOptions) -> None:
         log_to_home(options.home_folder)
-        self._host = ServingHost(options, peer_options)
+        self._host = ServingHost(options)
         self._server = ControlServer(self._host)
         self._serving: set[asyncio.Task[None]] = (
             set()
@@ -57,7 +56,7 @@ class HostThread:
 
 
 async def run_peer_for(
-    options: HomeOptions, peer_options: PeerOptions, begin: Callable[[], None], on_note: Callable[[str], None]
+    options: HomeOptions, begin: Callable[[], None], on_note: Callable[[str], None]
 ) -> None:
     """Run the peer until cancelled, and call `begin` when it serves. An error of that call ends the peer, unless no
     tracker answers: then the peer serves what it has, and the call is repeated."""
@@ -65,7 +64,6 @@ async def run_peer_for(
     peer = asyncio.create_task(
         run_peer(
             options,
-            peer_options,
             lifetime=Lifetime.LASTING,
             on_ready=lambda *_: ready.set(),
             on_request=lambda _: None,

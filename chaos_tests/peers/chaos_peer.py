@@ -39,7 +39,7 @@ class ChaosPeer(Peer):
     async def serve(self, upload_rate: str) -> None:
         """Start the peer behind its link."""
         await self.start(
-            "--up", upload_rate, "--listen", f"127.0.0.1:{self.port}", "--advertise", f"https://127.0.0.1:{self.link.port}",
+            "--limit-upload", upload_rate, "--listen", f"127.0.0.1:{self.port}", "--advertise", f"https://127.0.0.1:{self.link.port}",
             environment={"TRIMARAN_RIG_LIE": str(LIE_CHANCE)} if self.lies else {},
         )  # fmt: skip
 

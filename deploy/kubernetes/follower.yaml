@@ -20,7 +20,7 @@ spec:
     metadata:
       labels: {app: trimaran-follower}
     spec:
-      enableServiceLinks: false # Trimaran would read their variables, like TRIMARAN_PORT, as options
+      enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true

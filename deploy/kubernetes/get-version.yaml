@@ -11,7 +11,7 @@ spec:
     metadata:
       labels: {app: model-server}
     spec:
-      enableServiceLinks: false # Trimaran would read their variables, like TRIMARAN_PORT, as options
+      enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true

@@ -18,7 +18,7 @@ from peer.home.settings_file import save_settings
 from trimaran.connection import has_background_peer
 from trimaran.home import CHOSEN_ADDRESS, KEEP_RUNNING, home_folder, lock_holder
 from trimaran.processes import start_peer
-from trimaran.settings import HomeOptions, read_file
+from trimaran.settings import HomeOptions
 
 STOP_SECONDS_MAX = 20.0
 POLL_SECONDS = 0.02
@@ -31,7 +31,7 @@ async def start_with_own_port(options: HomeOptions, listen: str | None = None) -
 
     While another program has that port, the peer takes the next free one. Any other port, which the user has named, is never replaced.
     """
-    home, saved = options.home_folder, read_file(options.config, options.home).get("listen")
+    home, saved = options.home_folder, options.entries()["listen"].value
     if not listen and not saved:
         listen = f"0.0.0.0:{free_port(_first_port(home))}"
         (home / CHOSEN_ADDRESS).write_text(listen, encoding="utf-8")

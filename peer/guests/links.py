@@ -94,10 +94,10 @@ class GuestContext(SharingContext, Protocol):
 class GuestLinks:
     """`on_change` is called when a link has ended, or can no longer be served. For the event loop only."""
 
-    def __init__(self, context: GuestContext, address: GuestAddress | None) -> None:
+    def __init__(self, context: GuestContext, address: GuestAddress) -> None:
         self._context = context
         saved = _load(context.database)
-        self.address = address or saved.address
+        self.address = msgspec.structs.replace(address, listen=address.listen or saved.address.listen)
         self.url = saved.url
         self._links = {link.secret: link for link in saved.links}
         # Secrets of links: those that are not served until their grant is confirmed, and those to ask about.

@@ -36,6 +36,7 @@ from peer.sharing.listener import SERVER_NAME, LimitedServer
 from peer.sharing.uploads import Uploads, reset
 from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import Exit, TrimaranError, UsageError
+from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.guests")
 
@@ -87,7 +88,7 @@ class GuestServer:
     async def _listen(self) -> None:
         address = self._links.address
         host, _, port = address.listen.rpartition(":")
-        tls = await asyncio.to_thread(_tls_context, address) if address.certificate else None
+        tls = await asyncio.to_thread(_tls_context, address) if address.certificate or address.key else None
         http = LimitedServer(
             self._answer,
             tls=tls,
@@ -108,7 +109,7 @@ class GuestServer:
                 + ("the port is in use." if in_use else f"{error.strerror or error}."),
                 exit_code=Exit.CONFLICT if in_use else Exit.USAGE,
                 code="cannot-listen",
-                hint="Choose another address with --guests HOST:PORT. Links that were sent already then no longer work.",
+                hint="Choose another address in the setting link_listen. Links that were sent already then no longer work.",
             ) from error
         self._http, self._runner = http, runner
         if tls is not None:
@@ -317,6 +318,12 @@ def _plain(status: int, text: str, headers: dict[str, str] | None = None) -> web
 
 def _tls_context(address: GuestAddress) -> ssl.SSLContext:
     """Read the certificate that guests see. Blocks. Raises TrimaranError."""
+    if not address.url.startswith("https://"):
+        raise UsageError(
+            "The setting link_cert needs an https URL with the name in the certificate.",
+            code="bad-certificate",
+            hint=f"Set it: {command_line('config', 'link_url', 'https://HOST:PORT')}",
+        )
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
         context.load_cert_chain(address.certificate, address.key or None)
@@ -324,7 +331,7 @@ def _tls_context(address: GuestAddress) -> ssl.SSLContext:
         raise UsageError(
             f"The certificate for guests {address.certificate} cannot be used: {getattr(error, 'strerror', None) or error}.",
             code="bad-certificate",
-            hint="Name a certificate with its chain, and its key, both as PEM: --guest-cert FILE --guest-key FILE",
+            hint="Set link_cert to a certificate with its chain, and link_key to its key, both as PEM.",
         ) from error
     return context
 

@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
+import threading
 from dataclasses import replace
 from pathlib import Path
 
 import tomlkit
 
 from cluster.api.durable_files import write_durably
-from trimaran.home import kept_ca
-from trimaran.settings import HomeOptions, options_of_home, read_file
+from trimaran.home import CONFIG_FILE, kept_ca
+from trimaran.settings import HomeOptions, options_of_home, saved_settings
 
 _HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
+_writing = threading.Lock()
 
 
 def save_settings(home: Path, **settings: object) -> Path:
-    """Add or replace settings, and return the file. Neither a crash nor another command ever finds it empty."""
-    path = home / "config.toml"
+    """Atomically add or replace settings, and remove those that are None. Return the file. Thread-safe."""
+    path = home / CONFIG_FILE
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
-    document = tomlkit.parse(path.read_text(encoding="utf-8") if path.exists() else _HEADING)
-    document.update(settings)
-    write_durably(path.resolve(), tomlkit.dumps(document).encode(), mode=0o600)
+    with _writing:
+        document = tomlkit.parse(path.read_text(encoding="utf-8") if path.exists() else _HEADING)
+        for key, value in settings.items():
+            if value is None:
+                document.pop(key, None)
+            else:
+                document[key] = value
+        write_durably(path.resolve(), tomlkit.dumps(document).encode(), mode=0o600)
     return path
 
 
 def save_trackers(options: HomeOptions) -> Path | None:
     """Save the trackers and a copy of their CA, so that later commands need no `--trackers`. Return the file; None if it
     names trackers already."""
-    if not options.tracker_urls or "trackers" in read_file("", options.home):
+    if not options.tracker_urls or "trackers" in saved_settings(options.home_folder):
         return None
     ca, kept = options.ca_file, kept_ca(options.home_folder)
     if ca is not None and ca != kept:
@@ -38,7 +45,7 @@ def save_trackers(options: HomeOptions) -> Path | None:
 
 def replace_trackers(options: HomeOptions) -> None:
     """Save other addresses of the same trackers, if the file names trackers."""
-    if "trackers" in read_file("", options.home):
+    if "trackers" in saved_settings(options.home_folder):
         save_settings(options.home_folder, trackers=list(options.tracker_urls))
 
 

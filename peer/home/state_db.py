@@ -25,7 +25,6 @@ import msgspec
 from peer.home.records import Copy, Offer
 from trimaran.errors import TrimaranError
 from trimaran.home import HOME_FORMAT, check_home_format
-from trimaran.reports import Limits
 
 # `storage/index.py` owns the tables from `files` on.
 _SCHEMA = """
@@ -150,14 +149,6 @@ class StateDatabase:
         self.write("DELETE FROM pending WHERE intent=?", (intent,))
 
     # --- settings -------------------------------------------------------------------------------
-
-    def limits(self) -> Limits | None:
-        for (body,) in self.read("SELECT body FROM settings WHERE name='limits'", ()):
-            return msgspec.msgpack.decode(body, type=Limits)
-        return None
-
-    def put_limits(self, limits: Limits) -> None:
-        self.put_setting("limits", msgspec.msgpack.encode(limits))
 
     def setting(self, name: str) -> bytes | None:
         for (body,) in self.read("SELECT body FROM settings WHERE name=?", (name,)):

@@ -3,7 +3,7 @@
     transfer/GROUP/NAME/VERSION   a row of `ps`, unless it is of a keeper's copy
     copy/GROUP/NAME               what `ps` does not say: that a folder `is_part`ly here
     speed                         the sums of all transfers
-    limits                        the answer of `peer limits`
+    limits                        the bandwidth limits
     followed/GROUP                a row of the answer of `follow`, with its first `obstacles` and their count
 
 `server.py` runs the two functions while a tab is open.
@@ -46,7 +46,7 @@ async def keep_reading_transfers(board: Board, host: Host) -> None:
         up = {row.manifest_id: row.upload_bytes_per_second for row in rows}
         down = sum(row.rate_bytes_per_second for row in rows) + read_bytes_per_second(host)
         board.put("speed", {"down": round(down), "up": sum(up.values())})
-        board.put("limits", await files.limits(host, None, None))
+        board.put("limits", host.settings.limits)
 
 
 async def keep_reading_followed(board: Board, host: Host) -> None:

@@ -21,7 +21,6 @@ from peer.page.server import PageServer
 from peer.process.control_server import ControlServer
 from peer.process.copied_home import CopyCheck
 from peer.session.local import LocalSession
-from peer.settings import NO_PEER_OPTIONS, PeerOptions
 from peer.verbs.accounts import kept_password
 from peer.verbs.groups import list_groups, waiting_requests
 from peer.verbs.host import Host
@@ -43,8 +42,8 @@ SIGN_IN_SECONDS: Final = 60.0  # between two sign-ins that nobody has asked for
 
 
 class ServingHost(Host):
-    def __init__(self, options: HomeOptions, peer_options: PeerOptions = NO_PEER_OPTIONS) -> None:
-        super().__init__(options, peer_options)
+    def __init__(self, options: HomeOptions) -> None:
+        super().__init__(options)
         self.control = ControlServer(self)
         self.page = PageServer(self)
         self._copy_check = CopyCheck(self)
@@ -107,7 +106,6 @@ class ServingHost(Host):
 
 async def run_peer(
     options: HomeOptions,
-    peer_options: PeerOptions,
     *,
     lifetime: Lifetime,
     on_ready: Callable[[str, str], None],
@@ -117,7 +115,7 @@ async def run_peer(
 
     `on_ready` gets the peer's id and its HOST:PORT. `on_request` gets each new request to join a group of the user.
     """
-    host = ServingHost(options, peer_options)
+    host = ServingHost(options)
     host.runs_as = lifetime
     settings, requests_changed = host.settings, asyncio.Event()
     await _lock(host.home)  # until the tracker has stopped, too

@@ -22,8 +22,6 @@ from collections.abc import Callable, Collection, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
-from msgspec import structs
-
 from cluster.api import types as t
 from cluster.api.network.ports import free_port
 from cluster.client.errors import TrackerError
@@ -175,7 +173,7 @@ class Engine:
     async def start(self, *, resume: bool) -> None:
         """Accept connections, and offer the shares saved in the home. With `resume`, also continue unfinished
         downloads. Raises TrimaranError."""
-        self.set_limits(await self._initial_limits())
+        self.set_limits(self.settings.limits)
         if self.identity.has_certificate:
             # Register anyway, in the background: a home from a backup may have a peer that the trackers do not know.
             self.run_in_background(self.agent.credentials.try_to_certify())
@@ -214,14 +212,6 @@ class Engine:
             await self.port_mapping.renew()
             self.run_in_background(self.port_mapping.keep_renewing())
 
-    async def _initial_limits(self) -> Limits:
-        """Return the limits saved in the home, replaced by those that the settings name."""
-        saved = await asyncio.to_thread(self.database.limits) or Limits()
-        in_settings = {name: getattr(self.settings, name) for name in saved.__struct_fields__}
-        limits = structs.replace(saved, **{name: value for name, value in in_settings.items() if value})
-        limits.check()
-        return limits
-
     async def _certify(self) -> None:
         """Get the first certificate of this peer from the trackers. Raises TrimaranError."""
         try:
@@ -250,7 +240,7 @@ class Engine:
                 f"This peer cannot listen on {self.settings.listen}: {reason}.",
                 exit_code=Exit.CONFLICT if in_use else Exit.USAGE,
                 code="cannot-listen",
-                hint="Choose another address with --listen HOST:PORT.",
+                hint=f"Choose another address: {command_line('config', 'listen', 'HOST:PORT')}",
             ) from error
         self.listen_address = (
             f"[{bound_host}]:{bound_port}" if ":" in bound_host else f"{bound_host}:{bound_port}"

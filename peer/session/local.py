@@ -13,7 +13,7 @@ import gc
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.api.tasks import cancel_and_wait
@@ -85,7 +85,6 @@ class LocalSession(AccountSession):
         self._user_client: TrackerClient | None = None  # of the running engine
         self.engine: Engine | None = None  # while it runs; see `start_engine`
         self._engine_lock = asyncio.Lock()
-        self._limits_lock = asyncio.Lock()
         self.is_serving = False  # whether `serve_while` was called
         self.is_closing = False
         self._fatal_errors: asyncio.Queue[TrimaranError] = asyncio.Queue(1)
@@ -201,17 +200,11 @@ class LocalSession(AccountSession):
             reachability=" ".join(filter(None, reports)),
         )
 
-    async def limits(self, **changes: int | None) -> Limits:
-        """Change the limits that are not None, and return all. Raises TrimaranError for a rate that is out of range."""
-        async with self._limits_lock:  # otherwise two changes at once could undo each other
-            saved = await asyncio.to_thread(self.database.limits)
-            limits = self.engine.limits() if self.engine is not None else saved or Limits()
-            if given := {name: rate for name, rate in changes.items() if rate is not None}:
-                (limits := replace(limits, **given)).check()
-                await asyncio.to_thread(self.database.put_limits, limits)
-                if self.engine is not None:
-                    self.engine.set_limits(limits)
-            return limits
+    def set_limits(self, limits: Limits) -> None:
+        """Apply rate limits to the running engine, and to engines that start later."""
+        self._settings = replace(self._settings, **asdict(limits))
+        if self.engine is not None:
+            self.engine.set_limits(limits)
 
     async def followed(self) -> list[FollowReport]:
         if self.engine is not None:

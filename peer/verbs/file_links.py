@@ -48,7 +48,7 @@ from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
 from trimaran.settings import HomeOptions
-from trimaran.values import parse_host_port, parse_rate
+from trimaran.values import parse_host_port
 
 LOOK_SECONDS: Final = 0.2
 ARRIVAL_SECONDS: Final = 2.0  # for the others to hear of a new copy, and to connect
@@ -70,9 +70,15 @@ async def _link_session(linked: Host) -> LinkSession:
     return session
 
 
-def _without_trackers(host: Host) -> PeerSettings:
-    up = parse_rate(host.peer_options.up or "0")
-    return PeerSettings(home=host.options.home_folder, trackers=(), up_bytes_per_second=up)
+def _without_trackers(host: Host, up_bytes_per_second: int = 0) -> PeerSettings:
+    entries = host.options.entries()
+    return PeerSettings(
+        home=host.options.home_folder,
+        trackers=(),
+        up_bytes_per_second=up_bytes_per_second or entries["limit_upload"].parse(),
+        down_bytes_per_second=entries["limit_download"].parse(),
+        compress=entries["compress"].parse(),
+    )
 
 
 def _places(
@@ -129,6 +135,7 @@ async def send(
     port: Port | None,
     addresses: tuple[str, ...],
     map_port: bool,
+    up_bytes_per_second: files.Count,
     meeting: r.Meeting,
     on_progress: r.OnProgress,
     on_note: r.OnNote,
@@ -136,7 +143,7 @@ async def send(
     for address in addresses:
         parse_host_port(address, "--address")
     advertise = tuple(f"https://{address}" for address in addresses)
-    settings = replace(_without_trackers(host), advertise=advertise, map_port=map_port)
+    settings = replace(_without_trackers(host, up_bytes_per_second), advertise=advertise, map_port=map_port)
     try:
         home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
         async with await _link_host(host, settings, home, None, _places(meeting, on_note)) as linked:

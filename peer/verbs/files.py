@@ -298,13 +298,6 @@ async def verify(host: Host, shared: str) -> r.PsRow:
     return row
 
 
-@performs(Client.limits)
-async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_second: int | None) -> r.Limits:
-    return await (await host.session()).limits(
-        up_bytes_per_second=up_bytes_per_second, down_bytes_per_second=down_bytes_per_second
-    )
-
-
 # --- guest links --------------------------------------------------------------------------------
 
 

@@ -33,7 +33,7 @@ from trimaran.hints import command_line
 from trimaran.home import KEEP_RUNNING, chosen_address, has_tracker, lock_holder, other_homes
 from trimaran.protocol import Lifetime
 from trimaran.reports import OnNote, StartReport, Status, TrackerCount
-from trimaran.settings import HomeOptions, options_of_home, read_file, uses_cluster_of_home
+from trimaran.settings import HomeOptions, options_of_home, saved_settings, uses_cluster_of_home
 
 TRACKER_SECONDS_MAX: Final = 3.0
 NO_TRACKER: Final = (
@@ -53,7 +53,7 @@ async def start(
 ) -> StartReport:
     options, home = host.options, host.options.home_folder
     note_unused_name(options, name, on_note)
-    if map_port and "map_port" not in read_file("", options.home):
+    if map_port and "map_port" not in saved_settings(options.home_folder):
         save_settings(home, map_port=True)
     for other in other_homes(home) if uses_cluster_of_home(options) else []:
         try:
@@ -67,7 +67,7 @@ async def start(
     has_started = await keep_running(options, listen)
     login_file = str(start_at_login(home)) if at_login else None
     now, usual = await call_peer(options, Client.status), chosen_address(home)
-    is_usual_kept = usual is not None and usual == read_file("", options.home).get("listen")
+    is_usual_kept = usual is not None and usual == options.entries()["listen"].value
     if has_started and is_usual_kept and now.listen not in (None, usual):
         on_note(
             f"{usual} is in use, so this time the peer listens on {now.listen}. A firewall may have to allow that port."

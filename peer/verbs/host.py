@@ -19,7 +19,7 @@ from peer.home.account import Account, signed_in, tracker_client
 from peer.home.home import Home, HomeInUseError
 from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
-from peer.settings import NO_PEER_OPTIONS, PeerOptions, PeerSettings, peer_settings
+from peer.settings import PeerSettings, peer_settings
 from trimaran.client import Client
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection, connect_to_peer
@@ -51,9 +51,8 @@ def performs(declared: Callable[..., Any]) -> Callable[[Performer], Performer]:
 class Host(SessionEvents, ABC):
     """Locks the home only when a verb needs the session. `peer/process/serving.py` adds the control socket and the page."""
 
-    def __init__(self, options: HomeOptions, peer_options: PeerOptions = NO_PEER_OPTIONS) -> None:
+    def __init__(self, options: HomeOptions) -> None:
         self.options = options
-        self.peer_options = peer_options
         self.make_session: Callable[[PeerSettings, Home, SessionEvents], LocalSession] = LocalSession
         self.runs_as = Lifetime.COMMAND
         self.open_session: LocalSession | None = None  # see `session`
@@ -68,7 +67,7 @@ class Host(SessionEvents, ABC):
     @functools.cached_property
     def settings(self) -> PeerSettings:
         """Raises TrimaranError if no tracker is known."""
-        return peer_settings(self.options, self.peer_options)
+        return peer_settings(self.options)
 
     @functools.cached_property
     def home(self) -> Home:

@@ -13,6 +13,7 @@ from peer.verbs import (  # noqa: F401
     access_keys,
     accounts,
     browse,
+    config,
     consequences,
     copies,
     file_links,

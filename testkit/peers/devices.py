@@ -288,6 +288,7 @@ class Device(_AsyncView[Client]):
         await self.call(
             lambda client: client.limits(up_bytes_per_second=upload, down_bytes_per_second=download)
         )
+        self.settings = self.internals.host.settings  # The limits outlast a restart.
 
     async def until_transfers(self, condition: Callable[[list[PsRow]], object]) -> list[PsRow]:
         """Wait until the list of transfers satisfies a condition, and return it."""

@@ -15,7 +15,7 @@ from peer.process.serving import ServingHost
 from peer.session.local import LocalSession
 from peer.settings import FollowOptions, PeerSettings, Timings
 from peer.sharing.choices import Given
-from peer.verbs import browse, files
+from peer.verbs import browse, config, files
 from testkit.trackers.in_memory import PASSWORD, Trackers
 from trimaran.protocol import Lifetime
 from trimaran.reports import (
@@ -23,6 +23,7 @@ from trimaran.reports import (
     GetChoices,
     GetReport,
     GuestLinkReport,
+    Limits,
     OnProgress,
     Progress,
     PsRow,
@@ -52,6 +53,11 @@ class Session(LocalSession):
         self, group: str, name: str, to: Path, *, on_progress: OnProgress, **choices: Any
     ) -> GetReport:
         return await files.get(host_of(self), group, name, to, GetChoices(**choices), on_progress)
+
+    async def limits(
+        self, *, up_bytes_per_second: int | None = None, down_bytes_per_second: int | None = None
+    ) -> Limits:
+        return await config.limits(host_of(self), up_bytes_per_second, down_bytes_per_second)
 
     async def unshare(self, group: str, name: str) -> int | None:
         return (await files.unshare(host_of(self), f"{group}/{name}", force=True)).revision

@@ -70,7 +70,7 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
             code, message = ana.refusal(*act.split())
             assert code == Exit.USAGE
             assert "ci of crew (" in message
-        job.answer("peer", "limits", "--up", "1k")
+        job.answer("config", "limit_upload", "1k")
         owner.limits(up_bytes_per_second=1024)
         slow = pod.start("get", "crew/model@1", "--output", str(tmp_path / "three"))
         stack.callback(slow.stop)

@@ -363,7 +363,7 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
     try:
         ana.ok("share", str(source), "--group", "progress")
         getting: Terminal = terminal(
-            ben.environment, "get", "progress/big", "-o", str(tmp_path / "out"), "--down", "3M"
+            ben.environment, "get", "progress/big", "-o", str(tmp_path / "out"), "--limit-download", "3M"
         )
         getting.expect("downloading")
         getting.expect("/12.0 MiB")

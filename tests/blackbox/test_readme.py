@@ -67,9 +67,9 @@ def test_three_trackers_go_on_when_their_leader_is_killed(
     launch, register, kill, go_on, status = (
         shlex.split(line, comments=True)[1:] for line in block.splitlines()
     )
-    environment = {"TRIMARAN_HOME": "home", "TRIMARAN_PASSWORD": PASSWORD, "TRIMARAN_BASE_PORT": str(port)}
+    environment = {"TRIMARAN_HOME": "home", "TRIMARAN_PASSWORD": PASSWORD}
     assert (launch.pop(), kill) == ("&", ["-9", "PROCESS"])
-    trackers = Process(launch, environment)
+    trackers = Process([*launch, "--base-port", str(port)], environment)
     try:
         assert run(*register, environment=environment).json["user"] == "ana"
         leader = run(*status, environment=environment).json["leader"]

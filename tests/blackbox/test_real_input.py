@@ -88,7 +88,7 @@ def test_a_folder_and_a_large_file_from_two_seeders(person: MakePerson, tmp_path
     folder = library(tmp_path)
     file = random_file(tmp_path / "large.bin", FILE_BYTES)
     for seeder in (ana, ben):
-        seeder.start_peer("--up", EACH_SEEDERS_RATE)
+        seeder.start_peer("--limit-upload", EACH_SEEDERS_RATE)
         seeder.ok("share", str(folder), "--group", "two", timeout_seconds=600)
         seeder.ok("share", str(file), "--group", "two", timeout_seconds=600)
     assert {each["name"]: each["seeders"] for each in cho.ok("ls", "two")} == {
@@ -114,7 +114,7 @@ def test_killed_at_half_only_the_rest_is_sent_again(person: MakePerson, tmp_path
         seeder.ok("share", str(file), "--group", "kill", timeout_seconds=600)
     argv = ("get", "kill/file.bin", "-o", str(tmp_path / "out"))
     first = subprocess.Popen(
-        [COMMAND, *argv, "--down", RESUMED_RATE, "--json"],
+        [COMMAND, *argv, "--limit-download", RESUMED_RATE, "--json"],
         env=CLEAN | cho.environment,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
@@ -142,7 +142,7 @@ def test_downloaders_help_each_other_behind_a_slow_seeder(person: MakePerson, tm
     downloaders = [person(f"swarm-{name}") for name in ("ben", "cho", "dan")]
     group_of(ana, "swarm", *downloaders)
     file = random_file(tmp_path / "file.bin", SWARM_BYTES)
-    seeder = ana.start_peer("--up", "20M")["peer_id"]
+    seeder = ana.start_peer("--limit-upload", "20M")["peer_id"]
     ana.ok("share", str(file), "--group", "swarm", timeout_seconds=600)
     reports: list[dict[str, object]] = []
 

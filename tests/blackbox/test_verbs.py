@@ -285,12 +285,9 @@ def test_a_peer_pauses_resumes_cancels_and_limits(person: MakePerson, tmp_path: 
     ana.start_peer()
     ana.ok("share", str(source), "--group", "transfers")
     ben.start_peer()
-    assert ben.ok("peer", "limits", "--down", "2M", "--up", "0") == {
-        "up_bytes_per_second": 0,
-        "down_bytes_per_second": 2 << 20,
-    }
-    ben.refused(2, "peer", "limits", "--up", "9" * 400)
-    assert ben.ok("peer", "limits")["down_bytes_per_second"] == 2 << 20
+    ben.ok("config", "limit_download", "2M")
+    ben.refused(2, "config", "limit_upload", "9" * 400)
+    assert ben.ok("config", "limit_download") == [{"key": "limit_download", "value": "2M", "source": "file"}]
     getting = subprocess.Popen(
         [COMMAND, "get", "transfers/big", "-o", str(tmp_path / "out"), "--json"],
         env=CLEAN | ben.environment,
@@ -307,7 +304,7 @@ def test_a_peer_pauses_resumes_cancels_and_limits(person: MakePerson, tmp_path: 
         assert not (tmp_path / "out" / "big").exists()
         ben.ok("transfer", "resume", "transfers/big")
         wait_for(lambda: (ben.row("transfers", "big") or {})["done_bytes"] > paused, "it to go on")
-        ben.ok("peer", "limits", "--down", "0")
+        ben.ok("config", "limit_download", "0")
         wait_for(lambda: (ben.row("transfers", "big") or {})["state"] == "complete", "completion")
         assert (tmp_path / "out" / "big").read_bytes() == source.read_bytes()
     finally:
@@ -326,7 +323,7 @@ def test_interrupting_a_get_keeps_what_is_there(person: MakePerson, tmp_path: Pa
     ana.ok("share", str(source), "--group", "interrupts")
     out = tmp_path / "out"
     getting = subprocess.Popen(
-        [COMMAND, "get", "interrupts/big", "-o", str(out), "--down", "4M", "--json"],
+        [COMMAND, "get", "interrupts/big", "-o", str(out), "--limit-download", "4M", "--json"],
         env=CLEAN | ben.environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -394,7 +391,16 @@ def test_a_get_goes_on_when_the_command_that_served_it_ends(person: MakePerson, 
         ana.ok("share", str(tmp_path / name), "--group", "handed")
         gets.append(
             subprocess.Popen(
-                [COMMAND, "get", f"handed/{name}", "-o", str(tmp_path / "out"), "--down", down, "--json"],
+                [
+                    COMMAND,
+                    "get",
+                    f"handed/{name}",
+                    "-o",
+                    str(tmp_path / "out"),
+                    "--limit-download",
+                    down,
+                    "--json",
+                ],
                 env=CLEAN | ben.environment,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,

@@ -56,8 +56,8 @@ def test_the_library_loads_nothing_of_the_engine() -> None:
     assert not packages & {"peer", "cluster", "state_machine", "trimaran_cli", "aiohttp", "asyncio", "rich"}
 
 
-def test_settings_that_a_helper_cannot_read_are_named(tmp_path: Path) -> None:
+def test_settings_that_cannot_be_read_are_named(tmp_path: Path) -> None:
     client = trimaran.connect(tmp_path)
-    (tmp_path / "config.toml").write_text("quiet = 'very'")
+    (tmp_path / "config.toml").write_text("insecure = 'very'")
     with pytest.raises(UsageError, match="very"):
-        client.stop()
+        client.status()

@@ -92,11 +92,6 @@ def test_names_are_utf8_in_every_locale(tmp_path: Path) -> None:
     assert "“日本” does not name a shared file".encode() in done.stderr
 
 
-def test_json_can_be_chosen_in_the_environment(tmp_path: Path) -> None:
-    done = trimaran("get", "no-slash", home=tmp_path, environment={"TRIMARAN_JSON": "1"})
-    assert orjson.loads(done.stderr)["error"]["code"] == "usage"
-
-
 def test_an_unreachable_cluster_has_exit_code_6(tmp_path: Path) -> None:
     done = trimaran(
         "cluster", "status", "--json", "--trackers", "http://127.0.0.1:1", "--insecure", home=tmp_path
@@ -177,7 +172,7 @@ def test_every_command_of_the_contract_exists() -> None:
         transfer/list transfer/pause transfer/resume transfer/cancel
         group/create group/list group/show group/join group/leave group/withdraw group/requests group/accept
         group/reject group/members group/kick group/promote group/demote group/transfer group/delete group/log
-        peer/run peer/limits tracker/local tracker/init tracker/invite tracker/run
+        peer/run config tracker/local tracker/init tracker/invite tracker/run
         cluster/status cluster/watch cluster/add cluster/remove cluster/transfer
     """
     for path in contract.split():

@@ -6,10 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cyclopts import App
 
 from peer.home import settings_file
 from peer.home.other_homes import note_group
+from peer.settings import peer_settings
+from testkit.people import Person
 from trimaran import settings
 from trimaran.errors import Exit, TrimaranError
 from trimaran.home import home_of_group
@@ -21,50 +22,55 @@ from trimaran_cli.common_options import CommonOptions
 def parsed(*argv: str) -> dict[str, Any]:
     ordered = command_first(argv)
     _, bound, *_ = build_app(ordered[0]).parse_args(ordered, exit_on_error=False, print_error=False)
-    return dict(bound.arguments)
+    return bound.arguments | {"common": bound.arguments.get("common", CommonOptions()).resolved()}
 
 
-def every_option() -> set[tuple[str, str]]:
-    """(command, option) for all commands, as the parser knows them."""
-    found: set[tuple[str, str]] = set()
+def test_a_flag_overrides_the_environment_and_that_the_file(tmp_path: Path) -> None:
+    ana = Person(tmp_path / "home")
 
-    def walk(app: App, path: str) -> None:
-        if app.default_command is not None:
-            for argument in app.assemble_argument_collection():
-                if argument.name.startswith("--") and argument.parse:
-                    found.add((path, argument.name))
-        for name in app:
-            if not name.startswith("-"):
-                walk(app[name], f"{path} {name}".strip())
+    def shown(*flags: str) -> tuple[str, str]:
+        (entry,) = ana.answer("config", "trackers", *flags)
+        return entry["value"], entry["source"]
 
-    walk(build_app(), "")
-    return found
-
-
-def test_every_option_has_a_key_in_the_file_and_every_key_an_option() -> None:
-    options = {name.removeprefix("--").replace("-", "_") for _, name in every_option()}
-    assert options - {"config"} == settings.FILE_KEYS | settings.COMMAND_LINE_ONLY - {"shell"}
+    assert shown() == ("", "default")
+    ana.answer("config", "trackers", "a:1")
+    assert shown() == ("a:1", "file")
+    ana.variables["TRIMARAN_TRACKERS"] = "b:1"
+    assert shown() == ("b:1", "environment")
+    assert shown("--trackers", "c:1") == ("c:1", "flag")
+    ana.answer("config", "trackers", "")
+    ana.variables.clear()
+    assert shown() == ("", "default")
 
 
-def test_the_command_line_overrides_the_environment_and_that_the_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    home = tmp_path / "home"
-    home.mkdir()
-    assert parsed("get", "g/n", "--home", str(home)).get("down", "") == ""
-    (home / "config.toml").write_text('down = "1K"\n')
-    assert parsed("get", "g/n", "--home", str(home))["down"] == "1K"
-    monkeypatch.setenv("TRIMARAN_DOWN", "2K")
-    assert parsed("get", "g/n", "--home", str(home))["down"] == "2K"
-    assert parsed("get", "g/n", "--home", str(home), "--down", "3K")["down"] == "3K"
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [("compress", "maybe"), ("map_port", "2"), ("listen", "7300"), ("advertise", "a:1/b"), ("name", "ana")],
+)
+def test_an_invalid_setting_is_not_saved(tmp_path: Path, key: str, value: str) -> None:
+    assert Person(tmp_path / "home").run("config", key, value).returncode == Exit.USAGE
+    assert not (tmp_path / "home/config.toml").exists()
+
+
+def test_an_invalid_value_in_the_file_can_be_corrected(tmp_path: Path) -> None:
+    (tmp_path / "config.toml").write_text('compress = "maybe"')
+    assert Person(tmp_path).answer("config", "compress", "never")[0]["value"] == "never"
+
+
+def test_arguments_of_a_command_never_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("NAME", "ALL", "GROUP", "REPLACE", "ALLOW_SECRET", "YES", "JSON"):
+        monkeypatch.setenv(f"TRIMARAN_{name}", "1")
+    arguments = parsed("share", "notes.txt")
+    assert arguments.keys() == {"paths", "common"}
+    assert not arguments["common"].json
 
 
 def test_the_file_may_have_lists_numbers_and_booleans(tmp_path: Path) -> None:
     file = tmp_path / "settings.toml"
-    file.write_text('trackers = ["https://a:1", "https://b:2"]\njson = true\nbase-port = 7100\n')
-    common: CommonOptions = parsed("transfer", "list", "--config", str(file))["common"]
-    assert common.tracker_urls == ("https://a:1", "https://b:2")
-    assert common.json
+    file.write_text('trackers = ["https://a:1", "https://b:2"]\nmap_port = true\nlimit_upload = 7100\n')
+    typed = peer_settings(parsed("status", "--config", str(file))["common"])
+    assert typed.trackers == ("https://a:1", "https://b:2")
+    assert (typed.map_port, typed.up_bytes_per_second) == (True, 7100)
 
 
 @pytest.mark.parametrize(
@@ -106,11 +112,11 @@ def test_a_home_keeps_the_content_of_the_ca_file_so_the_file_may_be_deleted(tmp_
 
 def test_trackers_and_the_peers_address_are_added_to_settings_that_exist(tmp_path: Path) -> None:
     common = CommonOptions(home=str(tmp_path), trackers="localhost:7000")
-    (tmp_path / "config.toml").write_text('up = "1M"')
+    (tmp_path / "config.toml").write_text('limit_upload = "1M"')
     settings_file.save_settings(tmp_path, listen="0.0.0.0:7300")
     settings_file.save_trackers(common)
-    expected = {"up": "1M", "listen": "0.0.0.0:7300", "trackers": ["https://localhost:7000"]}
-    assert settings.read_file("", str(tmp_path)) == expected
+    expected = {"limit_upload": "1M", "listen": "0.0.0.0:7300", "trackers": "https://localhost:7000"}
+    assert {key: entry.value for key, entry in settings.saved_settings(tmp_path).items()} == expected
 
 
 @pytest.mark.parametrize(
@@ -129,7 +135,10 @@ def test_options_may_stand_anywhere(argv: tuple[str, ...]) -> None:
 
 
 def test_common_options_may_stand_before_the_subcommand() -> None:
-    assert parsed("group", "--json", "show", "crew") == {"group": "crew", "common": CommonOptions(json=True)}
+    assert parsed("group", "--json", "show", "crew") == {
+        "group": "crew",
+        "common": CommonOptions(json=True).resolved(),
+    }
 
 
 def test_an_argument_may_begin_with_a_dash_after_two_dashes() -> None:
@@ -147,9 +156,9 @@ def test_a_group_of_another_cluster_cannot_claim_further_names(tmp_path: Path) -
 @pytest.mark.parametrize("written", ['trackers=["a:1"]', 'trackers = [\n  "a:1",  # old\n  "[::1]:2",\n]'])
 def test_new_addresses_replace_those_that_were_written_by_hand(tmp_path: Path, written: str) -> None:
     file = tmp_path / "config.toml"
-    file.write_text(f'# mine\nup = "1M"\n{written}\ndown = "2M"\n')
+    file.write_text(f'# mine\nlimit_upload = "1M"\n{written}\nlimit_download = "2M"\n')
     settings_file.replace_trackers(CommonOptions(home=str(tmp_path), trackers="https://b:1"))
     assert (
         file.read_text().replace("s=[", "s = [")
-        == '# mine\nup = "1M"\ntrackers = ["https://b:1"]\ndown = "2M"\n'
+        == '# mine\nlimit_upload = "1M"\ntrackers = ["https://b:1"]\nlimit_download = "2M"\n'
     )

@@ -19,7 +19,7 @@ from trimaran_cli.cli import main as front
         ("group", "nonsense"),
         ("get",),
         ("get", "no-slash"),
-        ("get", "g/n", "--down", "fast"),
+        ("get", "g/n", "--limit-download", "fast"),
         ("get", "trimaran-join:crew"),
         ("get", "trimaran-join:crew/where/secret/pin"),
         ("get", "g/n", "--nonsense"),
@@ -38,8 +38,8 @@ from trimaran_cli.cli import main as front
         ("tracker", "init", "--data-dir", "/proc/nowhere", "--node-id", "N 1"),
         ("tracker", "local", "--data-dir", "/tmp/never-made", "--nodes", "0"),
         ("cluster", "watch", "--interval-seconds", "0", "--trackers", "a:1"),
-        ("peer", "limits", "--up", "-5M", "--trackers", "a:1"),
-        ("peer", "limits", "--up", "9" * 400, "--trackers", "a:1"),
+        ("config", "limit_upload", "-5M", "--trackers", "a:1"),
+        ("config", "limit_upload", "9" * 400, "--trackers", "a:1"),
     ],
 )
 def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
@@ -84,20 +84,20 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
         (("group", "creat"), 'Unknown command "creat". Did you mean "create"?', "See: trimaran group --help"),
         (
             ("peer", "zzz"),
-            'Unknown command "zzz". `trimaran peer` has: run, list, remove, limits.',
+            'Unknown command "zzz". `trimaran peer` has: run, list, remove.',
             "See: trimaran peer --help",
         ),
         (
             ("--quiet", "peer"),
-            "`trimaran peer` needs a subcommand: run, list, remove, limits.",
+            "`trimaran peer` needs a subcommand: run, list, remove.",
             "See: trimaran peer --help",
         ),
         (
-            ("get", "a/b", "--dwn", "1"),
-            "Unknown option: --dwn. Did you mean --down?",
+            ("get", "a/b", "--limit-dwn", "1"),
+            "Unknown option: --limit-dwn. Did you mean --limit-download?",
             "See: trimaran get --help",
         ),
-        (("get", "a/b", "--down"), "--down needs a value.", "See: trimaran get --help"),
+        (("get", "a/b", "--limit-download"), "--limit-download needs a value.", "See: trimaran get --help"),
         (
             ("send", "my", "long", "letter.txt"),
             'Too many arguments, from "long" on.',

@@ -108,7 +108,9 @@ class Device:
 
     def start_paused_download(self, name: str) -> None:
         """Leave a download of a share of some megabytes unfinished and paused."""
-        download = self.cli.start("get", f"{GROUP}/{name}", "--output", str(self.folder), "--down", "50K")
+        download = self.cli.start(
+            "get", f"{GROUP}/{name}", "--output", str(self.folder), "--limit-download", "50K"
+        )
         try:
             wait_until(
                 lambda: any(row["state"] == "downloading" for row in self.cli.answer("transfer", "list")),

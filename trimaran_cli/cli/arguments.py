@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
 
 from trimaran.home import home_folder
-from trimaran.settings import from_environment
 
 _WITH_SUBCOMMANDS = frozenset(
     {"link", "replica", "sync", "transfer", "group", "key", "trash", "peer", "tracker", "cluster"}
@@ -55,7 +55,7 @@ def with_streams(words: Sequence[str]) -> list[str]:
 
 def home_of(arguments: Sequence[str]) -> Path:
     """The home that a command line names, also when the rest of it is wrong. A crash log is written there."""
-    home = from_environment("--home")
+    home = os.environ.get("TRIMARAN_HOME", "")
     for index, word in enumerate(arguments):
         if word == "--home" and index + 1 < len(arguments):
             home = arguments[index + 1]

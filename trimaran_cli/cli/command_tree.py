@@ -10,15 +10,21 @@ from functools import cache
 from cyclopts import App, Group, Parameter
 
 from trimaran import __version__
-from trimaran_cli.cli.defaults import fill_options
 
 _USAGE = "Usage: trimaran COMMAND [OPTIONS] [ARGUMENTS]\n"
 _ABOUT = """\
 Share large files with groups of people, peer to peer. A cluster of trackers coordinates the peers, and works as long as
 most of its nodes do.
 
-Without a command, `trimaran` opens a menu on a terminal. Every option but `--yes` can also be set in the environment
-(`TRIMARAN_DATA_DIR` for `--data-dir`) or in the settings file (`data_dir` in `HOME/config.toml`).
+Without a command, `trimaran` opens a menu on a terminal. `trimaran config` lists the settings (`config.toml`).
+
+Every command takes these global options:
+
+- `--home DIR`: the directory with this device's keys and state (`TRIMARAN_HOME`).
+- `--trackers URL,URL`, `--ca FILE`, `--insecure`: override these settings.
+- `--config FILE`: a TOML file that overrides the home's settings (`TRIMARAN_CONFIG`).
+- `--json`: print JSON on stdout, and nothing else there.
+- `--quiet`, `-q`: print no progress and no notes.
 
 Exit codes: 0 done, 1 unexpected error, 2 usage, 3 not found, 4 denied, 5 conflict, 6 cluster unavailable, 7 unfinished
 but resumable, 8 integrity, 9 no space, 130 interrupted.
@@ -68,7 +74,8 @@ COMMANDS: dict[str, dict[str, str]] = {
     },
     "Running": {
         "stop first_steps.start:stop": "Stop the background peer, and the tracker of this home if it has one.",
-        "peer peer:app": "Run a peer, limit its bandwidth, and remove your other computers.",
+        "config config:config": "Show the settings and their sources, or change one.",
+        "peer peer:app": "Run a peer, and remove your other computers.",
         "tracker operating.tracker:app": "Create a cluster of trackers, and run its nodes.",
         "cluster operating.cluster:app": "Show the state of the cluster, and manage it as an operator.",
         "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this computer.",
@@ -88,7 +95,7 @@ def overview() -> str:
             *(f"{title + ':':<11}{' '.join(entry.split()[0] for entry in group)}" for title, group in others),
             "",
             "`trimaran` alone opens a menu. `trimaran COMMAND --help` explains a command.",
-            "All commands in one line each, the settings and the exit codes: trimaran help",
+            "All commands, the global options and the exit codes: trimaran help",
         ]
     )
 
@@ -102,7 +109,6 @@ def build_app(command: str = "") -> App:
         version=f"trimaran {__version__}",
         help_format="markdown",
         default_parameter=Parameter(show_default=False, negative=""),
-        config=fill_options,
         usage=_USAGE,
     )
     for group, commands in zip(_GROUPS, COMMANDS.values(), strict=True):

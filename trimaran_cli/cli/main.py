@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import NoReturn
 
 from cyclopts import CycloptsError
@@ -18,8 +19,9 @@ from cyclopts import CycloptsError
 from trimaran.errors import Exit, TrimaranError, interrupted, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import NO_HOME, has_tracker, is_kept_running
+from trimaran.ownership import refuse_planted
 from trimaran.processes import restart_peer
-from trimaran.settings import KEY_VARIABLES, HomeOptions, from_environment, is_true, key_in_environment
+from trimaran.settings import KEY_VARIABLES, HomeOptions, key_in_environment
 from trimaran.spool import NOTHING_KEPT
 from trimaran_cli.common_options import DEFAULTS
 from trimaran_cli.output import Output
@@ -29,7 +31,17 @@ from .arguments import command_first, home_of, with_streams
 from .command_tree import build_app, overview
 from .usage_errors import parser_error
 
-_WITHOUT_ACCOUNT = ("tracker", "cluster", "demo", "send", "stop", "logout", "--complete-names")
+_FOLDERS_WITH_KEYS = ("data_dir", "operator")
+_WITHOUT_ACCOUNT = (
+    "config",
+    "tracker",
+    "cluster",
+    "demo",
+    "send",
+    "stop",
+    "logout",
+    "--complete-names",
+)
 
 
 def main() -> NoReturn:
@@ -78,7 +90,11 @@ def _run(arguments: list[str]) -> int:
         words = [*words[1:], "--help"]
     app = build_app(words[0])
     function, bound, unparsed = app.parse_args(words, exit_on_error=False, print_error=False)
-    common = bound.arguments.get("common", DEFAULTS if "common" in bound.signature.parameters else None)
+    common = None
+    if "common" in bound.signature.parameters:
+        common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
+    for folder in filter(None, map(bound.arguments.get, _FOLDERS_WITH_KEYS)):
+        refuse_planted(Path(folder))
     if (
         common is not None
         and common.home_folder == NO_HOME
@@ -93,7 +109,7 @@ def _run(arguments: list[str]) -> int:
         _use_key(common, key)
         return _run(arguments)  # the home's settings name the cluster now
     # `--install-completion` takes the parser.
-    result = function(*bound.args, **bound.kwargs, **dict.fromkeys(unparsed, app))
+    result = function(*bound.args, **bound.kwargs, **dict.fromkeys(unparsed.keys() & {"program"}, app))
     if inspect.iscoroutine(result):
         from .async_commands import run_async  # noqa: PLC0415
 
@@ -137,7 +153,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
         shown.hint = f"{shown.hint} The tracker of this home runs only after: {command_line('start')}".strip()
     # The parser may have failed before it knew the options.
     out = Output(
-        json="--json" in arguments or is_true(from_environment("--json")),
+        json="--json" in arguments,
         quiet="--quiet" in arguments or "-q" in arguments,
     )
     try:

@@ -11,6 +11,8 @@ RENAMED = {
     "kick": "group kick",
     "leave": "group leave",
     "members": "group members",
+    # The daemon.
+    "peer limits": "config",
     # Files and transfers.
     "cancel": "transfer cancel",
     "completion": "--install-completion",

@@ -26,7 +26,8 @@ def register(
     invitation: Annotated[
         str,
         Parameter(
-            help="The invitation, if the cluster requires one. Other users of this computer can see it here, and not in TRIMARAN_INVITATION."
+            env_var="TRIMARAN_INVITATION",
+            help="The invitation, if the cluster requires one. Other users of this device can see a command line.",
         ),
     ] = "",
     common: CommonOptions = DEFAULTS,

@@ -57,11 +57,20 @@ DownloadLimit = Annotated[
 Yes = Annotated[bool, Parameter(name=["--yes", "-y"], help="Do not ask first.")]
 PasswordFromStdin = Annotated[bool, Parameter(help="Read the password from the first line of stdin.")]
 
-DataDir = Annotated[str, Parameter(metavar="DIR", help="The node's data folder, with its state and keys.")]
+DataDir = Annotated[
+    str,
+    Parameter(
+        metavar="DIR", env_var="TRIMARAN_DATA_DIR", help="The node's data folder, with its state and keys."
+    ),
+]
 NodeHttp = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's address for users.")]
 NodeRaft = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's address for other nodes.")]
 OperatorFolder = Annotated[
     str,
-    Parameter(metavar="DIR", help="The folder with the operator's certificate, like a node's data folder."),
+    Parameter(
+        metavar="DIR",
+        env_var="TRIMARAN_OPERATOR",
+        help="The folder with the operator's certificate, like a node's data folder.",
+    ),
 ]
 InvitationSeconds = Annotated[int, Parameter(metavar="SECONDS", help="How long it can be used.")]

@@ -8,7 +8,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from peer.settings import PeerOptions, peer_settings
+from peer.settings import peer_settings
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import shell_line
@@ -20,11 +20,8 @@ from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
 
 from .arguments import (
-    Advertise,
-    Listen,
     LocalPath,
     SharedName,
-    UploadLimit,
     Yes,
     check_name,
     check_not_empty,
@@ -76,9 +73,6 @@ def share(
     timeout: Annotated[
         str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
     ] = "",
-    listen: Listen = "",
-    advertise: Advertise = "",
-    up: UploadLimit = "",
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> int:
@@ -124,7 +118,7 @@ def share(
     for path in paths:
         path.expanduser().stat()  # a name with spaces and without quotes must share nothing
     out, errors, is_waiting = Output.of(common), [], False
-    with CommandClient(common, PeerOptions(listen=listen, advertise=advertise, up=up)) as client:
+    with CommandClient(common) as client:
         group = group or client.only_group()
 
         def share_one(path: Path, *, creates_group: bool) -> ShareReport:

@@ -11,7 +11,6 @@ from typing import Annotated
 import msgspec
 from cyclopts import Parameter
 
-from peer.settings import PeerOptions
 from trimaran.client import own_umask
 from trimaran.connection import has_background_peer
 from trimaran.errors import Exit, TrimaranError, usage_error
@@ -25,7 +24,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
 
-from .arguments import Advertise, DownloadLimit, Listen, LocalPath, UploadLimit, check_name
+from .arguments import DownloadLimit, LocalPath, check_name
 from .cat import STDOUT, write_to_stdout
 from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
 
@@ -65,16 +64,13 @@ def get(
             help="Download only these files of a folder, as in a .gitignore. May be repeated.",
         ),
     ] = (),
-    down: DownloadLimit = "",
+    limit_download: DownloadLimit = "",
     seed: Annotated[bool, Parameter(help="When complete, go on sharing until Ctrl-C.")] = False,
     replace: Annotated[
         bool,
         Parameter(help="Replace what is in the folder under this name. Changes of yours go to the trash."),
     ] = False,
     checksum: Annotated[bool, Parameter(help="Print the SHA-256 of the whole file, too.")] = False,
-    listen: Listen = "",
-    advertise: Advertise = "",
-    up: UploadLimit = "",
     meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> int:
@@ -94,15 +90,15 @@ def get(
         trimaran get crew/dataset@3 --include 'train/*.parquet' --output data
         trimaran get crew/dataset --replace
     """
-    out, rate = Output.of(common), parse_rate(down or "0")
+    out, rate = Output.of(common), parse_rate(limit_download or "0")
     source, *others = {source_of(each) for each in shared}
     if len(shared) > 1 and (others or source is not Source.IN_GROUP):
         raise usage_error("A link is got by itself.", "Run one command for each link.")
-    with CommandClient(common, PeerOptions(listen=listen, advertise=advertise, up=up)) as client:
+    with CommandClient(common) as client:
         if output == STDOUT:
             unfit = {
                 "--include": include,
-                "--down": rate,
+                "--limit-download": rate,
                 "--seed": seed,
                 "--replace": replace,
                 "--checksum": checksum,

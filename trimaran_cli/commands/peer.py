@@ -9,13 +9,11 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from peer.settings import PeerOptions
 from trimaran.errors import TrimaranError
-from trimaran.formatting import format_rate, format_time
+from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.protocol import Lifetime
 from trimaran.reports import OwnPeer
-from trimaran.values import parse_rate
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -23,10 +21,9 @@ from trimaran_cli.output import Output
 from .arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, Yes
 from .groups import note_unaware_peers
 from .keys import ending_keys, foresee
-from .links.options import NO_GUEST_OPTIONS, GuestOptions
 from .status import request_line
 
-app = App(name="peer", help="Run a peer, limit its bandwidth, and remove your other computers.")
+app = App(name="peer", help="Run a peer, and remove your other computers.")
 
 
 @app.command
@@ -34,11 +31,10 @@ def run(
     *,
     listen: Listen = "",
     advertise: Advertise = "",
-    up: UploadLimit = "",
-    down: DownloadLimit = "",
+    limit_upload: UploadLimit = "",
+    limit_download: DownloadLimit = "",
     map_port: MapPort = False,
     on_demand: Annotated[bool, Parameter(show=False)] = False,  # see `trimaran.processes.start_peer`
-    guests: GuestOptions = NO_GUEST_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> Awaitable[None]:
     """Run this home's peer until Ctrl-C. It serves your shares, and continues unfinished downloads.
@@ -59,9 +55,12 @@ def run(
         tell_ready()
 
     return run_peer(
-        common,
-        PeerOptions(
-            listen=listen, advertise=advertise, up=up, down=down, map_port=map_port, guests=guests.address
+        common.with_flags(
+            listen=listen,
+            advertise=advertise,
+            limit_upload=limit_upload,
+            limit_download=limit_download,
+            map_port=map_port,
         ),
         lifetime=Lifetime.ON_DEMAND if on_demand else Lifetime.LASTING,
         on_ready=report_ready,
@@ -183,18 +182,3 @@ def _tracker_advice(computer: str, trackers: dict[str, str]) -> tuple[str, ...]:
         f"  {command_line('cluster ca rotate')}",
         f"Then look for what a thief has added: {command_line('cluster log')}",
     )
-
-
-@app.command
-def limits(*, up: UploadLimit = "", down: DownloadLimit = "", common: CommonOptions = DEFAULTS) -> None:
-    """Show this peer's bandwidth limits, or change them. A change is kept, and applies at once to a running peer."""
-    with CommandClient(common) as client:
-        current = client.limits(
-            up_bytes_per_second=parse_rate(up) if up else None,
-            down_bytes_per_second=parse_rate(down) if down else None,
-        )
-    up, down = (
-        format_rate(rate) if rate else "unlimited"
-        for rate in (current.up_bytes_per_second, current.down_bytes_per_second)
-    )
-    Output.of(common).answer(current, f"up {up}, down {down}")

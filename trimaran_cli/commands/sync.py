@@ -7,7 +7,6 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from peer.settings import PeerOptions
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
 from trimaran.reports import FollowReport, SyncMode
@@ -17,7 +16,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged
 from trimaran_cli.progress import ProgressDisplay
 
-from .arguments import Advertise, DownloadLimit, Listen, UploadLimit, check_name
+from .arguments import check_name
 
 SHOWN_MAX = 10
 
@@ -67,10 +66,6 @@ def add(
     foreground: Annotated[
         bool, Parameter(help="Run the daemon in this process. For containers and services.")
     ] = False,
-    listen: Listen = "",
-    advertise: Advertise = "",
-    up: UploadLimit = "",
-    down: DownloadLimit = "",
     common: CommonOptions = DEFAULTS,
 ) -> int | Awaitable[None]:
     """Keep a folder in sync with a group.
@@ -127,9 +122,7 @@ def add(
         return 0
     from trimaran_cli.own_peer import run_peer_for  # noqa: PLC0415 - the engine takes long to load
 
-    return run_peer_for(
-        common, PeerOptions(listen=listen, advertise=advertise, up=up, down=down), begin, out.note
-    )
+    return run_peer_for(common, begin, out.note)
 
 
 @app.command

@@ -54,8 +54,7 @@ class Network:
         self.peers[user] = self._command(
             *("peer", "run", "--home", options.home, "--listen", "127.0.0.1:0"),
             log=f"{user}.log",
-            environment=options.cluster_environment()
-            | {"TRIMARAN_MACHINE": user},  # as if on a computer of its own
+            environment=options.environment() | {"TRIMARAN_MACHINE": user},  # as if on a computer of its own
         )
         await asyncio.to_thread(self.peers[user].wait_until_ready)
 

@@ -17,7 +17,7 @@ from trimaran.formatting import format_count
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, lock_holder
 from trimaran.processes import BackgroundCommand
-from trimaran.settings import default_options
+from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 from trimaran_cli.output import Output
 
@@ -41,7 +41,7 @@ class BackgroundProcesses:
             self._peer.stop()
 
     def knows_trackers(self) -> bool:
-        return bool(default_options().tracker_urls)
+        return bool(HomeOptions().resolved().tracker_urls)
 
     def use_trackers(self, addresses: str, ca: str) -> None:
         """Use these trackers in all commands. Without a CA certificate the connections are not encrypted."""
@@ -52,18 +52,18 @@ class BackgroundProcesses:
             os.environ["TRIMARAN_INSECURE"] = "1"
 
     def signed_in_user(self) -> str | None:
-        with CommandClient(default_options()) as client:
+        with CommandClient(HomeOptions().resolved()) as client:
             return client.account.saved().user
 
     def start_peer(self) -> None:
         """Start the home's peer unless it runs, so that downloads and shares continue between the commands."""
-        common = default_options()
+        common = HomeOptions().resolved()
         if (self._peer is not None and self._peer.is_alive) or lock_holder(common.home_folder):
             return
         self._peer = BackgroundCommand(
             *("peer", "run", "--home", str(common.home_folder)),
             log=common.home_folder / "peer.err",
-            environment=common.cluster_environment(),
+            environment=common.environment(),
         )
         try:
             self._peer.wait_until_ready()
@@ -72,7 +72,7 @@ class BackgroundProcesses:
 
     def summary(self) -> str:
         """The state of trackers and peer, for the menu's title."""
-        common = default_options()
+        common = HomeOptions().resolved()
         trackers = f"{format_count(len(common.tracker_urls), 'tracker')} known"
         if has_tracker(common.home_folder):  # it has several URLs
             trackers = "this home has a tracker"

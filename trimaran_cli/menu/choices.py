@@ -44,9 +44,8 @@ def _shared_name(ask: Questions) -> str:
 
 
 def _limits(ask: Questions) -> list[str]:
-    up = ask.text("Send at most, per second (like 2M; 0 is unlimited; empty changes nothing)", "")
-    down = ask.text("Receive at most, per second", "")
-    return ["peer", "limits", *(["--up", up] if up else []), *(["--down", down] if down else [])]
+    key = "limit_upload" if ask.yes("Limit uploads (no: limit downloads)") else "limit_download"
+    return ["config", key, ask.text("At most, per second (like 2M; 0 is unlimited)")]
 
 
 def _accept_request(ask: Questions) -> list[str]:

@@ -18,7 +18,7 @@ from trimaran.client import Client
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_size, printable
 from trimaran.reports import Group, JoinRequest
-from trimaran.settings import default_options
+from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.status import request_line
 from trimaran_cli.output import Output
@@ -101,7 +101,7 @@ class Questions:
 
     def waiting_requests(self) -> list[str]:
         """A line for each person who asks to join a group of the user. Empty if no tracker answers soon."""
-        with suppress(TrimaranError), CommandClient(default_options()) as client:
+        with suppress(TrimaranError), CommandClient(HomeOptions().resolved()) as client:
             return [request_line(request) for each in client.clusters() for request in each.status().requests]
         return []
 
@@ -141,7 +141,7 @@ class Questions:
     def _fetch(self, call: Callable[[Client], T]) -> T:
         """Make a call. Print its error, and go back to the menu."""
         try:
-            with CommandClient(default_options()) as client:
+            with CommandClient(HomeOptions().resolved()) as client:
                 return call(client)
         except TrimaranError as error:
             Output().error(error)

@@ -53,7 +53,7 @@ def test_eight_people_get_a_folder_whose_sender_leaves_after_the_first_copy(way:
             get("--seed")
         else:  # the others are still downloading when the sender leaves
             for _ in range(GETTERS - 1):
-                get("--down", "250K")
+                get("--limit-download", "250K")
             wait_until(lambda: sender.output().count("downloads it") == GETTERS - 1, 60, "all", [sender])
             get()
             # On a slow computer, the others may be done and gone before this one has begun.

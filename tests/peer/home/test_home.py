@@ -84,13 +84,13 @@ def test_commands_report_a_full_disk_and_work_when_there_is_room_again(tmp_path:
         pytest.skip(f"{kind} cannot be mounted here")
     try:
         named = "--home", small / "home", "--trackers", "http://127.0.0.1:1", "--insecure"
-        command = sys.executable, "-m", "trimaran", "peer", "limits", "--up", "1M", *named
+        command = sys.executable, "-m", "trimaran", "transfer", "list", *named
         assert run(*command) == 0
         with (small / "hog").open("wb", buffering=0) as hog:
             with suppress(OSError):
                 while True:
                     hog.write(bytes(1024))
-            for free in (0, 9, 18, 27, 36):
+            for free in (0, 9, 18, 27):  # The index of the write-ahead log alone takes 32 KiB.
                 hog.truncate(hog.tell() - free * 1024)
                 os.fsync(hog.fileno())
                 assert run(*command) == Exit.NO_SPACE, f"{free} KiB are free"

@@ -16,7 +16,6 @@ import pytest
 
 import trimaran
 from peer.process.serving import ServingHost
-from peer.settings import NO_PEER_OPTIONS
 from testkit.peers.sessions import Peers, Session, get, open_session, options_of, serve, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
@@ -423,7 +422,7 @@ def test_a_call_that_begins_after_the_closing_does_not_run(
 
 
 def test_a_call_that_is_still_on_its_way_outlasts_the_garbage_collector(tmp_path: Path) -> None:
-    host = HostThread(HomeOptions(home=str(tmp_path / "home")), NO_PEER_OPTIONS)
+    host = HostThread(HomeOptions(home=str(tmp_path / "home")))
 
     def opened() -> socket.socket:
         ours, theirs = socket.socketpair()

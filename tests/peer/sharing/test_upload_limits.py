@@ -7,7 +7,8 @@ import asyncio
 import pytest
 from one_seeder import PIECE, Line, Seeder
 
-from testkit.peers.sessions import Peers
+from peer.settings import peer_settings
+from testkit.peers.sessions import Peers, options_of
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Limits
 from trimaran.values import RATE_MAX
@@ -29,8 +30,7 @@ async def test_limits_are_saved_for_the_next_start(peers: Peers) -> None:
     ada = await peers.open("ada")
     said = Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
     assert await ada.limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20) == said
-    await peers.close(ada)
-    ada = await peers.open("ada")
+    assert peer_settings(options_of(peers.settings("ada"))).limits == said
     engine = await ada.start_engine()
     assert await ada.limits() == said
     assert engine.server.uploads.limiter.bytes_per_second == 3 << 20

@@ -82,7 +82,7 @@ async def test_an_interrupted_download_goes_on(seeder: Aria2, tmp_path: Path) ->
     person = Person(tmp_path / "home", python_path())
     command = [sys.executable, "-m", "trimaran", "get", seeder.seeded[FILM].magnet, "--json"]
     environment = os.environ | {"TRIMARAN_HOME": str(person.home), "PYTHONPATH": python_path()}
-    with subprocess.Popen([*command, "--down", "5M"], cwd=tmp_path, env=environment) as first:
+    with subprocess.Popen([*command, "--limit-download", "5M"], cwd=tmp_path, env=environment) as first:
 
         def has_begun() -> bool:
             return any(each.stat().st_blocks > 8000 for each in tmp_path.glob(f".trimaran-*.part/{FILM}"))

@@ -38,7 +38,6 @@ def test_only_the_command_line_spares_the_question(
 ) -> None:
     monkeypatch.setenv("TRIMARAN_YES", "1")
     monkeypatch.setenv("TRIMARAN_NEW_PASSWORD", "correct horse battery")
-    (tmp_path / "config.toml").write_text("yes = true\n")
     (tmp_path / "cluster.json").touch()  # for `tracker recover`
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)

@@ -42,7 +42,7 @@ async def test_a_followed_group_survives_what_people_do(
     await reported(lambda report: report["here"] == 1)
 
     # A new version in the middle of the old one, and a restart in the middle of the new one, which a third replaces.
-    ben.answer("peer", "limits", "--down", "200K")
+    ben.answer("config", "limit_download", "200K")
     old, new = os.urandom(8 << 20), os.urandom(8 << 20)
     share(film, old)
     await reported(lambda report: report["coming"] == 1)
@@ -53,7 +53,7 @@ async def test_a_followed_group_survives_what_people_do(
     (crew / "notes.txt").write_text("mine")
     share(notes, b"second")
     ben.answer("start")
-    ben.answer("peer", "limits", "--down", "0")
+    ben.answer("config", "limit_download", "0")
     await reported(lambda report: (report["here"], len(report["conflicts"])) == (2, 1))
     assert (crew / "notes.conflict.txt").read_text() == "second"
     assert (crew / "film.mkv").read_bytes() == new

@@ -33,7 +33,7 @@ def test_a_link_is_all_that_another_person_needs(
     (ben.home / "config.toml").write_text(f'listen = "0.0.0.0:{port}"\n')
     joined = ben.answer("join", link_to_crew, "--name", "ben")
     assert (joined["members"], [file["name"] for file in joined["files"]]) == (2, ["holiday.mkv"])
-    shown = ben.on_terminal("get", "crew/holiday.mkv", "-o", str(tmp_path), "--down", "2M")
+    shown = ben.on_terminal("get", "crew/holiday.mkv", "-o", str(tmp_path), "--limit-download", "2M")
     assert (tmp_path / "holiday.mkv").read_bytes() == bytes(range(256)) * 4096
     _, said, after = shown.partition("holiday.mkv: 1.0 MiB, verified")
     assert said

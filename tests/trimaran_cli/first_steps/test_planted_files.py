@@ -65,12 +65,12 @@ def test_nor_do_local_trackers(tmp_path: Path) -> None:
 
 
 def test_a_path_in_the_settings_file_begins_at_that_file(tmp_path: Path) -> None:
-    (tmp_path / "config.toml").write_text('ca = "ca.pem"\noperator = "~/operator"\noutput = "."\n')
-    assert settings.read_file("", str(tmp_path)) == {
-        "ca": str(tmp_path / "ca.pem"),
-        "operator": str(Path.home() / "operator"),
-        "output": ".",
-    }
+    (tmp_path / "config.toml").write_text('ca = "ca.pem"\nlink_key = "~/key.pem"\n')
+    saved = settings.saved_settings(tmp_path)
+    assert (saved["ca"].value, saved["link_key"].value) == (
+        str(tmp_path / "ca.pem"),
+        str(Path.home() / "key.pem"),
+    )
 
 
 @needs_root
@@ -89,7 +89,6 @@ def test_a_file_that_another_user_put_into_the_home_is_refused(tmp_path: Path, n
     ("command", "is_refused"),
     [
         ("whoami --home other", True),
-        ("whoami --config home.toml", True),
         ("whoami --home tmp/other/new", True),
         ("whoami --config tmp/other/config.toml", True),
         ("tracker run --data-dir tmp/other", True),
@@ -111,7 +110,6 @@ def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
         (folder / "config.toml").touch()
         os.chown(folder, 65534, 65534)
     (tmp_path / "tmp").chmod(0o1777)
-    (tmp_path / "home.toml").write_text('home = "other"')
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("TRIMARAN_HOME", raising=False)

@@ -38,6 +38,16 @@ def test_a_second_start_finds_the_running_peer(ana: Person) -> None:
     assert not first["started"]
 
 
+def test_settings_in_the_environment_reach_the_daemon(person: Callable[[str], Person]) -> None:
+    gil = person("gil")
+    starter = Person(gil.home, variables={"TRIMARAN_COMPRESS": "never", "TRIMARAN_LISTEN": "127.0.0.1:0"})
+    starter.answer("start", "--name", "gil", "--base-port", str(free_base_port(1)))
+    assert gil.answer("config", "compress") == [
+        {"key": "compress", "value": "never", "source": "environment"}
+    ]
+    gil.answer("stop")
+
+
 def test_a_name_that_cannot_count_is_not_ignored_silently(ana: Person) -> None:
     assert "has the account ana already" in ana.run("start", "--name", "anna").stderr
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import Annotated
 
@@ -11,7 +12,6 @@ from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
 from trimaran.reports import JoinReport
-from trimaran.settings import from_environment
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.arguments import check_name
 from trimaran_cli.commands.questions import ask_text, confirm, with_name
@@ -47,7 +47,7 @@ def join(
     in as the maker of the link, and can keep their groups. With `--name`, it gets an account of its own instead.
     """
     out = Output.of(common)
-    text = link or from_environment("--link") or ask_text("Paste the link: ")
+    text = link or os.environ.get("TRIMARAN_LINK") or ask_text("Paste the link: ")
     with CommandClient(common) as client:
 
         def use_link(name: str | None, *, takes_group_name: bool = False) -> JoinReport:

@@ -8,7 +8,6 @@ from urllib.parse import urlsplit
 
 from cyclopts import App, Parameter
 
-from peer.settings import PeerOptions
 from trimaran.formatting import format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import GuestLinkReport
@@ -18,8 +17,6 @@ from trimaran_cli.commands.arguments import SharedName, check_not_empty
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
-
-from .options import NO_GUEST_OPTIONS, GuestOptions
 
 app = App(name="link", help="Create, list and revoke public download links.")
 
@@ -36,7 +33,6 @@ def create(
     torrent: Annotated[
         str, Parameter(metavar="FILE", help="Also write a .torrent, for BitTorrent clients.")
     ] = "",
-    guests: GuestOptions = NO_GUEST_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Create a public link, with which anybody can download a share without Trimaran or an account.
@@ -52,7 +48,7 @@ def create(
         trimaran link create crew/dataset --torrent dataset.torrent
     """
     out = Output.of(common)
-    with CommandClient(common, PeerOptions(guests=guests.address)) as client:
+    with CommandClient(common) as client:
         with ProgressDisplay(out) as display:
             made = client.links.create(
                 shared,

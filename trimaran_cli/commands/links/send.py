@@ -9,12 +9,11 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from peer.settings import PeerOptions
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line, shell_line
 from trimaran.reports import SendReport
 from trimaran.spool import NOTHING_KEPT, Spool
-from trimaran.values import parse_host_port, parse_time
+from trimaran.values import parse_host_port, parse_rate, parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.arguments import LocalPath, MapPort, UploadLimit, check_not_empty
 from trimaran_cli.commands.piped_input import is_stream, opened_stream
@@ -65,7 +64,7 @@ def send(
             help="Put this address into the link, instead of those of this computer. May be repeated.",
         ),
     ] = (),
-    up: UploadLimit = "",
+    limit_upload: UploadLimit = "",
     map_port: MapPort = False,
     meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
@@ -108,7 +107,7 @@ def send(
 
     try:
         with (
-            CommandClient(common, PeerOptions(up=up)) as client,
+            CommandClient(common) as client,
             ProgressDisplay(out) as display,
             _as_file(path, name, client.home, display) as file,
         ):
@@ -123,6 +122,7 @@ def send(
                 port=port,
                 addresses=address,
                 map_port=map_port,
+                up_bytes_per_second=parse_rate(limit_upload or "0"),
                 meeting=meeting.places,
                 on_ready=on_ready,
                 on_progress=display.update,

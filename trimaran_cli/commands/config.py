@@ -1,0 +1,43 @@
+"""The `config` command."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.settings import SETTINGS, variable_of
+from trimaran_cli.client import CommandClient
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+
+def config(
+    key: Annotated[str | None, Parameter(help="A setting, like limit_upload.")] = None,
+    value: Annotated[
+        str | None, Parameter(help="Its new value. An empty value restores the default.")
+    ] = None,
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Show the settings and their sources, or change one.
+
+    A change is saved in `config.toml` in the home, and applies to a running daemon. An environment variable, like
+    `TRIMARAN_LIMIT_UPLOAD`, overrides that file when the daemon starts.
+
+    For example:
+
+        trimaran config
+        trimaran config limit_upload 2M
+    """
+    out, key = Output.of(common), key and key.replace("-", "_")
+    with CommandClient(common) as client:
+        entries = client.config(key, value)
+    if key is not None and value is None:
+        out.answer(entries, entries[0].value)
+        return
+    rows = [(entry.key, entry.value or "-", entry.source, SETTINGS[entry.key].help) for entry in entries]
+    out.answer_table(entries, ("SETTING", "VALUE", "SOURCE", "DESCRIPTION"), rows, empty="")
+    if key in common.overrides and common.overrides[key].source == "environment":
+        out.note(f"{variable_of(key)} is set, and overrides this value when the daemon starts.")
