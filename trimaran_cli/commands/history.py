@@ -7,10 +7,11 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.client import Client
 from trimaran.errors import NotFoundError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
-from trimaran.reports import Difference
+from trimaran.reports import Difference, Done
 from trimaran.values import parse_shared_name, split_version
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -165,13 +166,23 @@ def rm(
         return
     confirm(f"This cannot be undone. Purge {shared} from the group and its replicas?", yes=yes)
     with CommandClient(common) as client:
-        if not keeps_current:
-            with suppress(NotFoundError):  # It is already deleted.
-                file_id = client.files.info(shared).file_id
-                client.rm(shared)
-                out.note(f"Deleted {shared} from the group.")
-        done = client.purge(shared, file_id=file_id, orphaned=orphaned)
+        if keeps_current:
+            done = client.purge(shared, file_id=file_id, orphaned=orphaned)
+        else:
+            done = _delete_and_purge(client, out, shared)
     out.answer(done, f"Purged {shared}. Members keep their working copies.")
+
+
+def _delete_and_purge(client: Client, out: Output, shared: str) -> Done:
+    try:
+        file_id = client.files.info(shared).file_id
+    except NotFoundError:  # The share is already deleted.
+        return client.purge(shared)
+    done = client.rm(shared)
+    out.note(f"Deleted {shared} from the group.")  # This holds even if the purge is denied.
+    with suppress(NotFoundError):  # No replica held it.
+        done = client.purge(shared, file_id=file_id)
+    return done
 
 
 def restore(

@@ -1,0 +1,101 @@
+"""Commands that combine several operations: `rm --purge`, `restore`, `sync` in send-only mode, and `status`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import orjson
+import pytest
+
+from testkit.people import Person
+from testkit.ports import free_base_port
+from testkit.processes import wait_until
+
+
+@pytest.fixture
+def ana(tmp_path: Path) -> Iterator[Person]:
+    """A user with a running daemon, its own tracker, and the group `crew`."""
+    variables = {"TRIMARAN_LISTEN": "127.0.0.1:0", "TRIMARAN_MACHINE": "laptop"}
+    ana = Person(tmp_path / "home", variables=variables)
+    try:
+        ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
+        ana.answer("group", "create", "crew")
+        yield ana
+    finally:
+        ana.run("stop")
+
+
+def error_code(person: Person, *words: str) -> str:
+    return str(orjson.loads(person.run(*words, "--json").stderr.splitlines()[-1])["error"]["code"])
+
+
+def share_and_replicate(ana: Person, path: Path, text: str) -> None:
+    path.write_text(text)
+    ana.answer("share", str(path), "--replace")
+    wait_until(lambda: ana.answer("log", f"crew/{path.name}")[-1]["copies"]["kept"] == 1, 60, "the replica")
+
+
+def test_restore_and_purge(ana: Person, tmp_path: Path) -> None:
+    plan = tmp_path / "plan"
+    ana.answer("replica", "add", "crew", str(tmp_path / "replica"))
+    share_and_replicate(ana, plan, "first")
+    share_and_replicate(ana, plan, "second")
+    assert ana.answer("restore", "crew/plan@1", "-m", "back")["version"] == 3
+    assert ana.run("cat", "crew/plan").stdout == "first"
+
+    ana.answer("rm", "crew/plan", "--yes")
+    assert ana.answer("ls") == []
+    assert error_code(ana, "restore", "crew/plan", "-m", "only for versions") == "usage"
+    assert ana.answer("restore", "crew/plan")["version"] == 3
+
+    # An id selects the deleted share, and leaves its successor alone.
+    ana.answer("rm", "crew/plan", "--yes")
+    (deleted,) = ana.answer("ls", "--deleted")
+    share_and_replicate(ana, plan, "successor")
+    ana.answer("rm", "crew/plan", "--purge", "--file-id", str(deleted["file_id"]), "--yes")
+    assert (len(ana.answer("ls")), ana.answer("ls", "--deleted")) == (1, [])
+
+    assert error_code(ana, "rm", "crew/plan@1", "--purge", "--yes") == "usage"
+    ana.answer("rm", "crew/plan", "--purge", "--yes")
+    assert (ana.answer("ls"), ana.answer("ls", "--deleted")) == ([], [])
+    assert error_code(ana, "rm", "crew/plan", "--purge", "--yes") == "not-found"
+
+
+def test_purging_a_share_that_no_replica_holds(ana: Person, tmp_path: Path) -> None:
+    (tmp_path / "plan").write_text("first")
+    ana.answer("share", str(tmp_path / "plan"))
+    ana.answer("rm", "crew/plan", "--purge", "--yes")
+    assert (ana.answer("ls"), ana.answer("ls", "--deleted")) == ([], [])
+
+
+def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: Path) -> None:
+    (folder := tmp_path / "folder").mkdir()
+    (folder / "poster").write_text("first")
+    for wrong in (
+        ("crew", "--mode=send-only"),
+        ("crew/campaign",),
+        ("crew/campaign", "--mode=send-only", "--exec=id"),
+    ):
+        assert error_code(ana, "sync", "add", wrong[0], str(folder), *wrong[1:]) == "usage"
+    assert ana.answer("ls") == []
+
+    ana.answer("sync", "add", "crew/campaign", str(folder), "--mode", "send-only")
+    (listed,) = ana.answer("sync", "list")
+    assert (listed["name"], listed["mode"], listed["folder"]) == ("campaign", "send-only", str(folder))
+    assert ana.run("cat", "crew/campaign/poster").stdout == "first"
+
+    ana.answer("sync", "remove", "crew/campaign")
+    assert ana.answer("sync", "list") == []
+    assert error_code(ana, "sync", "remove", "crew/campaign") == "not-followed"
+    assert ana.run("cat", "crew/campaign/poster").stdout == "first"
+
+
+def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
+    ana.answer("sync", "add", "crew", str(tmp_path / "synced"))
+    rows = dict(re.findall(r"^(\S.*?) {3,}(.*)$", ana.run("status").stdout, re.MULTILINE))
+    assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Redundancy", "Sync"}
+    assert rows["User"] == "ana on laptop"
+    assert rows["Trackers"].startswith("1 of 1 online; failover needs 3.")
+    assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (receive-only): 0 shares up to date"
