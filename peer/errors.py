@@ -155,7 +155,7 @@ def in_quarantine(group: str, peer_id: str) -> TrimaranError:
         "gives nothing there.",
         code="quarantined",
         hint="What was fetched is kept. Check this computer's disk and memory, then ask an admin of the group: "
-        f"{command_line('group quarantine', group, lift=peer_id)}",
+        f"{command_line('member unban', group, peer_id)}",
     )
 
 

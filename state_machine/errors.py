@@ -217,11 +217,11 @@ def _render(text: _Text, parameters: Parameters) -> str:
 def read_only_hint(group: str, user: str) -> str:
     if is_key_user(user):
         return f"Ask an admin for a key that writes: {command_line('key create', group, name='NAME', write=True)}"
-    return f"An admin can change that: {command_line('group role', group, user, 'member')}"
+    return f"An admin can change that: {command_line('member role', group, user, 'member')}"
 
 
 def _editors_hint(p: Any) -> str:
-    return f"The group's owner can let all members replace files: {command_line('group editors', p.group, 'all')}"
+    return f"The group's owner can let all members replace files: {command_line('group config', p.group, 'editors', 'all')}"
 
 
 def _name_exists_hint(p: Any) -> str:
@@ -267,7 +267,7 @@ _ASK_OWNER: Final = "Ask the owner of the group."
 _ASK_SENDER: Final = "Ask the person who sent it for a new one."
 _OTHER_NAME: Final = "Choose another name."
 _SEE_GROUPS: Final = f"See all groups and your role in them: {command_line('group list')}"
-_SEE_MEMBERS: Final = f"See its members and their roles: {command_line('group members', 'GROUP')}"
+_SEE_MEMBERS: Final = f"See its members and their roles: {command_line('member list', 'GROUP')}"
 _REQUEST_ID: Final = "Idempotency-Key"
 
 _DESCRIPTIONS: Final[dict[Error, _Template]] = {
@@ -431,14 +431,14 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     Error.JOIN_REQUEST_NOT_FOUND: _Template(
         Code.NOT_FOUND,
         "{user} has not asked to join {group}",
-        hint=f"Admins can list the requests to join: {command_line('group requests', 'GROUP')}",
+        hint=f"Admins can list the requests to join: {command_line('member list', 'GROUP')}",
     ),
     Error.JOIN_REQUEST_READ_ONLY: _Template(
         Code.CONFLICT,
         "{user} was invited to {group} as a reader",
         "role",
         lambda p: (
-            f"Accept the request as a reader: {command_line('group accept', p.group, p.user, 'reader')}"
+            f"Accept the request as a reader: {command_line('member accept', p.group, p.user, role='reader')}"
         ),
     ),
     Error.JOIN_REQUEST_REJECTED: _Template(
@@ -460,14 +460,14 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "{user} is a reader",
         "user",
-        lambda p: f"Make them a plain member first: {command_line('group role', p.group, p.user, 'member')}",
+        lambda p: f"Make them a plain member first: {command_line('member role', p.group, p.user, 'member')}",
     ),
     Error.CANNOT_SET_ROLE_OF_ADMIN: _Template(
         Code.CONFLICT,
         lambda p: f"{quoted(p.user)} is {p.role} of {quoted(p.group)}",
         "user",
         lambda p: (
-            f"The owner can make an admin a plain member: {command_line('group demote', p.group, 'USER')}"
+            f"The owner can make an admin a plain member: {command_line('member role', p.group, 'USER', 'member')}"
         ),
     ),
     Error.ALREADY_HAS_ROLE: _Template(
@@ -638,7 +638,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.NOT_FOUND,
         "{user} has no peer {peer_id}",
         "peer_id",
-        f"See your peers: {command_line('peer list')}",
+        f"See your peers: {command_line('device list')}",
     ),
     Error.NOT_YOUR_PEER: _Template(Code.DENIED, "{user} has no peer {peer_id}", "peer_id"),
     Error.PEER_OF_OTHER_USER: _Template(
@@ -657,7 +657,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.OVER_LIMIT,
         "{user} runs {limit} peers already",
         "peer_id",
-        f"Remove one that you no longer use: {command_line('peer remove', 'COMPUTER')}",
+        f"Remove one that you no longer use: {command_line('device remove', 'COMPUTER')}",
     ),
     Error.REPLICA_NOT_FOUND: _Template(
         Code.NOT_FOUND, "{group} has no such replica", "peer_id", _see_replicas

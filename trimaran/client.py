@@ -24,8 +24,10 @@ from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path
 from trimaran.spool import NOTHING_KEPT, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 from trimaran.verbs.account import Account, Peers
+from trimaran.verbs.devices import Devices
 from trimaran.verbs.files import Files, Links, Transfers, Trash
 from trimaran.verbs.groups import GroupLinks, Groups, Keys
+from trimaran.verbs.members import Members
 from trimaran.verbs.replicas import Replicas
 from trimaran.verbs.sync import Sync
 from trimaran.verbs.verb import AnyPath, Asks, Runs, Subject, verb
@@ -50,6 +52,8 @@ class Client(Subject):
         self.groups = Groups(clusters)
         self.group_links = GroupLinks(clusters)
         self.keys = Keys(clusters)
+        self.members = Members(clusters)
+        self.devices = Devices(clusters)
         self.peers = Peers(clusters)
         self.links = Links(clusters)
         self.replicas = Replicas(clusters)

@@ -17,7 +17,7 @@ _NEEDS_NO_QUOTES: Final = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*")
 def command_line(command: str, /, *arguments: object, **options: object) -> str:
     """Return a `trimaran` command as a line for a shell. No argument can become an option, or shell code.
 
-    `command` is fixed text, such as "group accept". Options are as in `option_words`.
+    `command` is fixed text, such as "member accept". Options are as in `option_words`.
 
     >>> command_line("get", "crew/my film", output="/tmp", replace=True)
     "trimaran get 'crew/my film' --output /tmp --replace"

@@ -18,7 +18,7 @@ from trimaran.values import RATE_MAX
 Role = Literal["owner", "admin", "member", "reader"]
 Kind = Literal["file", "folder"]
 SyncMode = Literal["receive-only", "mirror", "send-only"]
-Act = Literal["kick", "demote", "reader", "leave", "delete", "unkeep"]
+Act = Literal["kick", "member", "reader", "leave", "delete", "unkeep"]
 
 
 class State(StrEnum):
@@ -399,18 +399,22 @@ class Member(Struct, frozen=True, kw_only=True):
     since: str
 
 
-class GroupInfo(Struct, frozen=True, kw_only=True):
+class MemberList(Struct, frozen=True, kw_only=True):
     name: str
     owner: str
-    members: list[Member]  # empty if you are none of them
-    role: Role | None
+    role: Role | None  # The caller's role; None for a non-member, who gets empty lists.
     member_count: int
+    members: list[Member]
+    requests: list[JoinRequest] = []  # Only admins see join requests.
+    banned: list[QuarantinedPeer] = []
 
 
-class GroupSettings(Struct, frozen=True, kw_only=True):
-    guest_links: bool
-    offline_seconds: int  # for which members go on while no tracker answers
-    editors: Literal["all", "sharers"] = "sharers"  # who may replace files
+class Removal(Done, frozen=True, kw_only=True):
+    was_member: bool  # False if only a join request was withdrawn or rejected.
+    links_ended: int = 0  # The number of invites to the group that were revoked.
+
+
+GroupSettings = dict[str, bool | int | str]
 
 
 class UnawarePeer(Struct, frozen=True, kw_only=True):
@@ -591,10 +595,10 @@ class LastCopies(Struct, frozen=True, kw_only=True):
 class Consequences(Struct, frozen=True, kw_only=True):
     """What an act would end. Of another member's last copies, some may be missing: the trackers count by computer."""
 
-    links: int  # with which people enter a group
-    keys: list[AccessKey]
-    keepers: list[str]  # USER/COMPUTER
-    last_copies: list[str]  # sentences for people
+    links: int = 0  # with which people enter a group
+    keys: list[AccessKey] = []
+    keepers: list[str] = []  # USER/COMPUTER
+    last_copies: list[str] = []  # sentences for people
 
 
 class Safety(Struct, frozen=True, kw_only=True):
@@ -756,7 +760,7 @@ class Status(Struct, frozen=True, kw_only=True):
     user: str
     signed_in: bool  # False: the session has ended
     peer_id: str
-    computer: str | None = None  # the name in `peers.list`; None while no tracker answers
+    computer: str | None = None  # the name in `devices.list`; None while no tracker answers
     copied_home: str | None = None  # in words, if this home is a copy or has copies
     pid: int | None
     since: str | None

@@ -122,7 +122,7 @@ class Folders(RuleBasedStateMachine):
         (self.source / "first").write_bytes(self.new_content("first"))
         self.ana.groups.create(self.group)
         self.ben.groups.join(self.group)
-        self.ana.groups.accept(self.group, "ben", "member")
+        self.ana.members.accept(self.group, "ben", "member")
         self.ben.sync.add(self.group, self.disk / "followed")
         self.publish()
         self.ben_catches_up()

@@ -72,7 +72,7 @@ class HonestUsers:
         await asyncio.gather(start_user(ana), start_user(ben))
         self.ana.groups.create(GROUP)
         self.ben.groups.join(GROUP)
-        self.ana.groups.accept(GROUP, "ben", "member")
+        self.ana.members.accept(GROUP, "ben", "member")
         (self._folder / "dataset").write_bytes(self._dataset)
         shared = self.ana.share(self._folder / "dataset", GROUP)
         self.seeder = Seeder(ana.peer_id, f"https://{ana.address}", shared.manifest_id, shared.pieces)

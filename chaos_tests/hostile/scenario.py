@@ -90,7 +90,7 @@ class Scenario:
         await client.register("mal", PASSWORD)
         session = (await client.login("mal", PASSWORD)).session
         await client.as_session(session).request_join(GROUP)
-        self._users.ana.groups.accept(GROUP, "mal", "member")
+        self._users.ana.members.accept(GROUP, "mal", "member")
         secret, of_key = await self._users.create_key("leaked", write=True)
         of_member = await self._users.authorize(await Device().register(client.as_session(session)))
         self._stolen: tuple[Credentials, Credentials] = (of_key, of_member)
@@ -151,7 +151,7 @@ class Scenario:
         await users.until_denied(of_key)
         users.record("revoke the leaked key", start)
         start = time.monotonic()
-        await asyncio.to_thread(users.ana.groups.kick, GROUP, "mal")
+        await asyncio.to_thread(users.ana.members.remove, GROUP, "mal")
         await users.until_denied(of_member)
         users.record("kick the member", start)
         stopped = {attack.__name__ for attack in ATTACKS if attack.needs_permission}

@@ -82,7 +82,7 @@ class Swarm:
         await first.run("group", "create", self.group)
         await asyncio.gather(*(peer.run("group", "join", self.group) for peer in others))
         for number in range(1, peers):
-            await first.run("group", "accept", self.group, f"swarm-{number}", "member")
+            await first.run("member", "accept", self.group, f"swarm-{number}")
         await asyncio.gather(*(self.start(peer) for peer in self.peers.values()))
         names = list(self.peers)
         for number in range(files):

@@ -31,7 +31,7 @@ def machine_id() -> str:
 
 
 def computer_name() -> str:
-    """Return the name that `peer list` shows for this computer: `TRIMARAN_MACHINE`, or the host name."""
+    """Return the name that `device list` shows for this computer: `TRIMARAN_MACHINE`, or the host name."""
     given = os.environ.get(VARIABLE) or socket.gethostname().partition(".")[0]
     name = re.sub(r"[^\w.]+", "-", given).strip("-")[:COMPUTER_NAME_CHARS_MAX]
     return "computer" if name_fault(name, "name") else name

@@ -63,7 +63,7 @@ NOT_FOUND = Kind(
     404,
     "Not found",
     "The group, file, user or peer in the request does not exist, or no longer exists.",
-    f"See what there is: `{command_line('group list')}`, `{command_line('ls', 'GROUP')}`, `{command_line('group members', 'GROUP')}`.",
+    f"See what there is: `{command_line('group list')}`, `{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`.",
 )
 NO_SUCH_ROUTE = Kind(
     "no-such-route",
@@ -84,7 +84,7 @@ CONFLICT = Kind(
     409,
     "Conflict",
     "The request does not fit the present state: for example, the name is taken, or the user is already a member.",
-    f"See the present state (`{command_line('ls', 'GROUP')}`, `{command_line('group members', 'GROUP')}`), then decide.",
+    f"See the present state (`{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`), then decide.",
 )
 INVALID = Kind(
     "invalid",

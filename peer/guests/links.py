@@ -214,7 +214,7 @@ class GuestLinks:
             raise DeniedError(
                 f"The owner of {group} has not allowed guest links.",
                 code="guest-links-off",
-                hint=f"The owner can allow them: {command_line('group links', group, 'on')}",
+                hint=f"The owner can allow them: {command_line('group config', group, 'public_links', 'true')}",
             )
         file = answer.file
         if not _has_intact_copy(context, ShareKey(group, name, file.manifest_id)):

@@ -2,7 +2,7 @@
 
     group/GROUP       name, owner, role, `requested`, `members`, and for admins the `requests` to join; `changes`
                       counts its events that concern no file, and `newest` is its latest version as NAME@N;
-                      `is_key` says that an access key is signed in; writers get the settings `editors` and `guest_links`
+                      `is_key` says that an access key is signed in; writers also get the group's settings
     file/GROUP/NAME   a file of a group, as `client.ls` describes it, with `may_replace` and `may_manage`
     trackers          the nodes, and whether changes are possible; with `error` while none answers
     account           the signed-in user; with `as_of` while the groups are only those that the peer knew
@@ -26,7 +26,7 @@ import msgspec
 
 from cluster.api.network.backoff import backoff_seconds
 from peer.page.board import Board
-from peer.verbs import accounts, files, first_steps, groups, offline
+from peer.verbs import accounts, files, first_steps, groups, members, offline
 from peer.verbs.host import Host
 from peer.verbs.rights import Describe, with_rights
 from state_machine.names import is_key_user
@@ -162,16 +162,18 @@ class GroupDocuments:
 
     async def _read_group(self, name: str, group: dict[str, Any]) -> None:
         is_member, is_admin = group["role"] is not None, group["role"] in ("owner", "admin")
-        members = (await groups.members(self._host, name)).members if is_member else []
-        requests = await groups.requests(self._host, name) if is_admin else []
+        people = await members.list_members(self._host, name)
         listed = await files.list_files(self._host, name) if is_member else []
         newest = max(listed, key=lambda file: file.shared_at, default=None)
-        group |= {"members": members, "requests": requests, "changes": self._change_counts[name]}
+        group |= {
+            "members": people.members,
+            "requests": people.requests,
+            "changes": self._change_counts[name],
+        }
         user = (await accounts.saved(self._host)).user or ""
         group["is_key"] = is_key_user(user)
         if is_admin or group["role"] == "member":
-            settings = await groups.settings(self._host, name)
-            group |= {"editors": settings.editors, "guest_links": settings.guest_links}
+            group |= await groups.config(self._host, name, None)
         self._describers[name] = with_rights(user, group["role"], group.get("editors"))
         self._board.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
         self._board.replace_all(

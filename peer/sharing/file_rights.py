@@ -60,7 +60,7 @@ class FileRights(Struct, frozen=True):
             f"{file.group} has a file {file.name} already, and only {_owner(file)} or an admin may replace it. {outcome}",
             code="denied",
             hint="Choose another name with --name. The group's owner can let all members replace files: "
-            + command_line("group editors", file.group, "all"),
+            + command_line("group config", file.group, "editors", "all"),
         )
 
 

@@ -288,7 +288,7 @@ class GroupWatch:
         self._authorizer.release(group)
 
     async def _confirm(self, epoch: int) -> None:
-        """Tell the trackers that this peer has saved a removal. `kick` and `peer remove` name the peers that do not.
+        """Tell the trackers that this peer has saved a removal. `kick` and `device remove` name the peers that do not.
 
         One word covers all earlier removals. So a member who signs out again and again causes few writes.
         """

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
-
 from cluster.api import types as t
 from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
 from cluster.client.link_addresses import addresses_for_link
-from peer.background.tracker import node_id_of, tracker_for_sign_in
+from peer.background.tracker import tracker_for_sign_in
 from peer.errors import not_signed_in
 from peer.home.account import signed_in, stored_sign_in
 from peer.home.device_links import check_device_link_seconds
@@ -18,9 +16,8 @@ from peer.home.kept_account import forget_account, kept_account
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
-from state_machine.names import is_peer_id
 from trimaran import reports as r
-from trimaran.errors import NotFoundError, TrimaranError, usage_error
+from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.processes import restart_peer
 from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
@@ -115,35 +112,6 @@ def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
         on_note(f"The addresses of the trackers are saved in {file}.")
     elif save_new_addresses(options):
         on_note("The new addresses of the trackers are saved. A running peer uses them after its next start.")
-
-
-@performs(Peers.list)
-async def list_peers(host: Host) -> list[t.OwnPeerView]:
-    return (await groups.read(host, lambda at: at.list_peers())).peers
-
-
-@performs(Peers.remove)
-async def remove_peer(host: Host, peer_id: str) -> t.Done:
-    if not is_peer_id(name := peer_id):
-        peer_id = next((peer.peer_id for peer in await list_peers(host) if peer.name == name), "")
-    if not peer_id:
-        raise NotFoundError(
-            f"You have no computer {name}.", code="not-found", hint=f"See them: {command_line('peer list')}"
-        )
-    return await groups.write(host, ("remove-peer", peer_id), lambda at: at.remove_peer(peer_id))
-
-
-@performs(Peers.after_removal)
-async def after_removal(host: Host) -> r.AfterRemoval:
-    async with host.account() as account:
-        own_groups = [each.name for each in (await account.trackers.list_own_groups()).groups if each.role]
-        trackers = (await account.trackers.list_peers()).trackers
-    here = await asyncio.to_thread(node_id_of, host.options.home_folder)
-    unaware = await groups.unaware_peers_in(host, own_groups, account.user)
-    return r.AfterRemoval(
-        unaware=msgspec.convert(unaware, r.UnawarePeers, from_attributes=True),
-        trackers={node: url for node, url in trackers.items() if node != here},
-    )
 
 
 @performs(Peers.create_link)

@@ -16,7 +16,7 @@ from peer.verbs.host import Host, performs
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, TrimaranError
 from trimaran.formatting import format_count, format_names
-from trimaran.verbs.account import Peers
+from trimaran.verbs.devices import Devices
 from trimaran.verbs.groups import Groups
 
 COMPUTERS_COUNTED_MAX: Final = 4  # of another member; each count reads all files of the group
@@ -27,9 +27,11 @@ NOT_COUNTED: Final = "The trackers could not count the last copies."
 async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequences:
     if act == "unkeep":
         return _report(last=await _last_copies(host, group, whom or "this"))
-    listed = await groups.members(host, group)
+    listed = await groups.read(host, lambda at: at.list_members(group))
     user = whom or (await accounts.saved(host)).user or ""
-    if act == "reader" and any((each.user, each.role) == (user, "reader") for each in listed.members):
+    role = next((member.role for member in listed.members if member.user == user), None)
+    # The change revokes nothing if it is a no-op, or if the trackers will reject it.
+    if role is None or (act == "reader" and role != "member") or (act == "member" and role != "admin"):
         return _report()
     links: list[r.GroupLink] = []
     keys: list[t.AccessKeyView] = []
@@ -41,7 +43,7 @@ async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequence
         [key for key in keys if key.made_by == user],
         sum(each.made_by == user for each in links),
     )
-    if act == "demote":
+    if act == "member":
         return _report(links=own_links, keys=keys)
     keepers = [each for each in (await copies.keepers(host, group)).keepers if each.user == user]
     if act == "leave":
@@ -50,7 +52,7 @@ async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequence
     return _report(ended, keys, keepers, await _last_copies_of_member(host, group, user, keepers))
 
 
-@performs(Peers.consequences)
+@performs(Devices.consequences)
 async def of_removal(host: Host, peer_id: str) -> r.Consequences:
     user, links, keys, last = (await accounts.saved(host)).user, 0, [], []
     for group in await groups.list_groups(host, own=True):

@@ -17,7 +17,6 @@ from cluster.client.errors import TrackerError
 from peer.home.records import GroupKey
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
-from state_machine.limits import KEEPERS_PER_GROUP_MAX
 from state_machine.names import is_peer_id
 from trimaran import reports as r
 from trimaran.client import Client
@@ -95,16 +94,6 @@ async def kept(host: Host) -> list[r.KeepReport]:
 @performs(Replicas.list)
 async def keepers(host: Host, group: str) -> t.KeepersAnswer:
     return await groups.read(host, lambda at: at.list_keepers(group))
-
-
-@performs(Replicas.set)
-async def set_copies(
-    host: Host, group: str, copies: Annotated[int, msgspec.Meta(ge=1, le=KEEPERS_PER_GROUP_MAX)]
-) -> t.Done:
-    action = ("copies", group, str(copies))
-    return await groups.write(
-        host, action, lambda at: at.update_group_settings(group, replication_factor=copies)
-    )
 
 
 async def _find_keeper(host: Host, group: str, typed: str) -> str:
@@ -291,7 +280,8 @@ def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
         return _Fault(fault, _another_keeper(group, risk))
     if risk.copies < 2:
         return _Fault(
-            "it wants only one copy", f"An admin can ask for more: {command_line('group copies', group, '2')}"
+            "it wants only one copy",
+            f"An admin can ask for more: {command_line('group config', group, 'replication_factor', '2')}",
         )
     running = {each.machine for each in counting if not each.off_since}
     if len(running) < 2:

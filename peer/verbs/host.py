@@ -20,6 +20,7 @@ from peer.home.home import Home, HomeInUseError
 from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
 from peer.settings import PeerSettings, peer_settings
+from state_machine.operations import Operation
 from trimaran.client import Client
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection, connect_to_peer
@@ -119,6 +120,22 @@ class Host(SessionEvents, ABC):
             else:
                 async with signed_in(self.options) as account:
                     yield account
+
+    async def read(self, operation: Operation[R]) -> R:
+        """Send a query to the trackers as the logged-in user. Raises `TrimaranError`."""
+        async with self.account() as account:
+            return await account.trackers.send(operation)
+
+    async def write(self, operation: Operation[R]) -> R:
+        """Send a write to the trackers as the logged-in user. Raises `TrimaranError`.
+
+        The idempotency key is saved with the operation until the outcome is known, so repeating the call after a crash
+        applies the write only once. The operation must therefore contain no secret.
+        """
+        async with self.account() as account:
+            return await account.write(
+                (repr(operation),), lambda key: account.trackers.with_key(key).send(operation)
+            )
 
     @asynccontextmanager
     async def trackers(self) -> AsyncIterator[TrackerClient]:

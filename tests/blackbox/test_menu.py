@@ -245,7 +245,7 @@ def test_the_menu_offers_to_replace(
     ana.ok("group", "create", "replacing")
     ben.ok("register", ben.name)
     ben.ok("group", "join", "replacing")
-    ana.ok("group", "accept", "replacing", ben.name, "member")
+    ana.ok("member", "accept", "replacing", ben.name)
     letter, got = tmp_path / "letter", tmp_path / "out" / "letter"
 
     def share(menu: Terminal) -> None:
@@ -356,7 +356,7 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
     ana.ok("group", "create", "progress")
     ben.ok("register", ben.name)
     ben.ok("group", "join", "progress")
-    ana.ok("group", "accept", "progress", ben.name, "member")
+    ana.ok("member", "accept", "progress", ben.name)
     source = tmp_path / "big"
     source.write_bytes(os.urandom(1 << 20) * 12)
     ana.start_peer()

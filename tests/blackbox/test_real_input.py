@@ -75,7 +75,7 @@ def group_of(owner: Person, group: str, *others: Person) -> None:
     owner.ok("group", "create", group)
     for each in others:
         each.ok("group", "join", group)
-        owner.ok("group", "accept", group, each.name)
+        owner.ok("member", "accept", group, each.name)
 
 
 def uploaded(person: Person) -> int:

@@ -21,7 +21,7 @@ def crew(owner: Person, group: str, *others: Person) -> None:
     assert owner.ok("group", "create", group).keys() >= REVISION_ONLY
     for each in others:
         assert each.ok("group", "join", group).keys() >= REVISION_ONLY
-        assert owner.ok("group", "accept", group, each.name).keys() >= REVISION_ONLY
+        assert owner.ok("member", "accept", group, each.name).keys() >= REVISION_ONLY
 
 
 def test_people(cluster: Cluster, tmp_path: Path) -> None:
@@ -81,8 +81,9 @@ def test_groups(person: MakePerson) -> None:
     (listed,) = [each for each in ben.ok("group", "list") if each["name"] == "sailors"]
     assert (listed["owner"], listed["members"], listed["role"]) == (ana.name, 1, None)
 
+    ben.refused(3, "member", "list", "no-such-group")
+
     # a stranger cannot tell what exists: membership is checked before existence
-    ben.refused(4, "group", "members", "no-such-group")
     ben.refused(4, "ls", "sailors")
     ben.refused(4, "ls", "no-such-group")
     ben.refused(4, "ls", "--peers", "sailors/nothing")
@@ -91,24 +92,24 @@ def test_groups(person: MakePerson) -> None:
     # asking, withdrawing, asking twice, rejecting, accepting
     ben.ok("group", "join", "sailors")
     ben.ok("group", "join", "sailors")
-    asking = ana.ok("group", "requests", "sailors")
+    asking = ana.ok("member", "list", "sailors")["requests"]
     assert [each["user"] for each in asking] == [ben.name]
     assert asking[0]["requested_at"]
-    ben.refused(4, "group", "requests", "sailors")
-    ben.ok("group", "withdraw", "sailors")
-    assert ana.ok("group", "requests", "sailors") == []
+    assert ben.ok("member", "list", "sailors")["requests"] == []
+    ben.ok("group", "leave", "sailors")
+    assert ana.ok("member", "list", "sailors")["requests"] == []
     dan = person("groups-dan")
     dan.ok("group", "join", "sailors")
-    ana.ok("group", "reject", "sailors", dan.name)
-    ana.refused(3, "group", "accept", "sailors", dan.name)
+    ana.ok("member", "remove", "sailors", dan.name)
+    ana.refused(3, "member", "accept", "sailors", dan.name)
     assert "may ask again in 24 hours" in dan.refused(4, "group", "join", "sailors")["message"]
     ben.ok("group", "join", "sailors")
-    ana.ok("group", "accept", "sailors", ben.name)
+    ana.ok("member", "accept", "sailors", ben.name)
     ben.refused(5, "group", "join", "sailors")
     cho.ok("group", "join", "sailors")
-    ben.refused(4, "group", "accept", "sailors", cho.name)
-    ana.ok("group", "accept", "sailors", cho.name)
-    shown = ben.ok("group", "show", "sailors")
+    ben.refused(4, "member", "accept", "sailors", cho.name)
+    ana.ok("member", "accept", "sailors", cho.name)
+    shown = ben.ok("member", "list", "sailors")
     assert (shown["name"], shown["owner"]) == ("sailors", ana.name)
     assert {each["user"]: each["role"] for each in shown["members"]} == {
         ana.name: "owner",
@@ -116,35 +117,73 @@ def test_groups(person: MakePerson) -> None:
         cho.name: "member",
     }
     assert all(each["since"] for each in shown["members"])
-    assert ben.ok("group", "members", "sailors")["members"] == shown["members"]
 
     # roles
-    ben.refused(4, "group", "promote", "sailors", ben.name)
-    ben.refused(4, "group", "kick", "sailors", cho.name)
-    ana.ok("group", "promote", "sailors", ben.name)
-    ana.ok("group", "demote", "sailors", ben.name)
-    ana.ok("group", "role", "sailors", ben.name, "reader")
-    assert ben.ok("group", "members", "sailors")["role"] == "reader"
+    ben.refused(4, "member", "role", "sailors", ben.name, "admin")
+    ben.refused(4, "member", "remove", "sailors", cho.name)
+    ana.ok("member", "role", "sailors", ben.name, "admin")
+    ana.ok("member", "role", "sailors", ben.name, "member")
+    ana.ok("member", "role", "sailors", ben.name, "reader")
+    assert ben.ok("member", "list", "sailors")["role"] == "reader"
     assert ben.refused(4, "share", __file__, "--group", "sailors")["code"] == "read-only"
-    ana.ok("group", "role", "sailors", ben.name, "member")
-    ana.ok("group", "promote", "sailors", ben.name)
-    ben.refused(4, "group", "kick", "sailors", ana.name)
-    ben.ok("group", "kick", "sailors", cho.name)
-    cho.refused(4, "group", "members", "sailors")
-    ana.refused(3, "group", "kick", "sailors", cho.name)
+    ana.ok("member", "role", "sailors", ben.name, "member")
+    ana.ok("member", "role", "sailors", ben.name, "admin")
+    ben.refused(4, "member", "remove", "sailors", ana.name)
+    ben.ok("member", "remove", "sailors", cho.name)
+    assert cho.ok("member", "list", "sailors")["members"] == []
+    ana.refused(3, "member", "remove", "sailors", cho.name)
     entries = ben.ok("group", "log", "sailors")
     assert any((ben.name, cho.name) == (each["actor"], each["parameters"].get("user")) for each in entries)
-    ana.ok("group", "transfer", "sailors", ben.name)
+    ana.ok("member", "role", "sailors", ben.name, "owner")
     ana.refused(4, "group", "delete", "sailors")
 
     # the owner leaves: the longest-standing admin takes over; the last one out removes the group
     ben.ok("group", "leave", "sailors")
-    assert ana.ok("group", "show", "sailors")["owner"] == ana.name
+    assert ana.ok("member", "list", "sailors")["owner"] == ana.name
     ana.ok("group", "leave", "sailors")
     assert not [each for each in ana.ok("group", "list") if each["name"] == "sailors"]
     ana.ok("group", "create", "rowers")
     ana.ok("group", "delete", "rowers")
-    ana.refused(4, "group", "members", "rowers")
+    ana.refused(3, "member", "list", "rowers")
+
+
+def test_member_commands_take_several_users(person: MakePerson) -> None:
+    ana, ben, cho, dan = (person(f"several-{name}") for name in ("ana", "ben", "cho", "dan"))
+    ana.ok("group", "create", "several")
+    for user in (ben, cho, dan):
+        user.ok("group", "join", "several")
+
+    def listed(kind: str) -> dict[str, str]:
+        return {row["user"]: row["role"] for row in ana.ok("member", "list", "several")[kind]}
+
+    # An unknown user fails the command, but does not stop the users after it.
+    accepted = ana.run("member", "accept", "several", ben.name, "nobody", cho.name, "--role", "reader")
+    assert accepted.code == 3
+    assert listed("members") == {ana.name: "owner", ben.name: "reader", cho.name: "reader"}
+    assert listed("requests") == {dan.name: "member"}
+    ana.refused(3, "member", "unban", "several", ben.name)
+
+    assert ana.run("member", "remove", "several", ben.name, dan.name).code == 0
+    assert listed("members") == {ana.name: "owner", cho.name: "reader"}
+    assert listed("requests") == {}
+
+
+def test_group_config_validates_and_converts_values(person: MakePerson) -> None:
+    ana = person("config-ana")
+    ana.ok("group", "create", "configured")
+    before = ana.ok("group", "config", "configured")
+    for wrong in (
+        ["color"],
+        ["color", "red"],
+        ["replication_factor", "0"],
+        ["token_lifetime_seconds", "9d"],
+        ["editors", "x"],
+    ):
+        ana.refused(2, "group", "config", "configured", *wrong)
+    assert ana.ok("group", "config", "configured", "token-lifetime-seconds", "2h") == {
+        "token_lifetime_seconds": 7200
+    }
+    assert ana.ok("group", "config", "configured") == before | {"token_lifetime_seconds": 7200}
 
 
 def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
@@ -221,7 +260,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
         (1, ""),
         (2, "short"),
     ]
-    assert ana.ok("group", "editors", "files", "all") == {"editors": "all"}
+    assert ana.ok("group", "config", "files", "editors", "all") == {"editors": "all"}
     ben.refused(4, "rm", f"{shared}@1")
 
     # ps, unshare, remove

@@ -181,7 +181,7 @@ async def test_one_liar_cannot_quarantine_and_several_members_can(setup: Setup) 
         await until(quarantined, 10, "the liar is in quarantine")
         with pytest.raises(TrackerError):  # a plain member cannot lift it
             await liar_member.trackers.lift_quarantine(GROUP, liar_member.peer_id)
-        await setup.seeder.run("group", "quarantine", GROUP, "--lift", liar_member.peer_id)
+        await setup.seeder.run("member", "unban", GROUP, liar_member.peer_id)
         assert not (await owner.list_quarantine(GROUP)).peers
     finally:
         await liar.stop()

@@ -74,7 +74,7 @@ def ben(ana: Person, python: Path, tmp_path: Path) -> Iterator[Programmer]:
     person, folder = Person(tmp_path / "home"), tmp_path / "work"
     name = f"ben{os.urandom(3).hex()}"
     person.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
-    ana.answer("group", "promote", "crew", name)
+    ana.answer("member", "role", "crew", name, "admin")
     person.answer("stop")
     shutil.copytree(
         Path(sysconfig.get_path("stdlib"), "json"), folder / "model", ignore=lambda *_: ["__pycache__"]
@@ -102,7 +102,7 @@ with trimaran.connect() as client:
     files: list[SharedFile] = client.ls()
     assert {file.name: file.size_bytes for file in files}["model"] == size
     try:
-        client.groups.kick("crew", client.account.whoami().user)
+        client.members.remove("crew", client.account.whoami().user)
     except trimaran.TrimaranError as error:
         print(path, error.code)
 """

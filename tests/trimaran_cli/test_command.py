@@ -41,7 +41,7 @@ def test_without_a_command_and_a_terminal_it_prints_help(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    "argv", [("--help",), ("-h",), ("get", "--help"), ("group", "-h"), ("group", "kick", "-h")]
+    "argv", [("--help",), ("-h",), ("get", "--help"), ("group", "-h"), ("member", "remove", "-h")]
 )
 def test_help_is_printed_on_stdout(tmp_path: Path, argv: tuple[str, ...]) -> None:
     done = trimaran(*argv, home=tmp_path)
@@ -63,7 +63,7 @@ def test_the_help_fits_one_screen_and_names_every_command(tmp_path: Path, argv: 
 def test_the_long_help_has_all_summaries_the_settings_and_the_exit_codes(tmp_path: Path) -> None:
     text = trimaran("help", home=tmp_path, environment={"COLUMNS": "400"}).stdout.decode()
     assert "config.toml" in text and "130 interrupted" in text and "Rename a share within its group." in text
-    assert b"Usage: trimaran group kick" in trimaran("help", "group", "kick", home=tmp_path).stdout
+    assert b"Usage: trimaran member remove" in trimaran("help", "member", "remove", home=tmp_path).stdout
 
 
 def test_common_options_may_stand_before_every_command_with_subcommands() -> None:
@@ -170,8 +170,8 @@ def test_every_command_of_the_contract_exists() -> None:
     contract = """
         demo register login logout status passwd share unshare rm ls log get verify
         transfer/list transfer/pause transfer/resume transfer/cancel
-        group/create group/list group/show group/join group/leave group/withdraw group/requests group/accept
-        group/reject group/members group/kick group/promote group/demote group/transfer group/delete group/log
+        group/create group/list group/join group/leave group/delete group/log group/config
+        member/list member/accept member/remove member/unban member/role device/list device/remove
         peer/run config tracker/local tracker/init tracker/invite tracker/run
         cluster/status cluster/watch cluster/add cluster/remove cluster/transfer
     """

@@ -97,8 +97,8 @@ def test_a_name_never_becomes_an_option(name: str, tmp_path: Path, monkeypatch: 
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
     arguments = parsed(command_line("share", name, group=name))
     assert (arguments["paths"], arguments["group"], "replace" in arguments) == ((Path(name),), name, False)
-    arguments = parsed(command_line("group accept", "crew", name, "member"))
-    assert (arguments["group"], arguments["user"]) == ("crew", name)
+    arguments = parsed(command_line("member accept", "crew", name))
+    assert (arguments["group"], arguments["users"]) == ("crew", (name,))
 
 
 @pytest.mark.parametrize("shell", ["sh", "bash", "zsh", "fish"])

@@ -45,25 +45,6 @@ class Account(Subject):
 
 
 class Peers(Subject):
-    @verb(page=True, repeatable=True)
-    def remove(self, peer_id: str) -> r.Done:
-        """Remove one of your computers, by its name or its peer's id. It is locked out at once.
-
-        So are the homes that were copied from it, except this one. Your unused links end.
-        """
-
-    @verb(page=True, repeatable=True)
-    def consequences(self, peer_id: str = "") -> r.Consequences:
-        """Say what the removal of this computer of yours would end; without one, what a new password would end."""
-
-    @verb(page=True, repeatable=True)
-    def after_removal(self) -> r.AfterRemoval:
-        """Say what the computer that you removed last may still have: peers that serve it, and a tracker."""
-
-    @verb(page=True, repeatable=True)
-    def list(self) -> list[r.OwnPeer]:
-        """List your peers: the homes in which you have signed in, with the names of their computers."""
-
     @verb(page=True)
     def create_link(self, *, valid_seconds: int = 900) -> r.DeviceLink:
         """Make a link with which your next computer signs in as you (`join`). It works once."""

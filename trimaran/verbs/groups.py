@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Literal
 
 from trimaran import reports as r
 from trimaran.verbs.verb import Asks, Subject, verb
@@ -16,111 +15,36 @@ class Groups(Subject):
     def create(self, group: str) -> r.Done:
         """Create a group. You become its owner."""
 
-    @verb(repeatable=True)
-    def show(self, group: str) -> r.GroupInfo:
-        """Show a group. Its members are shown only to members."""
-
-    @verb(repeatable=True)
-    def members(self, group: str) -> r.GroupInfo:
-        """Show a group with its members, in the order in which they joined (members)."""
-
     @verb(page=True, repeatable=True)
     def join(self, group: str) -> r.Done:
-        """Ask to join a group. With a link, use `Client.join`."""
-
-    @verb(repeatable=True)
-    def withdraw(self, group: str) -> r.Done:
-        """Withdraw your request to join a group."""
+        """Ask to join a group. To use an invite, call `Client.join`."""
 
     @verb(page=True, repeatable=True)
-    def leave(self, group: str) -> r.Done:
-        """Leave a group. An owner is followed by the admin, else by the member, of longest standing."""
-
-    @verb(repeatable=True)
-    def requests(self, group: str) -> list[r.JoinRequest]:
-        """List the users who ask to join (admins)."""
-
-    @verb(page=True, repeatable=True)
-    def accept(self, group: str, user: str, role: Literal["member", "reader"] = "member") -> r.Done:
-        """Accept a user's request to join, and grant this role (admins).
-
-        Raises `ConflictError` if `role` is "member" and the user was invited as a reader.
-        """
-
-    @verb(page=True, repeatable=True)
-    def reject(self, group: str, user: str) -> r.Done:
-        """Reject a user's request to join (admins). The user can ask again after a day."""
-
-    @verb(page=True, repeatable=True)
-    def reject_all(self, group: str) -> r.Done:
-        """Reject all requests to join (admins)."""
-
-    @verb(page=True, repeatable=True)
-    def kick(self, group: str, user: str) -> r.LinksEnded:
-        """Remove another member, and end all links to the group and that member's access keys (admins). Running peers
-        stop sending to that user at once."""
-
-    @verb(page=True, repeatable=True)
-    def consequences(self, group: str, act: r.Act, whom: str = "") -> r.Consequences:
-        """Say what an act would end, and which last copies it would cost. Nothing is changed.
-
-        `whom` is a member; for "unkeep", a keeper. Without it, the act concerns you, or this computer.
-        """
-
-    @verb(page=True, repeatable=True)
-    def unaware_peers(self, group: str, user: str) -> r.UnawarePeers:
-        """List the peers that have not confirmed the removal of a user (admins). Running ones get three seconds."""
-
-    @verb(page=True, repeatable=True)
-    def promote(self, group: str, user: str) -> r.Done:
-        """Make a member an admin (owner)."""
-
-    @verb(page=True, repeatable=True)
-    def demote(self, group: str, user: str) -> r.Done:
-        """Make an admin a plain member (owner)."""
-
-    @verb(page=True, repeatable=True)
-    def set_role(self, group: str, user: str, role: Literal["member", "reader"]) -> r.Done:
-        """Make a plain member a reader, who downloads and changes nothing; or a reader a plain member (admins).
-
-        A new reader's keepers end, and so do the links that make members. For one who has the role, nothing changes.
-        """
-
-    @verb(page=True, repeatable=True)
-    def transfer(self, group: str, user: str) -> r.Done:
-        """Make another member the owner (owner). You become an admin."""
+    def leave(self, group: str) -> r.Removal:
+        """Leave a group, or withdraw your join request. The longest-serving admin, or else member, succeeds an owner."""
 
     @verb(page=True, repeatable=True)
     def delete(self, group: str) -> r.Done:
-        """Delete a group with its list of files (owner). Downloaded copies stay."""
+        """Delete a group and its file list (owner). Downloaded files stay."""
 
     @verb(repeatable=True)
     def log(self, group: str) -> list[r.LogEntry]:
-        """List all changes of members and roles (admins)."""
-
-    @verb(repeatable=True)
-    def quarantine(self, group: str) -> list[r.QuarantinedPeer]:
-        """List the peers from which several members have received wrong pieces."""
-
-    @verb(repeatable=True)
-    def lift_quarantine(self, group: str, peer_id: str) -> r.Done:
-        """Let a peer in quarantine serve again (admins)."""
-
-    @verb(repeatable=True)
-    def settings(self, group: str) -> r.GroupSettings:
-        """Show what the owner has allowed (members)."""
+        """Return the group's audit log, oldest entry first (admins)."""
 
     @verb(page=True, repeatable=True)
-    def allow_guest_links(self, group: str, allowed: bool) -> r.Done:
-        """Let the members make guest links, or end all of them for good (owner)."""
+    def config(self, group: str, changes: r.GroupSettings | None = None) -> r.GroupSettings:
+        """Apply `changes` to the group's settings, and return all settings by name (members).
+
+        `trimaran group config --help` describes the settings, and who may change them. A value may also be given as text,
+        such as "true" or "12h". Raises `UsageError` for an unknown setting or an invalid value.
+        """
 
     @verb(page=True, repeatable=True)
-    def set_editors(self, group: str, editors: Literal["all", "sharers"]) -> r.Done:
-        """Let all members replace and revert files, or only those who shared them, and admins (owner)."""
+    def consequences(self, group: str, act: r.Act, whom: str = "") -> r.Consequences:
+        """Do a dry run: report what a change would revoke, and which files would lose their last copy.
 
-    @verb(repeatable=True)
-    def set_offline_time(self, group: str, seconds: int) -> r.Done:
-        """Choose how long members get files from each other while no tracker answers: a minute to three days (owner)."""
+        `whom` is a member or, for "unkeep", a replica. The default is you, or this device.
+        """
 
     @verb(repeatable=True)
     def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
@@ -163,15 +87,15 @@ class Keys(Subject):
     def create(
         self, group: str, name: str, *, write: bool = False, valid_seconds: int | None = None
     ) -> r.AccessKey:
-        """Make an access key, with which computers download the files of a group (admins). It is shown only this once.
+        """Create an access key, with which devices download a group's files (admins). The secret is returned only once.
 
-        With `write` they may also share files, and new versions of any file. The key ends when you are no longer an admin,
-        change your password, or remove one of your computers.
+        With `write`, the devices may also share files and replace any file. The key is revoked when you stop being an
+        admin, change your password, or remove one of your devices.
         """
 
     @verb(page=True, repeatable=True)
     def revoke(self, group: str, name: str) -> r.Done:
-        """End an access key (admins). Running peers stop sending to its computers at once."""
+        """Revoke an access key (admins). Online peers stop sending to its devices at once."""
 
     @verb(page=True, repeatable=True)
     def list(self, group: str) -> list[r.AccessKey]:

@@ -39,10 +39,6 @@ class Replicas(Subject):
     def last_copies(self, group: str, *, computer: str = "this") -> r.LastCopies:
         """Count what only one `computer` has: "this", a device, or "all" of your devices together."""
 
-    @verb(repeatable=True)
-    def set(self, group: str, copies: int) -> r.Done:
-        """Set the replication factor of a group (admins)."""
-
     @verb(page=True, repeatable=True)
     def list(self, group: str) -> r.Keepers:
         """List the replicas of a group, with its replication factor (members)."""

@@ -46,7 +46,7 @@ class Asks(Enum):
 
 @dataclass(frozen=True)
 class Verb:
-    name: str  # such as "groups.kick"
+    name: str  # such as "members.remove"
     method: Callable[..., Any]
     is_for_page: bool
     is_repeatable: bool

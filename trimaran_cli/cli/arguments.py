@@ -10,7 +10,20 @@ from pathlib import Path
 from trimaran.home import home_folder
 
 _WITH_SUBCOMMANDS = frozenset(
-    {"link", "replica", "sync", "transfer", "group", "key", "trash", "peer", "tracker", "cluster"}
+    {
+        "link",
+        "replica",
+        "sync",
+        "transfer",
+        "group",
+        "member",
+        "device",
+        "key",
+        "trash",
+        "peer",
+        "tracker",
+        "cluster",
+    }
 )
 _OPTIONS_WITH_VALUE = frozenset({"--home", "--trackers", "--ca", "--config"})
 _FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})

@@ -5,12 +5,34 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 RENAMED = {
-    "accept": "group accept",
+    # Groups, members and devices.
+    "accept": "member accept",
+    "cluster groups list": "group list --as-operator",
+    "cluster groups transfer": "member role GROUP USER owner --as-operator",
+    "group accept": "member accept",
+    "group copies": "group config GROUP replication_factor",
+    "group demote": "member role",
+    "group editors": "group config GROUP editors",
+    "group kick": "member remove",
+    "group links": "group config GROUP public_links",
+    "group members": "member list",
+    "group offline": "group config GROUP token_lifetime_seconds",
+    "group promote": "member role",
+    "group quarantine": "member unban",
+    "group reject": "member remove",
+    "group requests": "member list",
+    "group role": "member role",
+    "group show": "member list",
+    "group transfer": "member role",
+    "group withdraw": "group leave",
+    "kick": "member remove",
+    "leave": "group leave",
+    "members": "member list",
+    "peer list": "device list",
+    "peer remove": "device remove",
+    # Trackers and the cluster.
     "backup": "cluster snapshot save",
     "doctor": "tracker doctor",
-    "kick": "group kick",
-    "leave": "group leave",
-    "members": "group members",
     # The daemon.
     "peer limits": "config",
     # Files and transfers.

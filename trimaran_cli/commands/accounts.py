@@ -1,4 +1,4 @@
-"""Accounts: registering, signing in and out, changing the password."""
+"""The `register`, `login`, `logout` and `passwd` commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import PasswordFromStdin, UserName, Yes
-from .keys import ending_keys, foresee
+from .impact import dry_run, revoking_keys
 from .passwords import current_password, is_password_given, new_password
 
 
@@ -32,9 +32,13 @@ def register(
     ] = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Create an account, and sign in with it on this peer.
+    """Create an account, and log in on this device.
 
-    You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin.
+    The command prompts for a password, unless you set TRIMARAN_PASSWORD or use --password-stdin.
+
+    Examples:
+
+        trimaran register ana --trackers https://a:7000,https://b:7000 --ca ca.pem
     """
     out = Output.of(common)
     peer_settings(common)  # without trackers, nobody needs to type a password
@@ -47,10 +51,14 @@ def register(
 def login(
     user: UserName, /, *, password_stdin: PasswordFromStdin = False, common: CommonOptions = DEFAULTS
 ) -> None:
-    """Sign in on this peer. It shares again what you shared before.
+    """Log in on this device, and resume sharing its files.
 
-    You type the password, or set TRIMARAN_PASSWORD, or use --password-stdin. On a new computer, use `trimaran join` with a
-    link from `trimaran invite --device`.
+    The command prompts for the password, unless you set TRIMARAN_PASSWORD or use --password-stdin. On a new device, use
+    `trimaran join` with a device invite instead.
+
+    Examples:
+
+        trimaran login ana
     """
     out, report = Output.of(common), None
     if not common.tracker_urls:
@@ -70,7 +78,12 @@ def login(
 
 
 def logout(*, common: CommonOptions = DEFAULTS) -> None:
-    """Sign out. This peer stops sharing."""
+    """Log out. This device stops sharing.
+
+    Examples:
+
+        trimaran logout
+    """
     with CommandClient(common) as client:
         Output.of(common).answer(client.account.logout(), "Signed out.")
 
@@ -78,19 +91,22 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
 def passwd(
     *, password_stdin: PasswordFromStdin = False, yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
-    """Change your password. All other sessions of your account end.
+    """Change your password, and revoke all other sessions of your account.
 
-    So do the access keys that you made. If computers run with them, it asks first; without a terminal it then needs `--yes`.
+    Your access keys are revoked too. If devices are using them, the command asks first, and a script must pass `--yes`.
 
-    If `trimaran start` or `join` made your account, it has a random password, and you type only the new one.
+    The command prompts for the current and the new password. Scripts can set TRIMARAN_PASSWORD and TRIMARAN_NEW_PASSWORD,
+    or use --password-stdin with one password on each line. An account that `trimaran start` or `join` created has a
+    random password, so only the new one is needed.
 
-    You type both passwords, or set TRIMARAN_PASSWORD (the current one) and TRIMARAN_NEW_PASSWORD, or use
-    --password-stdin with the current one on the first line and the new one on the second.
+    Examples:
+
+        trimaran passwd
     """
     out = Output.of(common)
     with (
         CommandClient(common) as client,
-        ending_keys(out, foresee(out, client.peers.consequences, yes=yes).keys, yes=yes),
+        revoking_keys(out, dry_run(out, client.devices.consequences, yes=yes).keys, yes=yes),
     ):
         if (saved := client.account.saved()).user is None:
             client.account.whoami()  # says what to do, before a password is typed

@@ -73,4 +73,5 @@ OperatorFolder = Annotated[
         help="The folder with the operator's certificate, like a node's data folder.",
     ),
 ]
+AsOperator = Annotated[bool, Parameter(help="Act as a cluster operator, not as a user.")]
 InvitationSeconds = Annotated[int, Parameter(metavar="SECONDS", help="How long it can be used.")]

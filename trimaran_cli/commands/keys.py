@@ -1,17 +1,13 @@
-"""Access keys: making, listing and revoking them. `cli/main.py` signs in with one."""
+"""The `key` commands."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import Annotated
 
 from cyclopts import App, Parameter
 
 from state_machine.names import is_key_user
-from trimaran.errors import TrimaranError, UnavailableError, usage_error
-from trimaran.formatting import format_count, format_names, format_time
+from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.reports import AccessKey, Consequences, SourceReport, SwarmPeer
 from trimaran.values import parse_time
@@ -20,9 +16,11 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import GroupName, Yes, check_name
-from .questions import confirm
+from .impact import dry_run, revoking_keys
 
-app = App(name="key", help="Create, list and revoke access keys, with which computers sign in to a group.")
+app = App(
+    name="key", help="Create, list and revoke access keys, with which servers and CI jobs access a group."
+)
 
 KeyName = Annotated[str, Parameter(help="The key's name, such as ci.", validator=check_name)]
 
@@ -33,127 +31,94 @@ def create(
     /,
     *,
     name: KeyName,
-    write: Annotated[bool, Parameter(help="Let it share files, and new versions of any file.")] = False,
-    valid: Annotated[
-        str | None, Parameter(name="--for", metavar="TIME", help="How long it works, like 30d (for good).")
+    write: Annotated[bool, Parameter(help="Also allow sharing files, and replacing any file.")] = False,
+    expires: Annotated[
+        str | None,
+        Parameter(metavar="TIME", help="The key's lifetime, like 30d. By default it never expires."),
     ] = None,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Make an access key, with which computers download the files of a group (admins).
+    """Create an access key, with which devices download a group's files without an account (admins).
 
-    A computer needs nothing else: put the key into the variable `TRIMARAN_KEY`, or into a file that `TRIMARAN_KEY_FILE`
-    names. One key serves up to 10,000 computers. It ends when you are no longer an admin, change your password, or remove
-    one of your computers.
+    Put the key in `TRIMARAN_KEY`, or in a file named by `TRIMARAN_KEY_FILE`. One key serves up to 10,000 devices. It is
+    revoked when you stop being an admin, change your password, or remove one of your devices.
+
+    Examples:
+
+        trimaran key create crew --name ci --expires 90d
     """
     out = Output.of(common)
+    seconds = None if expires is None else parse_time(expires, "--expires")
     with CommandClient(common) as client:
-        seconds = None if valid is None else parse_time(valid, "--for")
-        made = client.keys.create(group, name, write=write, valid_seconds=seconds)
-    until = f", until {format_time(made.expires_at)}" if made.expires_at else ""
+        created = client.keys.create(group, name, write=write, valid_seconds=seconds)
+    until = f" until {format_time(created.expires_at)}" if created.expires_at else ""
     out.answer(
-        made,
+        created,
         lambda: out.lines(
-            f"This key {'reads and writes' if write else 'reads'} the files of {group}{until}. It is shown only now:",
+            f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once:",
             "",
-            f"  {made.key}",
+            f"  {created.key}",
             "",
-            f"Put it into TRIMARAN_KEY on any computer, and type there: {command_line('ls', group)}",
-            "It ends when you are no longer an admin, change your password, or remove one of your computers.",
-            f"To take it back: {command_line('key revoke', group, name)}",
+            f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}",
+            "It is revoked when you stop being an admin, change your password, or remove one of your devices.",
+            f"To revoke it: {command_line('key revoke', group, name)}",
         ),
     )
-    if made.warning:
-        out.note(made.warning)
+    if created.warning:
+        out.note(created.warning)
 
 
 @app.command(name="list")
 def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """List the access keys of a group, and how many computers have used each within the last hour (admins).
+    """List a group's access keys, with the number of devices that use each now and within the last hour (admins).
 
-    RUNNING counts those that run with it now. When a fleet has changed to a new key, the old one shows 0.
+    Examples:
+
+        trimaran key list crew
     """
     with CommandClient(common) as client:
         keys = client.keys.list(group)
     Output.of(common).answer_table(
         keys,
-        ("NAME", "MAY", "MADE BY", "SINCE", "UNTIL", "RUNNING", "LAST HOUR"),
+        ("NAME", "ACCESS", "CREATED BY", "CREATED", "EXPIRES", "ONLINE", "LAST HOUR"),
         [
             (
                 key.name,
                 "write" if key.write else "read",
                 key.made_by,
                 format_time(key.made_at),
-                format_time(key.expires_at) + " (expired)" * key.is_expired if key.expires_at else "-",
+                _expiry(key),
                 key.running,
                 key.computers,
             )
             for key in keys
         ],
-        empty=f"{group} has no access key. To make one: {command_line('key create', group, name='NAME')}",
+        empty=f"{group} has no access keys. To create one: {command_line('key create', group, name='NAME')}",
     )
+
+
+def _expiry(key: AccessKey) -> str:
+    if key.expires_at is None:
+        return "never"
+    return format_time(key.expires_at) + (" (expired)" if key.is_expired else "")
 
 
 @app.command
 def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
-    """End an access key (admins). Transfers to its computers end at once. What they have downloaded stays.
+    """Revoke an access key (admins). Transfers to its devices stop at once, but downloaded files stay.
 
-    If computers run with it, it asks first. Without a terminal it then needs `--yes`.
+    If devices are using the key, the command asks first, and a script must pass `--yes`.
+
+    Examples:
+
+        trimaran key revoke crew ci
     """
     out = Output.of(common)
     with CommandClient(common) as client:
-        ending = []
-        with _unless_refused(yes=yes):
-            ending = [key for key in client.keys.list(group) if key.name == name and not key.is_expired]
-        with ending_keys(out, ending, yes=yes):
-            out.answer(client.keys.revoke(group, name), f"The key {name} to {group} no longer works.")
-
-
-def foresee(out: Output, ask: Callable[[], Consequences], *, yes: bool) -> Consequences:
-    """Return what an act would end, and name the last copies that it would cost."""
-    found = Consequences(links=0, keys=[], keepers=[], last_copies=[])
-    with _unless_refused(yes=yes):
-        found = ask()
-    for sentence in () if out.json else found.last_copies:
-        out.note(sentence)
-    return found
-
-
-@contextmanager
-def _unless_refused(*, yes: bool) -> Iterator[None]:
-    try:
-        yield
-    except UnavailableError:
-        if not yes:
-            raise  # else a short outage would spare the question
-    except TrimaranError:
-        pass  # the command itself says what is wrong
-
-
-@contextmanager
-def ending_keys(out: Output, keys: list[AccessKey], *, yes: bool, question: str = "") -> Iterator[None]:
-    """Surround an act that ends these keys: ask before it, and say after it what was cut off.
-
-    `question` is asked even if no computer runs. A fleet is too costly to lose by a script, so that needs `--yes`.
-    """
-    running = sum(key.running for key in keys)
-    names = format_names([f"{key.name} of {key.group} ({key.running} running)" for key in keys], shown=10)
-    subject = f"access key{'s' * (len(keys) > 1)} {names}"
-    computers = format_count(running, "computer")
-    if running and not yes and not sys.stdin.isatty():
-        raise usage_error(
-            f"This would end the {subject}, and cut off {computers}. Nothing was done.",
-            "To cut them off, add --yes. Or first give them another key that stays: "
-            + command_line("key create", keys[0].group, name="NAME"),
-            code="keys-in-use",
-        )
-    if running:
-        confirm(f"This ends the {subject}, and cuts off {computers}. {question or 'Go on?'}", yes=yes)
-    elif question:
-        confirm(f"This ends the {subject}. {question}" if keys else question, yes=yes)
-    yield
-    if keys:
-        cut_off = f" That cut off {computers}, which `rollout` no longer counts." * bool(running)
-        out.note(f"This has ended the {subject}.{cut_off}")
+        impact = dry_run(out, lambda: Consequences(keys=client.keys.list(group)), yes=yes)
+        in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
+        with revoking_keys(out, in_use, yes=yes):
+            out.answer(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")
 
 
 def peer_label(peer: SourceReport | SwarmPeer) -> str:

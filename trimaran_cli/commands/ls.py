@@ -80,7 +80,7 @@ def _list_shares(client: Client, out: Output, group: str) -> None:
     shares = client.ls(group)
     hint = f" To share one: {command_line('share', 'PATH', group=group)}"
     with suppress(TrimaranError):
-        if not shares and not out.json and client.groups.show(group).role == "reader":
+        if not shares and not out.json and client.members.list(group).role == "reader":
             hint = ""
     rows = [
         (

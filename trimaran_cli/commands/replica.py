@@ -19,7 +19,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 from .arguments import GroupName, Yes, check_name, check_not_empty
-from .keys import foresee
+from .impact import dry_run
 from .questions import agrees, confirm
 
 SHOWN_MAX = 10
@@ -88,7 +88,7 @@ def remove(
     """
     out, name = Output.of(common), device or "this device"
     with CommandClient(common) as client:
-        if foresee(
+        if dry_run(
             out, lambda: client.groups.consequences(group, "unkeep", device or ""), yes=True
         ).last_copies:
             confirm(f"Remove the replica of {group} on {name}?", yes=yes)

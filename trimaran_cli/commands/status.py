@@ -92,7 +92,7 @@ def _redundancy(safety: Safety) -> list[str]:
 
 
 def request_line(request: WaitingRequest) -> str:
-    accepting = command_line("group accept", request.group, request.user, request.role)
+    accepting = command_line("member accept", request.group, request.user, role=request.role)
     return f"{request.user} asks to join {request.group}. To accept: {accepting}"
 
 

@@ -26,7 +26,7 @@ async def lose_the_sharers_computer(network: Network, narrator: Narrator) -> boo
     await asyncio.gather(network.start_peer("dan"), asyncio.to_thread(make_random_file, file, FILE_BYTES))
     sha256 = await asyncio.to_thread(sha256_of, file)
     await network.create_group(GROUP, "ana", ("cho", "dan"))
-    await network.call("ana", lambda ana: ana.groups.promote(GROUP, "dan"))
+    await network.call("ana", lambda ana: ana.members.role(GROUP, "dan", "admin"))
     await network.call("dan", lambda dan: dan.replicas.add(GROUP, network.folder / "kept-by-dan"))
     await network.call("ana", lambda ana: ana.share(file, GROUP, wait=True))
     narrator.tell(

@@ -139,7 +139,7 @@ class Network:
 
 
 def _accept(admin: Client, group: str, user: str) -> None:
-    admin.groups.accept(group, user)
+    admin.members.accept(group, user)
 
 
 def _on_this_loop(on_progress: Callable[[Progress], None]) -> Callable[[Progress], None]:

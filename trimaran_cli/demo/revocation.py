@@ -44,7 +44,7 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
     beginning = asyncio.create_task(has_begun.wait())
     await asyncio.wait({download, beginning}, return_when=asyncio.FIRST_COMPLETED)
     beginning.cancel()
-    await network.call("ana", lambda ana: ana.groups.kick(group, "cho"))
+    await network.call("ana", lambda ana: ana.members.remove(group, "cho"))
     removed_at = time.monotonic()
     narrator.tell("ana removes cho from the group while cho downloads another file from ana.")
     try:

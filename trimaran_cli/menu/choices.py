@@ -51,17 +51,22 @@ def _limits(ask: Questions) -> list[str]:
 def _accept_request(ask: Questions) -> list[str]:
     group = ask.my_group()
     request = ask.request_of(group)
-    return ["group", "accept", group, request.user, request.role]
+    return ["member", "accept", group, request.user, "--role", request.role]
 
 
-def _user_command(
-    subcommand: str, user_of: Callable[[Questions, str], str] = Questions.member_of
-) -> Callable[[Questions], list[str]]:
-    def arguments(ask: Questions) -> list[str]:
-        group = ask.my_group()
-        return ["group", subcommand, group, user_of(ask, group)]
+def _reject_request(ask: Questions) -> list[str]:
+    group = ask.my_group()
+    return ["member", "remove", group, ask.request_of(group).user]
 
-    return arguments
+
+def _remove_member(ask: Questions) -> list[str]:
+    group = ask.my_group()
+    return ["member", "remove", group, ask.member_of(group)]
+
+
+def _change_role(ask: Questions) -> list[str]:
+    group = ask.my_group()
+    return ["member", "role", group, ask.member_of(group), ask.role()]
 
 
 MORE = Choice("More choices", lambda _: [])  # `main.py` then shows `SIGNED_IN`
@@ -103,23 +108,19 @@ SIGNED_IN: tuple[Section, ...] = (
             Choice("List all groups", lambda _: ["group", "list"]),
             Choice("Create a group", lambda ask: ["group", "create", ask.text("The new group's name")]),
             Choice("Ask to join a group", lambda ask: ["group", "join", ask.other_group()]),
-            Choice("Withdraw my request", lambda ask: ["group", "withdraw", ask.other_group()]),
-            Choice("List a group's members", lambda ask: ["group", "members", ask.my_group()]),
+            Choice("Withdraw my request", lambda ask: ["group", "leave", ask.other_group()]),
+            Choice("List a group's members", lambda ask: ["member", "list", ask.my_group()]),
             Choice("Leave a group", lambda ask: ["group", "leave", ask.my_group()]),
         ),
     ),
     Section(
         "Managing a group",
         (
-            Choice("List requests to join", lambda ask: ["group", "requests", ask.my_group()]),
+            Choice("List requests to join", lambda ask: ["member", "list", ask.my_group()]),
             Choice("Accept a request", _accept_request),
-            Choice(
-                "Reject a request", _user_command("reject", lambda ask, group: ask.request_of(group).user)
-            ),
-            Choice("Remove a member", _user_command("kick")),
-            Choice("Make a member an admin", _user_command("promote")),
-            Choice("Make an admin a plain member", _user_command("demote")),
-            Choice("Make a member the owner", _user_command("transfer")),
+            Choice("Reject a request", _reject_request),
+            Choice("Remove a member", _remove_member),
+            Choice("Change a member's role", _change_role),
             Choice("Read the group's log", lambda ask: ["group", "log", ask.my_group()]),
             Choice("Delete a group", lambda ask: ["group", "delete", ask.my_group()]),
         ),

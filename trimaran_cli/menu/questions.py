@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, get_args
 
 from rich.console import Console
 from rich.prompt import Confirm, Prompt
@@ -17,7 +17,7 @@ from rich.text import Text
 from trimaran.client import Client
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_size, printable
-from trimaran.reports import Group, JoinRequest
+from trimaran.reports import Group, JoinRequest, Role
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.status import request_line
@@ -123,12 +123,15 @@ class Questions:
         return [files[index].name for index in picked]
 
     def member_of(self, group: str) -> str:
-        members = self._fetch(lambda client: client.groups.show(group)).members
+        members = self._fetch(lambda client: client.members.list(group)).members
         titles = [f"{member.user}  ({member.role})" for member in members]
         return members[self._pick_indexes("Which member", titles, "There are no members.")[0]].user
 
+    def role(self) -> str:
+        return self._pick("Which role", get_args(Role), "")
+
     def request_of(self, group: str) -> JoinRequest:
-        requests = self._fetch(lambda client: client.groups.requests(group))
+        requests = self._fetch(lambda client: client.members.list(group)).requests
         titles = [f"{request.user} (as a {request.role})" for request in requests]
         return requests[self._pick_indexes("Whose request", titles, f"Nobody asks to join {group}.")[0]]
 

@@ -8,15 +8,15 @@ import { List, agree, endsWords, unawareWords, useActs } from "/lists.js";
 import { Copy, isKey, named, time } from "/parts.js";
 
 async function removeComputer({ peer_id }, name, tell) {
-  const ending = await act("peers.consequences", { peer_id });
+  const ending = await act("devices.consequences", { peer_id });
   const text = ["It is locked out at once, with the homes that were copied from it. Your unused links for a next computer end.",
     "What it has downloaded stays on its disk."];
   if (!await agree({ title: `Remove the computer ${name}?`, yes: "Remove", text, ending })) return null;
-  await act("peers.remove", { peer_id });
+  await act("devices.remove", { device: peer_id });
   const said = [`The computer ${name} is removed.`, endsWords("This has ended", ending),
     "If it was stolen, also remove each computer that was added after the theft, even if you know its name."];
   tell(said); // the next answer takes some seconds
-  const after = await act("peers.after_removal", {}).catch(() => null), trackers = Object.keys(after?.trackers ?? {});
+  const after = await act("devices.after_removal", {}).catch(() => null), trackers = Object.keys(after?.trackers ?? {});
   return [...said, unawareWords(after?.unaware, name), trackers.length > 0
     && `If it ran your tracker ${named(trackers, "or")}, a thief still controls the whole cluster. To end that, type \`trimaran cluster `
     + `remove ${trackers.length > 1 ? "NODE" : trackers[0]}\` on a computer with another tracker, and then: trimaran cluster ca rotate`];
@@ -32,7 +32,7 @@ function AddComputer({ me, onClose }) {
 
 export function Computers({ me }) {
   const isPerson = Boolean(me) && !isKey(me), [run, outcome] = useActs(), [isAdding, setAdding] = useState(false);
-  const { answer, error } = useAnswer(isPerson && "peers.list", {});
+  const { answer, error } = useAnswer(isPerson && "devices.list", {});
   if (!isPerson) return null;
   const names = new Map(answer?.map((each) => [each.peer_id, each.name || each.peer_id.slice(0, 12)]));
   const rows = answer?.map((each) => {

@@ -122,14 +122,14 @@ export function makeGuestLink(file) {
     <${Choice} name="seconds" label="Works for" options=${LINK_TIMES}/><//>`);
 }
 
-export function GuestLinks({ group: { name: group, role, owner, changes, guest_links: isAllowed } }) {
+export function GuestLinks({ group: { name: group, role, owner, changes, public_links: isAllowed } }) {
   const [run, outcome] = useActs(), { answer, error } = useAnswer("links.list", {}, changes);
   const isKnown = isAllowed !== undefined; // not while no tracker answers
   const change = async () => {
     const agreed = await (isAllowed
       ? agree({ title: "Forbid guest links?", yes: "Forbid", text: [`The guest links of all members to ${group} end for good.`] })
       : ask({ title: "Allow guest links?", yes: "Allow", text: `Every member can then give files of ${group} to people outside it.` }));
-    if (agreed) await act("groups.allow_guest_links", { group, allowed: !isAllowed });
+    if (agreed) await act("groups.config", { group, changes: { public_links: !isAllowed } });
   };
   const rows = isKnown ? answer?.filter((link) => link.group === group).map((link) => ({
     key: link.id, label: `guest link to ${link.name}`,

@@ -22,7 +22,7 @@ function Requests({ group }) {
   const found = requests.filter((each) => each.user.toLowerCase().includes(filter.toLowerCase()));
   const answer = (verb, fields) => run(() => act(verb, { group: name, ...fields }));
   const question = { title: "Refuse all requests?", yes: "Refuse all", text: ["They can ask again after a day."] };
-  const refuseAll = () => run(async () => await agree(question) && act("groups.reject_all", { group: name }));
+  const refuseAll = () => run(async () => await agree(question) && act("members.reject_all", { group: name }));
   if (!requests.length && !outcome) return null;
   return html`<section class="people-list" aria-label="Requests to join">${outcome}
     ${(filter || requests.length > NAMES_SHOWN) && html`<div class="row">
@@ -32,44 +32,44 @@ function Requests({ group }) {
       <button onClick=${refuseAll}>Refuse all</button></div>`}
     ${found.slice(0, NAMES_SHOWN).map(({ user, role }) => html`<div class="note" key=${user}>
       <span class="grow"><strong>${user}</strong> asks to join${role === "reader" && " as a reader"}.</span>
-      <button class="main" disabled=${busy} aria-label=${`Let ${user} in`} onClick=${() => answer("groups.accept", { user, role })}>Let in</button>
-      <button disabled=${busy} aria-label=${`Refuse ${user}`} onClick=${() => answer("groups.reject", { user })}>Refuse</button>
+      <button class="main" disabled=${busy} aria-label=${`Let ${user} in`} onClick=${() => answer("members.accept", { user, role })}>Let in</button>
+      <button disabled=${busy} aria-label=${`Refuse ${user}`} onClick=${() => answer("members.remove", { user })}>Refuse</button>
     </div>`)}</section>`;
 }
 
 /** The acts on members. Each asks first if it ends something, and returns the sentences that say what has happened. */
 function memberActs({ name: group, role, members }) {
   const foresee = (kind, whom = "") => act("groups.consequences", { group, act: kind, whom });
-  const raise = (verb, words, more) => async (user) => {
-    await act(verb, { group, user, ...more });
+  const raise = (newRole, words) => async (user) => {
+    await act("members.role", { group, user, role: newRole });
     say(`${user} is ${words} of ${group}.`);
   };
-  const lower = (kind, verb, words, text, more) => async (user) => {
-    const ending = await foresee(kind, user);
+  const lower = (newRole, words, text) => async (user) => {
+    const ending = await foresee(newRole, user);
     if (!await agree({ title: `Make ${user} ${words}?`, yes: "Change the role", text, ending })) return null;
-    await act(verb, { group, user, ...more });
+    await act("members.role", { group, user, role: newRole });
     return [`${user} is ${words} of ${group}.`, endsWords("This has ended", ending)];
   };
   return {
-    promote: raise("groups.promote", "an admin"),
-    letWrite: raise("groups.set_role", "a member", { role: "member" }),
-    demote: lower("demote", "groups.demote", "a member", ["A member shares files, and lets nobody in."]),
-    makeReader: lower("reader", "groups.set_role", "a reader",
-      ["A reader downloads, and changes nothing. A reader's copies do not count."], { role: "reader" }),
+    promote: raise("admin", "an admin"),
+    letWrite: raise("member", "a member"),
+    demote: lower("member", "a member", ["A member shares files, and lets nobody in."]),
+    makeReader: lower("reader", "a reader",
+      ["A reader downloads, and changes nothing. A reader's copies do not count."]),
     async transfer(user) {
       const text = [`You become an admin. Only ${user} can give it back.`];
       if (await agree({ title: `Make ${user} the owner of ${group}?`, yes: "Hand over", text })) {
-        await raise("groups.transfer", "the owner")(user);
+        await raise("owner", "the owner")(user);
       }
     },
     async remove(user, tell) {
       const ending = await foresee("kick", user);
       const text = [`${user} gets no more files, and keeps those that have arrived. The group loses the copies on ${user}'s computers.`];
       if (!await agree({ title: `Remove ${user} from ${group}?`, yes: "Remove", text, ending })) return null;
-      const { links_ended: links } = await act("groups.kick", { group, user });
+      const { links_ended: links } = await act("members.remove", { group, user });
       const said = [`${user} is no longer a member of ${group}.`, endsWords("This has ended", { ...ending, links })];
       tell(said); // the next answer takes some seconds
-      return [...said, unawareWords(await act("groups.unaware_peers", { group, user }).catch(() => null), user)];
+      return [...said, unawareWords(await act("members.unaware_peers", { group, user }).catch(() => null), user)];
     },
     async leave() {
       const ending = await foresee("leave");
@@ -120,7 +120,7 @@ function Editors({ group: { name: group, role, editors }, run }) {
   const isOpen = editors === "all";
   const text = "Every member can then share a new version of any file, and restore an old one. Earlier versions stay in the list.";
   const change = async () => (isOpen || await ask({ title: "Let all members replace files?", yes: "Let them", text }))
-    && act("groups.set_editors", { group, editors: isOpen ? "sharers" : "all" });
+    && act("groups.config", { group, changes: { editors: isOpen ? "sharers" : "all" } });
   return html`<div class="row"><p class="grow quiet">${isOpen ? "Every member may replace every file with a new version."
       : "Only admins, and the member who shared a file first, may replace it with a new version."}</p>
     ${role === "owner" && html`<button onClick=${() => run(change)}>

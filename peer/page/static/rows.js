@@ -113,7 +113,7 @@ function menuOf({ item, local: { row }, now, group, onOpen, onGet }) {
     isOnDisk && { text: "Show in folder", onClick: () =>
       attempt("Showing", item, () => showInFolder(share.group, share.name, entry?.path ?? "")) },
     onOpen && isShare && { text: "Versions and copies", onClick: () => onOpen(item) },
-    isShare && file && group?.guest_links && canWrite(group) && now.isHere && row?.state !== "changed"
+    isShare && file && group?.public_links && canWrite(group) && now.isHere && row?.state !== "changed"
       && { text: "Make a guest link", onClick: () => makeGuestLink(file) },
     isManaged && { text: "Rename", onClick: () => rename(file) },
     isShare && row && !now.isActive && { text: "Stop sharing from here", onClick: () => unshare(row) },

@@ -43,7 +43,7 @@ def ana(hosts: list[Host], tmp_path_factory: pytest.TempPathFactory) -> Iterator
             (folder / f"my {name}").write_bytes(content)
         for name in (FILE, FOLDER):
             ana.answer("share", f"my {name}", "--name", name, "--group", "crew")
-        ana.answer("group", "links", "crew", "on")
+        ana.answer("group", "config", "crew", "public_links", "true")
         yield ana
     finally:
         ana.run("stop")

@@ -20,7 +20,7 @@ def test_sharing_and_getting_go_on(tmp_path: Path) -> None:
         ana, ben = nodes.person("ana"), nodes.person("ben")
         ana.ok("group", "create", "crew")
         ben.ok("group", "join", "crew")
-        ana.ok("group", "accept", "crew", "ben")
+        ana.ok("member", "accept", "crew", "ben")
         ana.start_peer()
         try:
             for offset in ("+5m", "-3h", "+2y", "-2y"):

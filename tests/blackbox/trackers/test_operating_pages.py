@@ -95,7 +95,7 @@ def test_the_life_of_a_cluster(tmp_path: Path) -> None:
             )
         ben.ok("group", "create", "crew")
         ana.ok("group", "join", "crew")
-        ben.ok("group", "accept", "crew", "ana")
+        ben.ok("member", "accept", "crew", "ana")
 
         operator.lose("host1")
         operator.follow("trackers.md", "Replacing a node")

@@ -71,7 +71,7 @@ def test_running_peers_go_on_after_a_recovery_that_was_repeated(nodes: Nodes, tm
     ana, ben = nodes.person("ana"), nodes.person("ben")
     ana.ok("group", "create", "crew")
     ben.ok("group", "join", "crew")
-    ana.ok("group", "accept", "crew", "ben")
+    ana.ok("member", "accept", "crew", "ben")
     for name in ("before", "after"):
         (tmp_path / name).write_text(name * 1000)
     ana.start_peer()

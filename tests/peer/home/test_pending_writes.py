@@ -98,9 +98,9 @@ async def _is_member(peers: Peers) -> None:
     ("argv", "before"),
     [
         pytest.param(("group", "create", "hulls"), _nothing, marks=pytest.mark.long),
-        pytest.param(("group", "accept", "boats", "zoe", "member"), _asks, marks=pytest.mark.long),
-        (("group", "kick", "boats", "zoe"), _is_member),
-        pytest.param(("group", "promote", "boats", "zoe"), _is_member, marks=pytest.mark.long),
+        pytest.param(("member", "accept", "boats", "zoe"), _asks, marks=pytest.mark.long),
+        (("member", "remove", "boats", "zoe"), _is_member),
+        pytest.param(("member", "role", "boats", "zoe", "admin"), _is_member, marks=pytest.mark.long),
         pytest.param(("group", "delete", "boats"), _nothing, marks=pytest.mark.long),
         (("group", "leave", "boats"), _nothing),
         (("register", "yan"), _nothing),

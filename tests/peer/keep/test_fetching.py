@@ -69,7 +69,7 @@ async def test_a_false_entry_with_the_manifest_of_a_file_does_not_hold_that_back
 
 async def test_a_slow_version_holds_back_no_newer_one_and_arrives_later(crew: Crew) -> None:
     await crew.keeper("ben")
-    await crew.do("ana", "groups.set_editors", group="boats", editors="all")
+    await crew.do("ana", "groups.config", group="boats", changes={"editors": "all"})
     await trickle(crew, "plan")
     await crew.share(plan := write(crew.folder / "plan", data=b"two"), force=True, wait=False)
     await kept_as(crew, plan)
@@ -79,7 +79,7 @@ async def test_a_slow_version_holds_back_no_newer_one_and_arrives_later(crew: Cr
 
 async def test_a_slow_version_holds_back_no_earlier_one_of_another_member(crew: Crew) -> None:
     await crew.keeper("ben")
-    await crew.do("ana", "groups.set_editors", group="boats", editors="all")
+    await crew.do("ana", "groups.config", group="boats", changes={"editors": "all"})
     await trickle(crew, "plan", BIG[::-1], "ana")
     await crew.on("eve")
     await crew.do("eve", "client.limits", up_bytes_per_second=4096)

@@ -82,7 +82,7 @@ async def test_a_released_file_waits_for_a_day_and_for_ten_minutes_without_a_bre
     away.rename(folder / ".trimaran/replica")
     assert await stays(), "its rounds have failed"
 
-    await crew.do("ana", "replicas.set", group="boats", copies=2)
+    await crew.do("ana", "groups.config", group="boats", changes={"replication_factor": 2})
     await until(lambda: (folder / "model").exists(), what="a new claim ends the release")
 
 
@@ -100,7 +100,7 @@ async def test_a_release_that_is_refused_releases_nothing(
 
     monkeypatch.setattr(ben.client, "change_claims", refuse)
     async with cho.keepers.by_group["boats"].lock:
-        await crew.do("ana", "replicas.set", group="boats", copies=1)
+        await crew.do("ana", "groups.config", group="boats", changes={"replication_factor": 1})
         await crew.rounds("ben")
         assert (folder / "model").exists()
 

@@ -45,11 +45,11 @@ async def test_status_asks_for_two_keepers_and_names_those_that_wait(crew: Crew)
     for user, machine in (("dan", "ben"), ("cho", "cho")):  # dan would not help
         await crew.on(user, machine)
         await crew.do(user, "replicas.add", group="boats", folder=crew.kept(user))
-    await crew.do("ana", "replicas.set", group="boats", copies=1)
+    await crew.do("ana", "groups.config", group="boats", changes={"replication_factor": 1})
     await says(crew, "trimaran replica approve boats cho/cho")
     await crew.do("ana", "replicas.approve", group="boats", device="cho/cho")
-    await says(crew, "trimaran group copies boats 2")
-    await crew.do("ana", "replicas.set", group="boats", copies=2)
+    await says(crew, "trimaran group config boats replication_factor 2")
+    await crew.do("ana", "groups.config", group="boats", changes={"replication_factor": 2})
     assert (await says(crew, YES)).waiting_keepers == ["dan/ben"]
 
 
@@ -135,7 +135,7 @@ def holdings_of(state: Any, peer_id: str) -> list[Any]:
 
 @pytest.mark.parametrize("own", ["ana", "ben"])
 async def test_the_one_copy_that_a_group_wants_is_on_another_computer(crew: Crew, own: str) -> None:
-    await crew.do("ana", "replicas.set", group="boats", copies=1)
+    await crew.do("ana", "groups.config", group="boats", changes={"replication_factor": 1})
     await crew.keeper(own, machine="ana")
     await crew.keeper("cho")
     model = write(crew.folder / "model", weights=b"1")
@@ -156,11 +156,11 @@ async def test_the_one_copy_that_a_group_wants_is_on_another_computer(crew: Crew
 
 async def test_the_replica_of_a_demoted_admin_keeps_its_files_until_it_is_accepted_again(crew: Crew) -> None:
     await crew.on("ben")
-    await crew.do("ana", "groups.promote", group="boats", user="ben")
+    await crew.do("ana", "members.role", group="boats", user="ben", role="admin")
     await crew.do("ben", "replicas.add", group="boats", folder=crew.kept("ben"))
     await crew.share(write(crew.folder / "model", weights=b"1"))
 
-    await crew.do("ana", "groups.demote", group="boats", user="ben")
+    await crew.do("ana", "members.role", group="boats", user="ben", role="member")
     await crew.rounds("ben")
     assert await crew.kept_counts("model") == [0]
     assert (crew.kept("ben") / "model/weights").read_bytes() == b"1"

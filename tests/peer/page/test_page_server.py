@@ -223,18 +223,17 @@ def test_the_page_gets_no_new_right_unnoticed() -> None:
         *("sync.add", "client.join", "client.limits", "client.share", "sync.remove"),
         *("transfers.cancel", "transfers.pause", "transfers.resume"),
         *("files.info", "files.stat", "client.unshare", "group_links.create"),
-        *("groups.accept", "groups.create", "groups.join", "groups.kick", "groups.reject"),
+        *("members.accept", "groups.create", "groups.join", "members.remove"),
         *("client.rollout", "client.diff", "files.deleted", "client.restore", "client.log"),
         *("files.forget", "client.rm", "client.mv"),
         # for People and Settings; SECURITY.md says what a stolen token of a tab gains by them
         *("replicas.add", "replicas.local", "client.rollout", "replicas.remove"),
         *("replicas.approve", "replicas.list", "replicas.redundancy"),
         *("group_links.list", "group_links.revoke", "links.revoke", "links.list"),
-        *("groups.allow_guest_links", "groups.consequences", "groups.delete", "groups.demote"),
-        *("groups.leave", "groups.promote", "groups.reject_all", "groups.set_role"),
-        "groups.set_editors",
-        *("groups.transfer", "groups.unaware_peers", "keys.create", "keys.list", "keys.revoke"),
-        *("peers.after_removal", "peers.consequences", "peers.create_link", "peers.list", "peers.remove"),
+        *("groups.config", "groups.consequences", "groups.delete", "groups.leave"),
+        *("members.reject_all", "members.role", "members.unaware_peers"),
+        *("devices.after_removal", "devices.consequences", "devices.list", "devices.remove"),
+        *("keys.create", "keys.list", "keys.revoke", "peers.create_link"),
     }
 
 
@@ -243,7 +242,7 @@ async def test_the_page_obeys_the_rules_of_the_commands(
 ) -> None:
     page = Client(http, await host_of(ana).open_page())
     await page.enter()
-    status, answer = await page.ask("POST", "/api/do/groups.kick", json={"group": "boats", "user": "ana"})
+    status, answer = await page.ask("POST", "/api/do/members.remove", json={"group": "boats", "user": "ana"})
     assert (status, answer["error"]["message"]) == (400, "You cannot remove yourself. Nothing was changed.")
     (tmp_path / "note").write_text("ahoy")
     _, answer = await page.ask(
@@ -281,7 +280,7 @@ async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_auth
 
     pipe = {"group": "boats", "name": "note", "message": "", "creates_group": False, "wait": False}
     await put(ben, "first", replace=False)
-    await do(ana, "groups.set_editors", group="boats", editors="all")
+    await do(ana, "groups.config", group="boats", changes={"editors": "all"})
     await put(cat, "second", replace=True)
     assert {each.owner for each in await do(cat, "client.log", shared="boats/note")} == {"ben"}
     pages = {each: Client(http, await host_of(each).open_page()) for each in (ben, cat)}
@@ -290,7 +289,7 @@ async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_auth
         file = await page.document("file/boats/note")
         assert (file["may_replace"], file["may_manage"]) == (True, session is ben)
 
-    await do(ana, "groups.set_editors", group="boats", editors="sharers")
+    await do(ana, "groups.config", group="boats", changes={"editors": "sharers"})
     await pages[cat].document("file/boats/note", lambda file: not file["may_replace"])
     assert ["--replace" in hint for hint in await advice(ben)] == [True, True]
     assert ["--replace" in hint for hint in await advice(cat)] == [False, False]
@@ -308,7 +307,7 @@ async def test_wrong_arguments_are_refused(ana: Session, http: aiohttp.ClientSes
         ("client.limits", b'{"up_bytes_per_second": "3"}'),
         ("client.share", b'{"path": 3, "group": "boats"}'),
         ("client.share", b'{"path": "/", "on_progress": 1}'),
-        ("groups.accept", b"{}"),
+        ("members.accept", b"{}"),
     ):
         assert (await page.ask("POST", f"/api/do/{action}", data=body))[0] == 400
 

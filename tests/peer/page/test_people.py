@@ -13,7 +13,7 @@ from cluster.api import types as t
 from cluster.api.computer import VARIABLE
 from cluster.api.tasks import cancel_and_wait
 from peer.session.local import LocalSession
-from peer.verbs import copies, groups
+from peer.verbs import copies, groups, members
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
 from testkit.browser import Browser, assert_accessible, take_picture
@@ -22,6 +22,7 @@ from testkit.people import Person
 from testkit.ports import free_base_port
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
+from trimaran import reports as r
 from trimaran.reports import Change
 
 
@@ -135,7 +136,7 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         await agree(page, "Remove", "locked out at once")
         await page.get_by_text(f"The computer {name} is removed.").wait_for()
         await assert_accessible(page)
-        laptop.refusal("group", "members", "crew")
+        laptop.refusal("group", "config", "crew")
 
         await page.get_by_role("link", name="crew").click()
         await page.get_by_role("link", name="People").click()
@@ -229,16 +230,16 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     assert await button(bens, "Invite").count() + await section(bens, "Guest links").count() == 0
     await bens.close()
 
-    list_members = groups.members
+    list_members = members.list_members
 
-    async def many(host: Host, group: str) -> t.GroupAnswer:
+    async def many(host: Host, group: str) -> r.MemberList:
         answer = await list_members(host, group)
         if any(each.role == "reader" for each in answer.members):  # ben's row would be behind all others
             return answer
-        more = [t.MemberView(user=f"u{n}", role="member", since=answer.members[0].since) for n in range(1000)]
+        more = [r.Member(user=f"u{n}", role="member", since=answer.members[0].since) for n in range(1000)]
         return msgspec.structs.replace(answer, members=answer.members + more)
 
-    monkeypatch.setattr(groups, "members", many)
+    monkeypatch.setattr(members, "list_members", many)
     await choose(anas, "ben", "Make member")
     await anas.get_by_text("952 more.").wait_for()
     await anas.get_by_label("Filter Members").fill("u999")
@@ -297,6 +298,6 @@ async def test_the_role_that_a_reader_has_already_ends_no_link(peers: Peers) -> 
         async with host_of(ana).account() as account:
             await account.trackers.create_link("boats", body)
         foreseen = await do(ana, "groups.consequences", group="boats", act="reader", whom="ben")
-        await do(ana, "groups.set_role", **make_reader)
+        await do(ana, "members.role", **make_reader)
         left = await do(ana, "group_links.list", group="boats")
         assert (foreseen.links, len(left)) == (ended, 1 - ended)

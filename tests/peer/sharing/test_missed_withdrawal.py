@@ -50,7 +50,7 @@ async def test_a_withdrawn_version_is_not_served_after_it_is_published_again(
     peers: Peers, tmp_path: Path, role: str, name: str
 ) -> None:
     ben, ana, mal = [await start(peers, user) for user in ("ben", "ana", "mal")]
-    await groups.set_editors(host_of(ben), "boats", "all")
+    await groups.config(host_of(ben), "boats", {"editors": "all"})
     first = await publish_two_versions(ana, ben, tmp_path, role)
     assert await is_sent(ben, mal, first.manifest_id)
     await peers.close(ben)

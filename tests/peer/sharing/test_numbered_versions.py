@@ -24,8 +24,8 @@ async def test_a_version_that_came_during_the_hashing_is_not_replaced(
     await share(ada, adas, "plan")
     with pytest.raises(DeniedError) as refused:
         await share(ben, bens, "plan", replace=True)
-    assert "group editors boats all" in refused.value.hint
-    await groups.set_editors(host_of(ada), "boats", "all")
+    assert "group config boats editors all" in refused.value.hint
+    await groups.config(host_of(ada), "boats", {"editors": "all"})
     hash_files = Publisher.hash
 
     async def hash_while_ben_publishes(*arguments: Any) -> Any:

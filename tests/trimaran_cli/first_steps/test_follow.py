@@ -59,7 +59,7 @@ async def test_a_followed_group_survives_what_people_do(
     assert (crew / "film.mkv").read_bytes() == new
     assert (crew / "notes.txt").read_text() == "mine"
 
-    ana.answer("group", "kick", "followed", "ben")
+    ana.answer("member", "remove", "followed", "ben")
     await reported(lambda report: "no longer a member" in report["reason"])
     assert {path.name for path in crew.iterdir()} == {
         ".trimaran",

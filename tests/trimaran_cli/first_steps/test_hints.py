@@ -67,13 +67,13 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     paste(ben, says(ben, "sync", "remove", "family", exit_code=3))
 
     says(ana, "invite", "--", GROUP)
-    paste(ana, says(ana, "group", "kick", "--", GROUP, "ben"), "a new one: ")
+    paste(ana, says(ana, "member", "remove", "--", GROUP, "ben"), "a new one: ")
     paste(ben, says(ben, "ls", "--", GROUP, exit_code=4))  # he asks to join
     paste(ana, says(ana, "status"), "To accept: ")
-    paste(ben, says(ben, "group", "kick", "--", GROUP, "ben", exit_code=2))
-    assert [member["user"] for member in ana.answer("group", "members", "family")["members"]] == ["ana"]
-    paste(ana, says(ana, "group", "kick", "family", "typo", exit_code=3), GROUP="family")
-    paste(ana, says(ana, "group", "accept", "family", "typo", "member", exit_code=3), GROUP="family")
+    paste(ben, says(ben, "member", "remove", "--", GROUP, "ben", exit_code=2))
+    assert [member["user"] for member in ana.answer("member", "list", "family")["members"]] == ["ana"]
+    paste(ana, says(ana, "member", "remove", "family", "typo", exit_code=3), GROUP="family")
+    paste(ana, says(ana, "member", "accept", "family", "typo", exit_code=3), GROUP="family")
 
 
 @pytest.mark.slow

@@ -107,7 +107,7 @@ def test_a_home_belongs_to_two_clusters(
     listed = dan.run("transfer", "list").stdout
     assert listed.index("crew") < listed.index("In another cluster") < listed.index("choir")
 
-    ana.answer("group", "links", "choir", "on")
+    ana.answer("group", "config", "choir", "public_links", "true")
     dan.answer("link", "revoke", dan.answer("link", "create", "choir/notes")["id"])
 
     # Both clusters have a group crew. The name keeps its meaning.

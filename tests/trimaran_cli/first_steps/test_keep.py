@@ -41,8 +41,8 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     ana.answer("share", str(film), "-g", "crew")
     assert "the last copy of film.mkv" in ana.on_terminal("unshare", "crew/film.mkv", typed="n\n")
     assert "the last copy of film.mkv" in ana.on_terminal("group", "leave", "crew", typed="n\n")
-    computer = ana.answer("peer", "list")[0]["peer_id"]
-    assert "the last copy of film.mkv" in ana.on_terminal("peer", "remove", computer, typed="n\n")
+    computer = ana.answer("device", "list")[0]["peer_id"]
+    assert "the last copy of film.mkv" in ana.on_terminal("device", "remove", computer, typed="n\n")
 
     link = ana.answer("invite", "crew")["link"]
     assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr

@@ -43,8 +43,8 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     )
     assert "-1 offline); another failure would block changes" in cho.run("status").stdout
 
-    # It was stolen. What `peer remove` advises works as it is printed.
-    said = desktop.run("peer", "remove", stolen).stderr
+    # It was stolen. What `device remove` advises works as it is printed.
+    said = desktop.run("device", "remove", stolen).stderr
     assert "dan (" in said and "-1 (https" in said, said
     advised = [line.split()[1:] for line in said.splitlines() if line.startswith("  trimaran ")]
     old_ca = (ben.home / "tracker/ca.pem").read_bytes()

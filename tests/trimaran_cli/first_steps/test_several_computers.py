@@ -62,7 +62,7 @@ def copy_home(original: Person, copy: Person) -> Person:
 
 
 def computers(person: Person) -> set[str]:
-    return {peer["name"] for peer in person.answer("peer", "list")}
+    return {peer["name"] for peer in person.answer("device", "list")}
 
 
 def ask(ana: Person, call: Callable[[TrackerClient], Any]) -> Any:
@@ -92,7 +92,7 @@ def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
     assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
     assert third.refusal("join", link) == (DENIED, "That link has expired, was revoked or was already used.")
     assert {file.name for file in third.home.iterdir()} <= {"peer.log"}
-    assert re.search(r"desktop .* running .*\nlaptop .* this computer", laptop.run("peer", "list").stdout)
+    assert re.search(r"desktop .* online .*\nlaptop .* this device", laptop.run("device", "list").stdout)
 
     desktop.answer("stop")
     after_months = {"user": "ben", "session": "expired", "expires_at": "2020-01-01T00:00:00Z"}
@@ -112,11 +112,11 @@ def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
     attic.answer("join", laptop.answer("invite", "--device")["link"])
     unused = laptop.answer("invite", "--device")["link"]
 
-    assert desktop.refusal("peer", "remove", "lptop")[1] == "You have no computer lptop."
-    said = desktop.run("peer", "remove", "laptop", "--yes").stderr
-    assert re.findall(r"(\w+), since .*: trimaran peer remove (\w+)", said) == [("attic", "attic")]
-    assert re.search(r"attic .* laptop \(removed\)", desktop.run("peer", "list").stdout)
-    assert desktop.answer("peer", "remove", "attic")["added"] == []
+    assert desktop.refusal("device", "remove", "lptop")[1] == "You have no device lptop."
+    said = desktop.run("device", "remove", "laptop", "--yes").stderr
+    assert re.findall(r"(\w+), since .*: trimaran device remove (\w+)", said) == [("attic", "attic")]
+    assert re.search(r"attic .* laptop \(removed\)", desktop.run("device", "list").stdout)
+    assert desktop.answer("device", "remove", "attic")["added"] == []
 
     for call in (lambda at: at.login("cho", password), lambda at: at.as_session(session).whoami()):
         with pytest.raises(ApiProblem) as refusal:
@@ -184,7 +184,7 @@ def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
     for name in "ab":
         ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
 
-    desktop.answer("peer", "remove", "first")
+    desktop.answer("device", "remove", "first")
     assert computers(desktop) == {"desktop"}
     assert twin.refusal("group", "list")[0] == DENIED
     assert "no longer works" in twin.run("login", "fay").stderr

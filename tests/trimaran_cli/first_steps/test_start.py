@@ -189,9 +189,8 @@ def test_a_reader_is_not_advised_to_keep(ana: Person, person: Callable[[str], Pe
     ray.answer("join", ana.answer("invite", "library", "--read-only")["link"], "--name", "ray")
     joined = next_computer.run("join", ray.answer("invite", "--device")["link"])
     assert joined.returncode == 0 and "keep library" not in joined.stderr
-    for command in ("copies", "keepers"):
-        said = ray.run("group", command, "library")
-        assert "no reader" in said.stdout + said.stderr
+    said = ray.run("group", "keepers", "library")
+    assert "no reader" in said.stdout + said.stderr
 
 
 @pytest.mark.slow

@@ -41,13 +41,15 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
             each.variables |= clock.environment
         ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
         ana.answer("group", "create", "crew")
-        assert ana.answer("group", "offline", "crew") == {"offline_seconds": 72 * HOUR}
+        assert ana.answer("group", "config", "crew", "token_lifetime_seconds") == {
+            "token_lifetime_seconds": 72 * HOUR
+        }
         for each, name in ((cho, "cho"), (ben, "ben")):
             each.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
         assert (
             cho.run("share", *(str(tmp_path / name) for name in ("poster", "film", "song"))).returncode == 0
         )
-        assert ben.refusal("group", "offline", "crew", "1h")[0] == 4
+        assert ben.refusal("group", "config", "crew", "token_lifetime_seconds", "1h")[0] == 4
         assert ben.answer("ls")[0]["as_of"] is None  # Ben has downloaded nothing
         cho.answer("stop")  # so the last news of Cho's peer is that it has left
         ana.answer("stop")
@@ -74,5 +76,5 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
         cho.answer("stop")
         ana.answer("start")
         wait_until(lambda: "notes" in names(ana), 60, "the share that waited", [])
-        kicked = ana.run("group", "kick", "crew", "ben")
-        assert "have not heard of it: cho (" in kicked.stderr and "ana (" not in kicked.stderr, kicked
+        kicked = ana.run("member", "remove", "crew", "ben")
+        assert "confirmed the removal: cho (" in kicked.stderr and "ana (" not in kicked.stderr, kicked

@@ -176,9 +176,7 @@ def _print_link(out: Output, made: GroupLink) -> None:
     if made.read_only:
         out.lines("The link makes readers: they can download, but cannot change anything.")
     if made.ask:
-        out.lines(
-            f"You or another admin then accept each of them: {command_line('group requests', made.group)}"
-        )
+        out.lines(f"You or another admin then accept each of them: {command_line('member list', made.group)}")
     out.lines(
         "Tell them where you got Trimaran: the name on PyPI is not ours.",
         f"They install it, and paste the link after typing: {command_line('join')}",

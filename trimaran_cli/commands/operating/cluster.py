@@ -32,7 +32,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import operator_client, with_noted_cluster
 from trimaran_cli.output import Output
 
-from . import ca, groups
+from . import ca
 from .cluster_status import fetch_status, print_status, status_document
 from .operators import cluster_app, show_log
 from .recovery import snapshots
@@ -43,7 +43,6 @@ app.command(snapshots.app)
 app.command(cluster_app)
 app.command(show_log, name="log")
 app.command(users_app)
-app.command(groups.app)
 app.command(ca.app)
 
 NodeId = Annotated[str, Parameter(help="The node's id, like n1.")]
