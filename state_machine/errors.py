@@ -511,7 +511,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.NOT_FOUND,
         "group {group} shares no {name}",
         "name",
-        f"See what it shares: {command_line('ls', 'GROUP')}",
+        lambda p: f"See what it shares: {command_line('ls', p.group)}",
     ),
     Error.FILE_NAME_TOO_LONG: _Template(
         Code.OVER_LIMIT,

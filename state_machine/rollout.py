@@ -1,4 +1,4 @@
-"""How far the followers of a group are with one version. `cluster/http/followers.py` asks. It changes nothing.
+"""How far the followers of a group are with one version. It changes nothing.
 
 A follower does not report each file. It names the revision at which it saw the group's files, a few files with their
 standing, ranges of further files, and the standing of all others (`FollowerReport`). So a version that came after that revision is still to be
@@ -7,15 +7,73 @@ fetched, and a report stays true however the group changes. A follower that has 
 
 from __future__ import annotations
 
+import heapq
 from bisect import bisect_right
-from collections.abc import Collection, Iterator
-from typing import Literal
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from typing import Final, Literal
 
 from . import limits
+from .copies import Census
 from .follower_reports import FollowerReport, Standing
 from .rules.access_keys import rivals_of, spare_peers
+from .rules.files import find_file
 from .state.rows import File, swarm_key
 from .state.state import State
+from .views import FollowerView, RolloutAnswer
+
+FOLLOWERS_SHOWN_MAX: Final = 100
+LONG_OFF_MS: Final = 3_600_000
+_KEY_EXPIRED: Final = "its access key has expired, so it gets nothing until it has a new one"
+_ORDER: Final = ("failed", "off", "fetching", "long_off", "done", "unwanted")
+
+
+def summarize(
+    state: State,
+    census: Census,
+    group: str,
+    name: str,
+    version: File,
+    *,
+    key: str,
+    now_ms: int,
+    is_locked_out: Callable[[str], bool],
+) -> RolloutAnswer:
+    """Count the devices by their sync status, and list those first that need attention.
+
+    With `key`, only the devices of the access key with this name count. A device that `is_locked_out` by a rate limit is
+    still trying, so it never counts as long offline.
+    """
+    counts, rows = Counter[str](), []
+    expired = {user for user, key in state.access_keys.rows(group).items() if key.has_expired(now_ms)}
+    for peer_id, standing, why in standings(state, group, name, version, key):
+        if standing != "unwanted" and census.peer(peer_id).user in expired:
+            standing, why = "failed", _KEY_EXPIRED
+        is_long_off = standing == "off" and census.off_ms(peer_id) >= LONG_OFF_MS
+        kind = "long_off" if is_long_off and not is_locked_out(peer_id) else standing
+        counts[kind] += 1
+        rows.append((_ORDER.index(kind), not why, peer_id, standing, why))
+    return RolloutAnswer(
+        group=group,
+        name=name,
+        version=version.number,
+        current_version=find_file(state, group, name).number,
+        done=counts["done"],
+        fetching=counts["fetching"],
+        failed=counts["failed"],
+        off=counts["off"] + counts["long_off"],
+        long_off=counts["long_off"],
+        unwanted=counts["unwanted"],
+        is_list_full=is_list_full(state, group, key),
+        followers=[
+            FollowerView(
+                **census.device_fields(peer_id),
+                standing=standing,
+                why=why,
+            )
+            for *_, peer_id, standing, why in heapq.nsmallest(FOLLOWERS_SHOWN_MAX, rows)
+        ],
+    )
 
 
 def is_list_full(state: State, group: str, key: str = "") -> bool:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from msgspec import Struct
 
 from state_machine.fields import (
     KIND,
+    ROLE,
 )
 from state_machine.operations import Answer, Done
 
@@ -29,8 +32,7 @@ class CopyCount(Struct, frozen=True, kw_only=True):
 
 class FileView(Struct, frozen=True, kw_only=True):
     """All versions of a file have one `file_id`, also after a rename. A file that is shared later has a higher id.
-    `copies` are counted only with the query `copies=true`. `owner` shared the file first, and may rename and remove it. It is
-    empty in events and duties."""
+    `copies` are counted only with the query `copies=true`. `owner` shared the file first, and may rename and remove it."""
 
     group: str
     name: str
@@ -55,3 +57,151 @@ class FileAnswer(Answer, frozen=True, kw_only=True):
 
     file: FileView
     guest_grant: str | None = None
+
+
+class GroupView(Struct, frozen=True, kw_only=True):
+    name: str
+    owner: str
+    members: int
+    role: ROLE | None  # the caller's; None when the caller is not a member
+    requested: bool = False  # the caller has asked to join
+
+
+class UserView(Struct, frozen=True, kw_only=True):
+    """A user, as operators see them."""
+
+    user: str
+    registered_at: str
+    disabled: bool
+    groups: dict[str, ROLE]  # the user's role by group
+    peers: dict[str, bool]  # by peer id: whether the peer runs
+
+
+class OwnPeerView(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    since: str  # when it was bound to the user
+    running: bool
+    current: bool  # the request comes from the session of this peer
+    addresses: list[str]
+    name: str | None = None  # of its computer; null until the peer signs in
+    copy_of: str | None = None  # the peer from whose home this one's was copied
+    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
+    added_through: str | None = None  # the name of a removed computer from which it came
+
+
+class SwarmPeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    addresses: list[str]
+    pieces: int  # 0 until it is complete
+    complete: bool
+    quarantined: bool = False
+    computer: str = ""  # its name, in a sample, if `user` is an access key
+
+
+class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
+    """`witnesses` are the members whose reports caused the quarantine. Only admins see them."""
+
+    witnesses: list[str] = []
+
+
+class UnawarePeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    running: bool
+
+
+class ComputerView(Struct, frozen=True, kw_only=True):
+    """`machine` is the same for all peers on one computer."""
+
+    peer_id: str
+    user: str
+    computer: str  # its name
+    machine: str
+    off_since: str | None
+
+
+class HolderView(ComputerView, frozen=True, kw_only=True):
+    """A peer that has all of a version."""
+
+    counts: bool  # false after a day of silence, while it is locked out, and in quarantine
+    kept: bool  # by a keeper that counts
+
+
+class KeeperView(ComputerView, frozen=True, kw_only=True):
+    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in quarantine."""
+
+    accepted: bool
+    counts: bool
+    full: bool
+    files: int  # that it has claimed
+
+
+class WeakVersion(Struct, frozen=True, kw_only=True):
+    """A version that running keepers on fewer than two computers hold. `holder` is a peer that has it, and runs if any does."""
+
+    name: str
+    version: int
+    is_current: bool
+    holder: HolderView | None
+    last_held: int = 0  # the newest version of the file that a running peer has, or 0
+    off: list[HolderView] = []  # some peers that have it and are off, the keepers first
+    is_claimed: bool = False  # there is no holder, but a reader or an access key offers it
+
+
+class Duty(Struct, frozen=True, kw_only=True):
+    """What a keeper must know of one file. `versions` are the listed ones, the oldest first. Its claim begins with the
+    version `first`. `short` is the oldest version that needs this keeper. Enough others hold the
+    versions that are `covered`; with `surplus`, these include all that this keeper has announced. A watch made
+    those that are `passing`, between two other versions of the same hour."""
+
+    name: str
+    versions: list[FileView]
+    first: int | None
+    short: int | None
+    surplus: bool
+    covered: list[int]
+    passing: list[int] = []
+
+
+class FollowerView(ComputerView, frozen=True, kw_only=True):
+    """`why` is the follower's own text."""
+
+    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
+    why: str
+
+
+class RolloutAnswer(Answer, frozen=True, kw_only=True):
+    """Counts all followers, and lists 100 of them: first those that need attention. `long_off` of those that are `off`
+    have been so for an hour. With `is_list_full` there may be followers that the trackers had no room for."""
+
+    group: str
+    name: str
+    version: int
+    current_version: int
+    done: int
+    fetching: int
+    failed: int
+    off: int
+    long_off: int
+    unwanted: int
+    is_list_full: bool
+    followers: list[FollowerView]
+
+
+class RemovedView(Struct, frozen=True, kw_only=True):
+    """A removed file that its `keepers` hold until `kept_until`, unless it is `purged`. Without any, it cannot be restored.
+    `removal` is the revision at which it was removed."""
+
+    name: str
+    file_id: int
+    size_bytes: int
+    versions: int
+    version: int  # the number of the last
+    removed_by: str
+    removed_at: str
+    kept_until: str
+    expired: bool
+    purged: bool
+    removal: int
+    keepers: list[ComputerView]

@@ -230,6 +230,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "address addresses raft http": _one_of(*_ADDRESSES),
     "message why who made_by": _one_of("", "text"),
     "action": _one_of("set_policy", "other"),
+    "with_witnesses": _one_of(True, False),
     "level": _one_of(LEVEL),
     "uses replication_factor count_max": _one_of(1, 2, 3),
     "value": _one_of(3, 8, 100, 1000),

@@ -16,8 +16,8 @@ from cluster.api import types as t
 from cluster.api.openapi import document
 from cluster.consensus import ConsensusStatus, Role
 from cluster.http.handlers import handler
-from cluster.http.keepers import copy_metrics
 from cluster.service.metrics import gauge, gauge_by
+from cluster.service.replica_counts import copy_metrics
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries

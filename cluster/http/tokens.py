@@ -21,7 +21,7 @@ from state_machine.timestamps import rfc3339
 
 @handler
 async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenAnswer:
-    peer = queries.peer(service.machine.state, args.peer_id)
+    peer = service.machine.state.peers.get(args.peer_id)
     if peer is None or peer.user != request.user:
         raise not_your_peer(args.peer_id)
     if request.is_of_key and peer_of_session(request.session.session_id) != args.peer_id:
@@ -85,10 +85,7 @@ async def list_unaware_peers(service: Service, request: Request, args: t.ListUna
     if revocation is None:
         return t.UnawareAnswer(peers=[])
     service.row_rate.take(request, len(state.members.rows(args.group)))
-    peers = [
-        t.UnawarePeer(peer_id=peer.peer_id, user=peer.user, running=peer.counter is not None)
-        for peer in queries.unaware_peers(state, args.group, revocation)
-    ]
+    peers = queries.unaware_peers(state, args.group, revocation)
     return t.UnawareAnswer(peers=peers, until=rfc3339(revocation.expires_ms))
 
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from cluster.api import problems as kinds
+from cluster.api.tokens import SessionClaims
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
+from state_machine.copies import Census
 from state_machine.operations import ReadQuery
 from state_machine.rules.permissions import require_admin
+from state_machine.rules.tracker_owners import is_stranger
 from state_machine.state.rows import Member, peer_of_session
 from trimaran.hints import command_line
 
@@ -89,3 +92,45 @@ def check_access_key(request: Request) -> None:
     peer_id = request.params.get("peer_id")
     if peer_id not in (None, peer_of_session(request.session.session_id)):
         raise not_your_peer(request.params["peer_id"])
+
+
+def require_replica(service: Service, request: Request) -> Census:
+    """Raise `ProblemError` unless the peer in the path counts as a replica."""
+    census = service.census(request.group)
+    if request.params["peer_id"] not in census.keepers:
+        raise ProblemError(
+            kinds.DENIED,
+            f"This is no keeper of yours that counts in {request.group!r}.",
+            field="peer_id",
+            hint=f"See its keepers: {command_line('replica list', request.group)}",
+        )
+    return census
+
+
+def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> bool:
+    """Whether a peer may use the relay now. The relay asks again and again while it serves the peer."""
+    state, user = service.machine.state, session.user
+    return (
+        service.sessions.is_valid(session)
+        and service.wall_ms() < session.expires_at_ms
+        and peer_id in state.peers_by_user.get(user, ())
+        and any(state.members.get(group, user) for group in state.groups_by_user.get(user, ()))
+        and not is_stranger(state, user)
+        # Without a quorum this node hears of no removal. It goes on only for a while, whatever a group's offline time.
+        and service.consensus.quorum_age_seconds() < service.settings.token_seconds
+    )
+
+
+def require_relay_access(service: Service, request: Request, peer_id: str) -> None:
+    """Raise a `ProblemError` that says why, unless the caller's peer may use the relay."""
+    if is_stranger(service.machine.state, request.user):
+        raise ProblemError(
+            kinds.DENIED,
+            "Your account is from before this tracker was closed. It gets the relay only while you are in a group "
+            "with the tracker's owner.",
+            hint=f"Ask the tracker's owner for a link to one of their groups, then run: {command_line('join')}",
+        )
+    if not may_use_relay(service, request.session, peer_id):
+        raise ProblemError(
+            kinds.DENIED, "The relay is only for members of a group.", hint="Join a group first."
+        )

@@ -41,7 +41,7 @@ class FileRights(Struct, frozen=True):
         """Whether the user may rename and remove a file."""
         if self.role == "reader" or is_key_user(self.user):
             return False
-        return self.role != "member" or _owner(file) in (self.user, "")
+        return self.role != "member" or file.owner in (self.user, "")
 
     def may_replace(self, file: t.FileView | SharedFile) -> bool:
         """Whether the user may share a new version of a file, and restore an earlier one."""
@@ -57,13 +57,8 @@ class FileRights(Struct, frozen=True):
                 hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
             )
         return DeniedError(
-            f"{file.group} has a file {file.name} already, and only {_owner(file)} or an admin may replace it. {outcome}",
+            f"{file.group} has a file {file.name} already, and only {file.owner} or an admin may replace it. {outcome}",
             code="denied",
             hint="Choose another name with --name. The group's owner can let all members replace files: "
             + command_line("group config", file.group, "editors", "all"),
         )
-
-
-def _owner(file: t.FileView | SharedFile) -> str:
-    """Return the file's owner, or "" if it is unknown. Events omit the owner, who is the author of the first version."""
-    return file.owner or (file.shared_by if file.version <= 1 else "")

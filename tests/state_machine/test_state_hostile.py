@@ -149,7 +149,7 @@ def test_queries_take_any_text() -> None:
         assert queries.show_file(state, "g", text) is None
         assert queries.swarm_peers(state, "g", "x", text) is None
         assert queries.swarm_peers(state, text, text, text) is None
-        assert queries.peer(state, text) is None
+        assert state.peers.get(text) is None
         assert queries.revocations(state, text) == []
         assert not queries.is_session_valid(state, text, text, 1, 99)
         assert state.signing_keys.get(text) is None

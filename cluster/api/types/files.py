@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from state_machine.fields import (
     OptionalVersion,
 )
 from state_machine.operations import Operation, Page, Route
-from state_machine.views import FileAnswer, FileView
-
-from .replicas import ComputerView
+from state_machine.views import FileAnswer, FileView, RemovedView
 
 WithCopies = Annotated[bool, Meta(description="Count the copies of each version")]
 
@@ -53,24 +51,6 @@ class ListVersions(Operation[VersionsAnswer]):
     group: str
     name: str
     copies: WithCopies = False
-
-
-class RemovedView(Struct, frozen=True, kw_only=True):
-    """A removed file that its `keepers` hold until `kept_until`, unless it is `purged`. Without any, it cannot be restored.
-    `removal` is the revision at which it was removed."""
-
-    name: str
-    file_id: int
-    size_bytes: int
-    versions: int
-    version: int  # the number of the last
-    removed_by: str
-    removed_at: str
-    kept_until: str
-    expired: bool
-    purged: bool
-    removal: int
-    keepers: list[ComputerView]
 
 
 class RemovedAnswer(Page, frozen=True, kw_only=True):

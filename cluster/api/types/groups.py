@@ -11,14 +11,7 @@ from state_machine.fields import (
     ROLE,
 )
 from state_machine.operations import Answer, Operation, Page, Route
-
-
-class GroupView(Struct, frozen=True, kw_only=True):
-    name: str
-    owner: str
-    members: int
-    role: ROLE | None  # the caller's; None when the caller is not a member
-    requested: bool = False  # the caller has asked to join
+from state_machine.views import GroupView
 
 
 class GroupsAnswer(Page, frozen=True, kw_only=True):

@@ -7,15 +7,13 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from state_machine.fields import (
-    ROLE,
     Number,
     Password,
 )
 from state_machine.operations import Access, Answer, Done, Operation, Page, Route
-from state_machine.views import FileView
+from state_machine.views import FileView, OwnPeerView, UserView
 
 from .groups import GroupsAnswer, LogView
-from .peers import OwnPeerView
 
 
 class OperatorAnswer(Answer, frozen=True, kw_only=True):
@@ -89,16 +87,6 @@ class ResetPassword(Operation[Done]):
 
     user: str
     new_password: Password
-
-
-class UserView(Struct, frozen=True, kw_only=True):
-    """A user, as operators see them."""
-
-    user: str
-    registered_at: str
-    disabled: bool
-    groups: dict[str, ROLE]  # the user's role by group
-    peers: dict[str, bool]  # by peer id: whether the peer runs
 
 
 class UsersAnswer(Page, frozen=True, kw_only=True):

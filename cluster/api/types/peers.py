@@ -18,6 +18,7 @@ from state_machine.fields import (
     PeerId,
 )
 from state_machine.operations import Answer, Body, Done, Operation, Page, Route
+from state_machine.views import OwnPeerView, QuarantinedPeer, SwarmPeer
 
 
 class PeerAnswer(Answer, frozen=True, kw_only=True):
@@ -35,18 +36,6 @@ class PutPeer(Operation[PeerAnswer]):
     peer_id: PeerId
     csr_pem: CertificateRequest
     name: Annotated[str, Meta(max_length=255)] = ""  # of the device; used if the peer has none yet
-
-
-class OwnPeerView(Struct, frozen=True, kw_only=True):
-    peer_id: str
-    since: str  # when it was bound to the user
-    running: bool
-    current: bool  # the request comes from the session of this peer
-    addresses: list[str]
-    name: str | None = None  # of its computer; null until the peer signs in
-    copy_of: str | None = None  # the peer from whose home this one's was copied
-    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
-    added_through: str | None = None  # the name of a removed computer from which it came
 
 
 class OwnPeersAnswer(Page, frozen=True, kw_only=True):
@@ -190,16 +179,6 @@ class RelayPeer(Operation[bytes]):
 SWARM_SAMPLE_PEERS = 30
 
 
-class SwarmPeer(Struct, frozen=True, kw_only=True):
-    peer_id: str
-    user: str
-    addresses: list[str]
-    pieces: int  # 0 until it is complete
-    complete: bool
-    quarantined: bool = False
-    computer: str = ""  # its name, in a sample, if `user` is an access key
-
-
 class SwarmAnswer(Answer, frozen=True, kw_only=True):
     """The peers of one version of a file. Of more than 30, a random sample of 30; the file has their numbers."""
 
@@ -221,12 +200,6 @@ class ShowSwarm(Operation[SwarmAnswer]):
     is_stuck: Annotated[bool, Meta(description="Include the sharer and the replicas in the sample")] = field(
         default=False, name="stuck"
     )
-
-
-class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
-    """`witnesses` are the members whose reports caused the quarantine. Only admins see them."""
-
-    witnesses: list[str] = []
 
 
 class QuarantineAnswer(Page, frozen=True, kw_only=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct, field
+from msgspec import Meta, field
 
 from state_machine import limits
 from state_machine.commands import ClaimsAnswer as ClaimsAnswer
@@ -16,24 +16,14 @@ from state_machine.fields import (
     Revision,
 )
 from state_machine.operations import Answer, Body, Operation, Page, Route
-from state_machine.views import CopyCount, FileView
-
-
-class ComputerView(Struct, frozen=True, kw_only=True):
-    """`machine` is the same for all peers on one computer."""
-
-    peer_id: str
-    user: str
-    computer: str  # its name
-    machine: str
-    off_since: str | None
-
-
-class HolderView(ComputerView, frozen=True, kw_only=True):
-    """A peer that has all of a version."""
-
-    counts: bool  # false after a day of silence, while it is locked out, and in quarantine
-    kept: bool  # by a keeper that counts
+from state_machine.views import (
+    CopyCount,
+    Duty,
+    HolderView,
+    KeeperView,
+    RolloutAnswer,
+    WeakVersion,
+)
 
 
 class CopiesAnswer(Page, frozen=True, kw_only=True):
@@ -50,20 +40,6 @@ class ListCopies(Operation[CopiesAnswer]):
     version: OptionalVersion = None
 
 
-class KeeperView(Struct, frozen=True, kw_only=True):
-    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in quarantine."""
-
-    peer_id: str
-    user: str
-    computer: str  # its name
-    machine: str
-    accepted: bool
-    counts: bool
-    full: bool
-    off_since: str | None
-    files: int  # that it has claimed
-
-
 class KeepersAnswer(Answer, frozen=True, kw_only=True):
     """`copies` is the group's setting. `wanted` is less while fewer computers have keepers that count."""
 
@@ -77,18 +53,6 @@ class ListKeepers(Operation[KeepersAnswer]):
     """List the replicas of a group."""
 
     group: str
-
-
-class WeakVersion(Struct, frozen=True, kw_only=True):
-    """A version that running keepers on fewer than two computers hold. `holder` is a peer that has it, and runs if any does."""
-
-    name: str
-    version: int
-    is_current: bool
-    holder: HolderView | None
-    last_held: int = 0  # the newest version of the file that a running peer has, or 0
-    off: list[HolderView] = []  # some peers that have it and are off, the keepers first
-    is_claimed: bool = False  # there is no holder, but a reader or an access key offers it
 
 
 class RiskAnswer(KeepersAnswer, frozen=True, kw_only=True):
@@ -129,21 +93,6 @@ class CountLastCopies(Operation[LastCopiesAnswer]):
 
     group: str
     on: Annotated[str | None, Meta(description="The id of a peer; default: all peers of the caller")] = None
-
-
-class Duty(Struct, frozen=True, kw_only=True):
-    """What a keeper must know of one file. `versions` are the listed ones, the oldest first. Its claim begins with the
-    version `first`. `short` is the oldest version that needs this keeper. Enough others hold the
-    versions that are `covered`; with `surplus`, these include all that this keeper has announced. A watch made
-    those that are `passing`, between two other versions of the same hour."""
-
-    name: str
-    versions: list[FileView]
-    first: int | None
-    short: int | None
-    surplus: bool
-    covered: list[int]
-    passing: list[int] = []
 
 
 class DutiesAnswer(Answer, frozen=True, kw_only=True):
@@ -234,31 +183,6 @@ class PutFollower(Operation[FollowerAnswer]):
     report: FollowerReport | None
     after_revision: Revision
     is_repeated: bool = False
-
-
-class FollowerView(ComputerView, frozen=True, kw_only=True):
-    """`why` is the follower's own text."""
-
-    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
-    why: str
-
-
-class RolloutAnswer(Answer, frozen=True, kw_only=True):
-    """Counts all followers, and lists 100 of them: first those that need attention. `long_off` of those that are `off`
-    have been so for an hour. With `is_list_full` there may be followers that the trackers had no room for."""
-
-    group: str
-    name: str
-    version: int
-    current_version: int
-    done: int
-    fetching: int
-    failed: int
-    off: int
-    long_off: int
-    unwanted: int
-    is_list_full: bool
-    followers: list[FollowerView]
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/rollout", role="member", allows_keys=True)

@@ -10,6 +10,7 @@ from state_machine.fields import (
     Version,
 )
 from state_machine.operations import Answer, Done, Operation, Page, Route
+from state_machine.views import UnawarePeer
 
 
 class TokenAnswer(Answer, frozen=True, kw_only=True):
@@ -82,12 +83,6 @@ class NoteHeard(Operation[Done]):
 
     peer_id: PeerId
     epoch: Version
-
-
-class UnawarePeer(Struct, frozen=True, kw_only=True):
-    peer_id: str
-    user: str
-    running: bool
 
 
 class UnawareAnswer(Answer, frozen=True, kw_only=True):

@@ -6,21 +6,17 @@ from typing import get_args
 
 from msgspec.structs import asdict
 
-from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.files import file_view
-from cluster.http.groups import as_view, groups_page, keyed_log, log_view
+from cluster.http.groups import keyed_log, log_view
 from cluster.http.handlers import handler
 from cluster.http.pagination import Key, cursor_key, name_range, paginate
-from cluster.http.swarms import peer_views
-from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import ChangePassword
+from state_machine.errors import Error, RuleError
 from state_machine.limits import Quota
-from state_machine.rules.files import FileInfo, file_info
-from trimaran.hints import command_line
+from state_machine.rules.files import file_info
 
 
 @handler
@@ -42,9 +38,7 @@ async def reset_password(service: Service, request: Request, args: t.ResetPasswo
 async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.UsersAnswer:
     after, count_max = name_range(request)
     found = queries.list_users(service.machine.state, after=after, count_max=count_max)
-    users, cursor = paginate(
-        service, request, found, key=lambda user: (0, user.user), view=lambda user: as_view(user, t.UserView)
-    )
+    users, cursor = paginate(service, request, found, key=lambda user: (0, user.user), view=lambda user: user)
     return t.UsersAnswer(users=users, next=cursor)
 
 
@@ -57,7 +51,7 @@ async def show_user(service: Service, request: Request, args: t.ShowUser) -> t.U
 async def export_user(service: Service, request: Request, args: t.ExportUser) -> t.UserExportAnswer:
     state, name = service.machine.state, args.user
     user = _user(service, name)
-    rows: list[tuple[Key, FileInfo | t.GroupLogView]] = []
+    rows: list[tuple[Key, t.FileView | t.GroupLogView]] = []
     for group in user.groups:
         for file_name in state.files.rows(group):
             for version in state.history(group, file_name):
@@ -72,9 +66,9 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
     return t.UserExportAnswer(
         user=user,
-        peers=peer_views(service, name, None) if is_first_page else [],
+        peers=[view for _, view in queries.own_peers(state, name, "")] if is_first_page else [],
         asked_to_join=asked_to_join if is_first_page else [],
-        files=[file_view(service, view) for view in views if isinstance(view, FileInfo)],
+        files=[view for view in views if isinstance(view, t.FileView)],
         logs=[view for view in views if isinstance(view, t.GroupLogView)],
         next=cursor,
     )
@@ -83,18 +77,8 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
 def _user(service: Service, name: str) -> t.UserView:
     user = queries.show_user(service.machine.state, name)
     if user is None:
-        raise ProblemError(
-            kinds.NOT_FOUND,
-            f"There is no user {name!r}.",
-            field="user",
-            hint=f"See all users: {command_line('cluster users list')}",
-        )
-    return as_view(user, t.UserView)
-
-
-@handler
-async def list_all_groups(service: Service, request: Request, _: t.ListAllGroups) -> t.GroupsAnswer:
-    return groups_page(service, request, only_own=False)
+        raise RuleError(Error.USER_NOT_FOUND, user=name)
+    return user
 
 
 @handler

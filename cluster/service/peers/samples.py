@@ -17,9 +17,9 @@ from typing import Final
 
 from cluster.api.types import SWARM_SAMPLE_PEERS
 from state_machine import queries
-from state_machine.queries import SwarmPeerInfo
 from state_machine.state.rows import swarm_key
 from state_machine.state.state import State
+from state_machine.views import SwarmPeer
 
 _LISTS_MAX: Final = 64
 _LIST_SECONDS_MAX: Final = 2.0  # for so long a sample may name a peer that has left
@@ -33,16 +33,16 @@ _random = random.Random()  # noqa: S311 - spreads the load
 
 @dataclass(slots=True)
 class _Listed:
-    seeders: list[SwarmPeerInfo]
-    leechers: list[SwarmPeerInfo]
-    seeders_by_user: list[list[SwarmPeerInfo]]
-    sharers: list[SwarmPeerInfo]
-    keepers: list[SwarmPeerInfo]
+    seeders: list[SwarmPeer]
+    leechers: list[SwarmPeer]
+    seeders_by_user: list[list[SwarmPeer]]
+    sharers: list[SwarmPeer]
+    keepers: list[SwarmPeer]
     news: int
     ends_at: float
     uses_left: int
 
-    def draw(self, *, is_stuck: bool) -> list[SwarmPeerInfo]:
+    def draw(self, *, is_stuck: bool) -> list[SwarmPeer]:
         """Half are seeders. Where one kind has too few, the other fills up."""
         count = min(len(self.seeders), max(SWARM_SAMPLE_PEERS // 2, SWARM_SAMPLE_PEERS - len(self.leechers)))
         users = _random.choices(self.seeders_by_user, k=_BY_USER_SEEDERS) if count else []
@@ -53,7 +53,7 @@ class _Listed:
         return seeders + _random.sample(self.leechers, SWARM_SAMPLE_PEERS - count)
 
 
-def _some(peers: list[SwarmPeerInfo], count_max: int) -> list[SwarmPeerInfo]:
+def _some(peers: list[SwarmPeer], count_max: int) -> list[SwarmPeer]:
     return _random.sample(peers, min(len(peers), count_max))
 
 
@@ -74,7 +74,7 @@ class SwarmSamples:
         pay: Callable[[int], None],
         *,
         is_stuck: bool = False,
-    ) -> list[SwarmPeerInfo]:
+    ) -> list[SwarmPeer]:
         """Return at most `SWARM_SAMPLE_PEERS` peers; fewer only if they are all. `pay` gets the rows that must be read."""
         swarm, now = swarm_key(group, name, manifest_id), self._monotonic()
         key = f"{queries.group_id(state, group)} {swarm}"  # a later group with this name must not see these peers
@@ -90,7 +90,7 @@ class SwarmSamples:
         peers = [peer for peer in peers if not peer.quarantined]
         if len(peers) <= SWARM_SAMPLE_PEERS:
             return peers
-        by_user: defaultdict[str, list[SwarmPeerInfo]] = defaultdict(list)
+        by_user: defaultdict[str, list[SwarmPeer]] = defaultdict(list)
         seeders = [peer for peer in peers if peer.complete]
         for peer in seeders:
             by_user[peer.user].append(peer)

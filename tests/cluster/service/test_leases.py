@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from cluster.service.peers.leases import ROUNDS_PER_LEASE, SLICE_SECONDS, Expiry, LeaseTimer, Renewals
 from cluster.service.service import Service
-from state_machine import queries
 from state_machine.commands import ExpirePeers, RenewPeers
 from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
 from testkit.waiting import until
@@ -165,8 +164,7 @@ async def _seeding(trackers: Trackers) -> tuple[str, str]:
 
 
 def _lives(trackers: Trackers, peer: str, node: int = 0) -> bool:
-    info = queries.peer(trackers[node].machine.state, peer)
-    return info is not None and info.counter is not None
+    return peer in trackers[node].machine.state.leases
 
 
 @pytest.mark.parametrize("elections", [0, 3])

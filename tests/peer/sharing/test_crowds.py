@@ -18,6 +18,7 @@ from peer.sharing.fetcher import asking_order
 from peer.strategy.head_start import MANIFEST, SECONDS_MAX, HeadStart
 from peer.swarm.peer_exchange import PeerExchange, PexFrame, encode
 from state_machine import queries
+from state_machine.views import SwarmPeer
 from testkit.peers.sessions import Peers, get, share
 from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
@@ -138,7 +139,7 @@ async def test_invented_seeders_and_one_that_sends_nothing_hold_no_download(
         for number in range(SWARM_SAMPLE_PEERS - 1)
     ]
 
-    def sample(*_: object, is_stuck: bool = False) -> list[queries.SwarmPeerInfo]:
+    def sample(*_: object, is_stuck: bool = False) -> list[SwarmPeer]:
         return [real["ada" if is_stuck else "ben"], *invented]
 
     async def be_busy(*_: object, **__: object) -> None:
