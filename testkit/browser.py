@@ -9,7 +9,7 @@ from typing import Any
 ROOT = Path(__file__).parents[1]
 PICTURES = ROOT / "docs" / "pictures"
 WANTS_PICTURES = bool(os.environ.get("TRIMARAN_PICTURES"))
-AXE = ROOT / ".venv/axe/node_modules/axe-core/axe.min.js"  # `make test-tools` installs it
+AXE = ROOT / ".venv/axe/node_modules/axe-core/axe.min.js"  # `make test-slow` installs it
 _COLOUR_RULES = {"runOnly": ["color-contrast", "link-in-text-block"]}
 _VIOLATIONS = """async (options) => (await axe.run({resultTypes: ["violations"], ...options})).violations.flatMap((rule) =>
     rule.nodes.map((node) => `${rule.id}: ${node.html.slice(0, 200)}: ${node.failureSummary}`))"""
@@ -52,6 +52,6 @@ async def assert_accessible(page: Any) -> None:
 
 
 async def take_picture(page: Any, name: str) -> None:
-    """Take a picture for the documentation, if that is wanted: `make pictures`."""
+    """Take a picture for the documentation, if `TRIMARAN_PICTURES` is set."""
     if WANTS_PICTURES:
         await page.screenshot(path=PICTURES / f"{name}.png")

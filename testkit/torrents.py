@@ -22,7 +22,7 @@ from testkit.processes import Process, wait_until
 def missing() -> str:
     """Why BitTorrent cannot be tested here; "" if it can."""
     if find_spec("libtorrent") is None:
-        return "libtorrent is not installed: make test-tools"
+        return "libtorrent is not installed; `make test-slow` installs it"
     return "" if shutil.which("aria2c") else "aria2 is not installed"
 
 

@@ -24,6 +24,24 @@ settings.load_profile("no-deadline")
 # No test needs a public CA, and loading them is a tenth of the start of each process that imports aiohttp.
 os.environ["SSL_CERT_FILE"] = os.devnull
 
+# `make test` runs the tests directly in these directories, unless they are marked `slow`. They need no root, npm or
+# browser. Tests anywhere else count as `slow`, unless they are marked `smoke`.
+QUICK_DIRECTORIES = {
+    "cluster",
+    "cluster/api",
+    "cluster/client",
+    "cluster/http",
+    "cluster/raft",
+    "cluster/raft/storage",
+    "cluster/service",
+    "peer",
+    "peer/guests",
+    "peer/storage",
+    "peer/swarm",
+    "state_machine",
+    "trimaran_cli",
+}
+
 ONE_WORKER = (  # real processes, set up once for the file
     "tests/blackbox/links/test_stock_clients.py",
     "tests/chaos/test_live_rights.py",
@@ -48,6 +66,15 @@ def pytest_configure() -> None:
     that. Tests press Ctrl-C."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Assign the tiers before `-m` selects by marker."""
+    quick_directories = {Path(__file__).parent / name for name in QUICK_DIRECTORIES}
+    for item in items:
+        if item.path.parent not in quick_directories and not item.get_closest_marker("smoke"):
+            item.add_marker(pytest.mark.slow)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -43,7 +43,7 @@ class Libtorrent(Contender):
 
     @staticmethod
     def missing() -> str | None:
-        return None if find_spec("libtorrent") else "libtorrent is not installed: make test-tools"
+        return None if find_spec("libtorrent") else "libtorrent is not installed; `make bench` installs it"
 
     def start(self) -> None:
         work = self.work

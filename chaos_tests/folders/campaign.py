@@ -1,4 +1,4 @@
-"""Two real peers and their folders, driven by hypothesis: `python -m chaos_tests.folders.campaign`, or `make folders`.
+"""Two real peers and their folders, driven by hypothesis: `python -m chaos_tests.folders.campaign`, or `make campaign NAME=folders`.
 
 Ana shares a folder, and Ben follows it. Both edit, rename and delete files. Ben gets second copies. Peers are restarted and
 killed, also in the middle of an update, and Ben's disk fills up (that needs root). Three things must hold:

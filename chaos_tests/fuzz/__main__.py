@@ -1,4 +1,4 @@
-"""The command line of the fuzzer. `make fuzz` calls it."""
+"""The command line of the fuzzer. `make campaign NAME=fuzz` calls it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def main() -> int:
             fuzz(seed, coverage)
         except FuzzError:
             traceback.print_exc()
-            print(f"FAILED. Replay the run with: make fuzz SEED={seed}")
+            print(f'FAILED. Replay the run with: make campaign NAME=fuzz ARGS="--seed {seed}"')
             return 1
         is_done = coverage.commands >= options.commands or options.seed is not None
         if is_done or runs % _PROGRESS_RUNS == 0:

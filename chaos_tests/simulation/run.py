@@ -100,7 +100,9 @@ def summarise(results: list[Result], wall_seconds: float, seconds: float) -> str
     ]
     for result in failed:
         lines.append(f"  seed {result.seed} ({result.scenario}): {result.violations[0][:1500]}")
-        lines.append(f"    again: make simulate SEED={result.seed} SECONDS={seconds:g}")
+        lines.append(
+            f'    again: make campaign NAME=simulation ARGS="--seed {result.seed} --seconds {seconds:g}"'
+        )
     return "\n".join(lines)
 
 

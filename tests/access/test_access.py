@@ -1,6 +1,6 @@
 """The table of access holds. One case tries a whole column, with the serving peers in one state.
 
-The suite runs each column in one state. `make revocation` runs each in all states.
+The suite runs each column in one state. `make campaign NAME=revocation` runs each in all states.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, Process, run, wait_for
 
 MakePerson = Callable[[str], Person]
@@ -286,6 +287,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     ana.refused(3, "ls", "--peers", "files/second")
 
 
+@pytest.mark.smoke
 def test_a_folder_keeps_its_shape(person: MakePerson, tmp_path: Path) -> None:
     ana, ben = person("folder-ana"), person("folder-ben")
     crew(ana, "folders", ben)

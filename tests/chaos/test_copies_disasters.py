@@ -1,4 +1,4 @@
-"""A short form of `make disasters`, and whether its checks can fail."""
+"""A short form of `make campaign NAME=disasters`, and whether its checks can fail."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A short form of `make year`, and whether it finds the faults that it is for."""
+"""A short form of `make campaign NAME=year`, and whether it finds the faults that it is for."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def test_a_year_with_servers_as_keepers_loses_nothing_and_repairs_little() -> No
     figures = Year(TEAMS["servers"], seed=2).run()
     assert figures.waited > 100
     assert figures.lost == 0
-    # A single year has few deaths, and may miss the goal of 1.5. `make year` adds up many.
+    # A single year has few deaths, and may miss the goal of 1.5. `make campaign NAME=year` adds up many.
     assert 0 < figures.repair_bytes <= 2 * figures.dead_bytes
 
 

@@ -1,4 +1,4 @@
-"""The scenario of `make fleet-rollout`, with few followers."""
+"""The scenario of `make campaign NAME=fleet-rollout`, with few followers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A short form of `make folders`."""
+"""A short form of `make campaign NAME=folders`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A short form of `make fuzz`, and proof that the fuzzer finds the kinds of bug that it exists for."""
+"""A short form of `make campaign NAME=fuzz`, and proof that the fuzzer finds the kinds of bug that it exists for."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The scenario of `make hostile`, with smaller attacks."""
+"""The scenario of `make campaign NAME=hostile`, with smaller attacks."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Rights, the watch, failover and quarantine, with real trackers behind proxies and real peers.
 
-`make revocation` runs the long form.
+`make campaign NAME=revocation` runs the long form.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ async def setup(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Setup
 @pytest.mark.parametrize(("way", "fault"), [("kick", ""), ("kick", "paused"), ("remove file", "")])
 async def test_a_right_ends_when_it_is_withdrawn(setup: Setup, way: str, fault: str) -> None:
     seen = await trial(setup, 1, way, fault)
-    assert seen.refused, seen  # `make revocation` judges how soon
+    assert seen.refused, seen  # `make campaign NAME=revocation` judges how soon
     if way == "kick":
         assert seen.witness_bytes, "the other member lost its transfer"
 

@@ -1,4 +1,4 @@
-"""All manifests, applied to a real API server with its controllers and its scheduler (`make kubernetes`).
+"""All manifests, applied to a real API server with its controllers and its scheduler (`make campaign NAME=kubernetes`).
 
 The nodes are only objects. So pods are created, admitted and scheduled, but none runs; `test_fleets.py` and
 `test_containers.py` run their commands.

@@ -58,7 +58,12 @@ def test_files_and_names_of_the_code_in_documents_exist(page: Path) -> None:
 
 
 def test_make_targets_in_documents_exist() -> None:
-    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    targets = set(re.findall(r"^([a-z-]+):", makefile, re.MULTILINE))
+    campaigns = set(re.findall(r"^campaign\.([a-z-]+) =", makefile, re.MULTILINE))
     for page in _pages():
         named = set(re.findall(r"(?:`|^)make ([a-z-]+)", page.read_text(encoding="utf-8"), re.MULTILINE))
         assert named <= targets, f"{page.relative_to(ROOT)} names make {', '.join(sorted(named - targets))}"
+        assert (
+            set(re.findall(r"make campaign NAME=([a-z-]+)", page.read_text(encoding="utf-8"))) <= campaigns
+        ), page

@@ -38,6 +38,7 @@ def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
         ana.run("stop")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", OFFERS)
 def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, tmp_path: Path) -> None:
     if shutil.which(shell) is None:

@@ -92,7 +92,7 @@ def test_sixty_seeds_hold_and_every_fault_bites() -> None:
         for kind in MUST_BITE:
             bites[kind] += result.bites[kind]
         if result.violations:
-            failed.append(f"make simulate SEED={result.seed} SECONDS={SECONDS:g}: {result.violations[0]}")
+            failed.append(f"--seed {result.seed} --seconds {SECONDS:g}: {result.violations[0]}")
     assert not failed, "\n".join(failed)
     assert acknowledged > 5_000
     assert [kind for kind, count in bites.items() if not count] == []
@@ -116,7 +116,7 @@ def test_the_summary_says_what_was_run_what_bit_and_how_to_run_it_again() -> Non
     text = summarise([well, wrong], 12.0, 60.0)
     for part in (
         "seeds 2", "virtual hours 1.00", "writes acknowledged 541", "killed 5, rot 1", "violations 1",
-        "seed 9 (members): two leaders in one term", "make simulate SEED=9 SECONDS=60",
+        "seed 9 (members): two leaders in one term", "--seed 9 --seconds 60",
     ):  # fmt: skip
         assert part in text
 

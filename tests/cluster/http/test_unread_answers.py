@@ -21,6 +21,7 @@ MIB = 1 << 20
 
 
 @pytest.mark.parametrize("path", ["/v1/watch?since={since}", "/v1/groups/boats/files"])
+@pytest.mark.slow
 async def test_unread_answers_are_limited_and_read_ones_are_whole(tmp_path: Path, path: str) -> None:
     trackers = Trackers(tmp_path, nodes=1)
     node = trackers.nodes["n1"]

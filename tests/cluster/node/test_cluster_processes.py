@@ -85,6 +85,7 @@ class Writer:
         return {name for _, name in self.acknowledged}
 
 
+@pytest.mark.smoke
 async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
     me = await sign_in(trackers.client("n1"))
     # Any node takes anything: made at one, seen at another at once.

@@ -25,7 +25,7 @@ async def browser() -> AsyncIterator[Browser]:
     if chromium is None:
         pytest.skip("chromium is not installed")
     if not AXE.exists():
-        pytest.skip("axe-core is not installed: make test-tools")
+        pytest.skip("axe-core is not installed; `make test-slow` installs it")
     playwright = pytest.importorskip("playwright.async_api", reason="playwright is not installed")
     async with playwright.async_playwright() as driver:
         running = await driver.chromium.launch(executable_path=chromium, args=["--no-sandbox"])

@@ -1,6 +1,6 @@
 """The page in a real browser, over real peers and trackers.
 
-`make pictures` takes the pictures of the documentation from these tests.
+With `TRIMARAN_PICTURES=1`, these tests take the documentation's screenshots.
 """
 
 from __future__ import annotations

@@ -138,7 +138,7 @@ async def test_a_download_of_a_removed_member_ends(peers: Peers, tmp_path: Path)
     await until(lambda: asker.bytes > 1 << 20)
     reply = await peers.trackers.call("DELETE", "/v1/groups/boats/members/ben", session=peers.owner)
     assert reply.status == 200
-    await until(lambda: asker.last_status == 403)  # `make revocation` measures how soon
+    await until(lambda: asker.last_status == 403)  # `make campaign NAME=revocation` measures how soon
     await asker.stop()
     with pytest.raises(TrimaranError) as refused:
         await getting

@@ -1,6 +1,6 @@
 """Whole swarms on a simulated network (`swarm_simulation.py`).
 
-Several tests compare the time of a download with the shortest possible time (`Swarm.bound_seconds`). `make swarm` sets
+Several tests compare the time of a download with the shortest possible time (`Swarm.bound_seconds`). `make campaign NAME=swarm` sets
 TRIMARAN_SWARM=long: it adds fleets of 500 and 3,000 peers, prints their figures, and repeats the others with more random seeds.
 """
 
