@@ -65,6 +65,7 @@ JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _ANSWER_HEADERS = _HEADERS | {"Content-Type": JSON}
+_PATH_CHARS_MAX = 2_048  # enough for two of the longest names, percent-encoded
 _EMPTY_BODY_BYTES_MAX = 64
 _BODY_BYTES_PER_ROW = 128  # that are charged as one row; the smallest fact of an announcement has this size
 _KEY_PEER_REQUESTS_MAX = 32
@@ -79,17 +80,17 @@ _FIELD_NAME = re.compile(r"field `([^`]+)`")
 _LENGTH = re.compile(r"Expected 'str' of length (<=|>=) (\d+)")
 
 
-def build_routers() -> dict[tuple[str, int], web.UrlDispatcher]:
-    """Return a router of aiohttp for each method and number of slashes.
+def build_routers() -> dict[int, dict[str, web.UrlDispatcher]]:
+    """Return a router of aiohttp for each number of slashes and each method.
 
     A single router would try most routes for each request, which takes a tenth of a write. Raises `ValueError` for an
     operation that is not a command and has no handler.
     """
-    routers: dict[tuple[str, int], web.UrlDispatcher] = {}
+    routers: dict[int, dict[str, web.UrlDispatcher]] = {}
     for route in ROUTES:
         if route.name not in HANDLERS and not issubclass(route.operation, Command):
             raise ValueError(f"the route {route.name} has no handler")
-        router = routers.setdefault((route.method, route.path.count("/")), web.UrlDispatcher())
+        router = routers.setdefault(route.path.count("/"), {}).setdefault(route.method, web.UrlDispatcher())
         path = route.path.replace("}", ":[^/]+}")  # by default, aiohttp matches no name that has a brace
         # The router only matches paths. It never calls this handler.
         router.add_route(route.method, path, execute_command, name=route.name)  # type: ignore[arg-type]
@@ -126,14 +127,15 @@ class Dispatcher:
         self._body_bytes = Pool("large requests", settings.bodies_bytes_max)
         self._answer_bytes = Pool("unread responses", settings.answers_bytes_max)
 
-    async def handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
+    async def handle(self, http_request: web.BaseRequest, connection_owner: str) -> web.StreamResponse:
+        """Answer a request. Routing and authentication run in the time slices of `connection_owner`."""
         service = self._service
         started = service.monotonic()
         route_name = "none"
         try:
-            route, params = await self._find_route(http_request)
+            route, params = await self._time_slices.run(connection_owner, self._find_route(http_request))
             route_name = route.name
-            response = await self._serve(Request(http_request, route, params))
+            response = await self._serve(Request(http_request, route, params), connection_owner)
         except ProblemError as problem:
             response = self._problem(problem)
         except HTTPException as error:
@@ -150,9 +152,9 @@ class Dispatcher:
         service.metrics.request(route_name, response.status, service.monotonic() - started)
         return response
 
-    async def _serve(self, request: Request) -> web.StreamResponse:
+    async def _serve(self, request: Request, connection_owner: str) -> web.StreamResponse:
         try:
-            await self._check_caller(request)
+            await self._time_slices.run(connection_owner, self._check_caller(request))
             # Streams have their own slices, so that a leaked key's requests delay no revocation to its other devices.
             caller = (request.owner, request.route is Watch.route)
             return await self._time_slices.run(caller, self._read_and_run(request))
@@ -248,13 +250,16 @@ class Dispatcher:
 
     async def _find_route(self, http_request: web.BaseRequest) -> tuple[Route, dict[str, str]]:
         """Return the route and the parameters in the path. Raises `ProblemError`."""
-        router = self._routers.get((http_request.method, http_request.rel_url.raw_path.count("/")))
-        if router is not None:
+        path = http_request.rel_url.raw_path
+        if len(path) > _PATH_CHARS_MAX:
+            raise ProblemError(kinds.INVALID, f"The path has more than {_PATH_CHARS_MAX} characters.")
+        routers = self._routers.get(path.count("/"), {})
+        if (router := routers.get(http_request.method)) is not None:
             match = await router.resolve(http_request)  # type: ignore[arg-type]
             if match.http_exception is None:
                 return BY_NAME[str(match.route.name)], dict(match)
         allowed: set[str] = set()
-        for router in self._routers.values():
+        for router in routers.values():
             match = await router.resolve(http_request)  # type: ignore[arg-type]
             if isinstance(match.http_exception, web.HTTPMethodNotAllowed):
                 allowed |= match.http_exception.allowed_methods

@@ -128,8 +128,10 @@ class _Server(web.Server):
         self._silent: dict[web.RequestHandler, float] = {}
 
     async def _handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
-        self._silent.pop(http_request.protocol, None)
-        return await self._dispatcher.handle(http_request)
+        connection = http_request.protocol
+        self._silent.pop(connection, None)
+        owner = self._users.owner_of(connection) or f"/{self._strangers.owner_of(connection)}"
+        return await self._dispatcher.handle(http_request, owner)
 
     def _identified(self, connection: web.RequestHandler, owner: str) -> None:
         """Give the connection the slot of a user. The dispatcher calls this once the caller is authenticated."""

@@ -64,6 +64,10 @@ class ConnectionSlots(Generic[T]):
     def __contains__(self, connection: T) -> bool:
         return connection in self._owners
 
+    def owner_of(self, connection: T) -> str:
+        """Return the owner of a connection's slot, or "" if it has none."""
+        return self._owners.get(connection, "")
+
     def take(self, connection: T, owner: str) -> T | None:
         """Give the connection a slot. Return the connection that lost its slot and must be closed, or None."""
         loser = None

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from pathlib import Path
+from typing import Any
 
 import pytest
+from aiohttp import web
 
 from cluster.http import dispatcher
 from cluster.http.time_slices import SLICE_SECONDS, TimeSlices
+from cluster.service.sessions import Sessions
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
 
@@ -97,3 +100,35 @@ async def test_small_reads_of_one_user_are_sliced(tmp_path: Path, monkeypatch: p
         assert {reply.status for reply in await replies} == {200}
         loop.stop()
     assert max(Counter(iterations).values()) <= 2
+
+
+@pytest.mark.parametrize(
+    ("path", "owner", "step", "status"),
+    [("/v1/unknown", web.UrlDispatcher, "resolve", 404), ("/v1/sessions/current", Sessions, "read", 401)],
+)
+async def test_routing_and_authentication_of_strangers_are_sliced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, owner: type, step: str, status: int
+) -> None:
+    requests_by_iteration: dict[int, set[object]] = {}
+    original = getattr(owner, step)
+
+    def slow_step(*arguments: Any, **options: Any) -> Any:
+        requests_by_iteration.setdefault(loop.iteration, set()).add(asyncio.current_task())
+        sum(range(500_000))  # longer than a slice
+        return original(*arguments, **options)
+
+    async with running(tmp_path) as trackers:
+        monkeypatch.setattr(owner, step, slow_step)
+        loop = Loop()
+        replies = await asyncio.gather(*(trackers.call("GET", path) for _ in range(10)))
+        loop.stop()
+    assert {reply.status for reply in replies} == {status}
+    assert max(map(len, requests_by_iteration.values())) <= 3
+
+
+async def test_only_paths_that_can_name_a_resource_are_routed(tmp_path: Path) -> None:
+    longest_name = "\N{ROCKET}" * 64
+    async with running(tmp_path) as trackers:
+        longest = await trackers.call("PUT", f"/v1/groups/{longest_name}/members/{longest_name}")
+        too_long = await trackers.call("GET", f"/v1/groups/{'a' * 3_000}/files")
+    assert (longest.code, too_long.code) == ("unauthenticated", "invalid")
