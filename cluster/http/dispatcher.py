@@ -98,12 +98,12 @@ def build_routers() -> dict[int, dict[str, web.UrlDispatcher]]:
 
 
 class Dispatcher:
-    """`identified` is called with the connection and its owner when the caller is authenticated."""
+    """`identified` is called with each request whose caller is authenticated."""
 
     def __init__(
         self,
         service: Service,
-        identified: Callable[[web.RequestHandler, str], None],
+        identified: Callable[[Request], None],
     ) -> None:
         self._service = service
         self._identified = identified
@@ -283,8 +283,13 @@ class Dispatcher:
             except MaybeStaleError:
                 await service.barrier()
                 request.session = check(authorization)
-            request.owner = owner_of(service.machine.state, request.user)
-            self._identified(http_request.protocol, request.owner)
+            # A thief can go on using an ended session on some routes, and must not use up the user's quotas.
+            if route.session_check != "full" and not service.sessions.is_active(request.session):
+                request.has_session_ended = True
+                request.owner = request.caller
+            else:
+                request.owner = owner_of(service.machine.state, request.user)
+                self._identified(request)
             if service.claim is not None and request.user != service.claim.user:
                 service.reached_ms = service.wall_ms()
             request.is_of_key = is_key_user(request.user) and request.user not in service.machine.state.users
@@ -297,7 +302,7 @@ class Dispatcher:
         elif route.access is Access.OPERATOR:
             request.operator = await operators.check_operator(service, request)
             request.owner = _OPERATORS
-            self._identified(http_request.protocol, request.owner)
+            self._identified(request)
         else:
             request.owner = request.caller
             if route.counts_as_registration:

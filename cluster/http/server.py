@@ -25,8 +25,10 @@ from aiohttp import web
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakePace, network_of, shake_hands
 from cluster.api.network.server_log import server_log
+from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
 from cluster.service.budget import SLICE_BYTES
+from cluster.service.request import Request
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 
@@ -124,19 +126,29 @@ class _Server(web.Server):
         self._strangers: ConnectionSlots[web.RequestHandler] = ConnectionSlots(strangers_max)
         users_max = max(1, slots - strangers_max - _handshakes_max(service.settings))
         self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(users_max)
+        # A connection has its user's slot only as long as the session that gained it is active.
+        self._sessions: dict[web.RequestHandler, SessionClaims] = {}
         # Connections without a request yet: when they were opened.
         self._silent: dict[web.RequestHandler, float] = {}
 
     async def _handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
         connection = http_request.protocol
         self._silent.pop(connection, None)
+        session = self._sessions.get(connection)
+        if session is not None and not self._service.sessions.is_active(session):
+            del self._sessions[connection]
+            if self._users.release(connection):
+                self._close(self._strangers.take(connection, network_of(http_request.remote or "")))
         owner = self._users.owner_of(connection) or f"/{self._strangers.owner_of(connection)}"
         return await self._dispatcher.handle(http_request, owner)
 
-    def _identified(self, connection: web.RequestHandler, owner: str) -> None:
+    def _identified(self, request: Request) -> None:
         """Give the connection the slot of a user. The dispatcher calls this once the caller is authenticated."""
+        connection = request.http_request.protocol
         if self._strangers.release(connection):
-            self._close(self._users.take(connection, owner))
+            if request.user:
+                self._sessions[connection] = request.session
+            self._close(self._users.take(connection, request.owner))
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
@@ -147,6 +159,7 @@ class _Server(web.Server):
 
     def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
         self._silent.pop(handler, None)
+        self._sessions.pop(handler, None)
         if not self._strangers.release(handler):
             self._users.release(handler)
         super().connection_lost(handler, exc)

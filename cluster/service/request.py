@@ -41,6 +41,7 @@ class Request:
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
     is_of_key: bool = False  # the session is that of an access key
+    has_session_ended: bool = False  # it was revoked or has expired, but the route accepts that
     request_id: str = ""
     query: Any = None
     body: Any = None
@@ -60,8 +61,8 @@ class Request:
 
     @property
     def caller(self) -> str:
-        """The user of the session; without one, the caller's network after a "/", which no user name contains."""
-        return self.user or f"/{self.network}"
+        """Who is charged: the user of an active session, or else the network after a "/", which no user name has."""
+        return self.user if self.user and not self.has_session_ended else f"/{self.network}"
 
     @property
     def computer(self) -> str:

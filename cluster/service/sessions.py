@@ -209,6 +209,10 @@ class Sessions:
                 raise MaybeStaleError(kinds.UNAUTHENTICATED, detail, field="kid") from None
             raise _unauthenticated(detail) from None
 
+    def is_active(self, claims: SessionClaims) -> bool:
+        """Whether the session has neither expired nor been revoked."""
+        return self._wall_ms() < claims.expires_at_ms and self.is_valid(claims)
+
     def is_valid(self, claims: SessionClaims) -> bool:
         """Whether the session has not ended by signing out or by a change of password."""
         return queries.is_session_valid(

@@ -1,0 +1,75 @@
+"""A session that was revoked or has expired uses up none of its former user's quotas."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from testkit.trackers.in_memory import PASSWORD, Trackers, running
+
+SESSION = "/v1/sessions/current"
+
+
+@pytest.mark.parametrize(
+    ("end", "method", "path"),
+    [
+        ("revoked", "DELETE", SESSION),
+        ("expired", "DELETE", SESSION),
+        ("revoked", "PUT", "/v1/users/me/password"),
+    ],
+)
+async def test_its_requests_do_not_count_as_changes_of_the_user(
+    tmp_path: Path, end: str, method: str, path: str
+) -> None:
+    now_ms = int(time.time() * 1000)
+    changes = {"user_changes_per_second": 1, "session_seconds": 100}
+    async with running(tmp_path, changes=changes, monotonic=lambda: 0.0, wall_ms=lambda: now_ms) as trackers:
+        stolen = await trackers.user("ana")
+        if end == "revoked":
+            assert (await trackers.call("DELETE", SESSION, session=stolen)).status == 200
+        else:
+            now_ms += 101_000
+        body = {"password": PASSWORD, "new_password": PASSWORD} if method == "PUT" else None
+        flood = [await trackers.call(method, path, body=body, session=stolen, key="") for _ in range(50)]
+        assert flood[-1].code == "rate-limited"
+        await trackers.group("crew", await trackers.login("ana"))
+
+
+class Connection:
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader, self.writer = reader, writer
+
+    async def get(self, path: str, session: str) -> int:
+        """Send a request, and return the status of the response."""
+        self.writer.write(
+            f"GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {session}\r\n\r\n".encode()
+        )
+        head = (await self.reader.readuntil(b"\r\n\r\n")).lower()
+        await self.reader.readexactly(int(head.split(b"content-length: ")[1].split(b"\r")[0]))
+        return int(head.split()[1])
+
+
+async def connect(trackers: Trackers, session: str, cleanup: ExitStack) -> Connection:
+    connection = Connection(*await asyncio.open_connection("127.0.0.1", trackers[0].port))
+    cleanup.callback(connection.writer.close)
+    assert await connection.get(SESSION, session) == 200
+    return connection
+
+
+async def test_its_open_connections_give_up_the_slots_of_the_user(tmp_path: Path) -> None:
+    """There are 4 slots for strangers and 10 for users. When those are full, the user's oldest connection is closed."""
+    async with running(tmp_path, changes={"connections_max": 16}) as trackers:
+        own, stolen = await trackers.user("ana"), await trackers.login("ana")
+        with ExitStack() as cleanup:
+            oldest = await connect(trackers, own, cleanup)
+            thieves = [await connect(trackers, stolen, cleanup) for _ in range(8)]
+            assert (await trackers.call("DELETE", SESSION, session=stolen)).status == 200
+            for thief in thieves:
+                assert await thief.get("/v1/unknown", stolen) == 404
+            for _ in range(8):
+                await connect(trackers, own, cleanup)
+            assert await oldest.get(SESSION, own) == 200
