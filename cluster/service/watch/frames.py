@@ -32,20 +32,25 @@ class Batch:
 
     def __init__(self, changes: Sequence[Change], revision: int, *, is_ahead: bool = False) -> None:
         self.revision = revision  # that a watcher has then reached
-        self.checked_events = 0  # for all views together
         self._changes = changes
         self._is_ahead = is_ahead
         self._encoded: dict[tuple[View, frozenset[str]], bytes] = {}
         events = [event for change in changes for event in change.events]
+        self._work = len(events)
         self.scope = Scope(events, min((change.revision for change in changes), default=revision))
         self.prefixes = frozenset(prefix for event in events for prefix in prefixes_of(event.path))
+
+    def take_work(self) -> int:
+        """Return how many events were indexed or checked since the last call."""
+        work, self._work = self._work, 0
+        return work
 
     def encoded(self, view: View, prefixes: frozenset[str]) -> bytes:
         """Return the events under these prefixes that the view allows."""
         if (view, prefixes) not in self._encoded:
             seen = []
             for change in self._changes:
-                self.checked_events += len(change.events)
+                self._work += len(change.events)
                 watched = (each for each in change.events if not prefixes.isdisjoint(prefixes_of(each.path)))
                 if events := [each for each in watched if view.may_see(each, change.revision)]:
                     seen.append((change.revision, events))

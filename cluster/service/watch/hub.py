@@ -12,6 +12,8 @@ do in a burst, when writing each event to each watcher would take all of the nod
 events from `history.py`, in order, many in one write, and only as fast as they read. Revocations are also sent *ahead* of
 that order, so they wait for no burst. A stream ends for slowness only if it is not read, or its events are no longer kept.
 
+One call of `catch_up` does a bounded amount of work for all watchers together, and their owners take turns.
+
 Watchers that connect again begin behind. A user sees only
 events since the present membership began. So a new member does not see what happened in the group before, and the owner of
 a new group does not see what happened in a deleted group of the same name.
@@ -22,17 +24,20 @@ stops the node.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Protocol
 
 import orjson
 
 from cluster.api.tokens import SessionClaims
+from cluster.service.budget import owner_of
 from cluster.service.settings import ServiceSettings
+from cluster.service.watch.fair_queue import FairQueue
 from cluster.service.watch.frames import Batch, frame
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from cluster.service.watch.swarm_rate import SwarmRate
@@ -57,8 +62,11 @@ _HINTS: Final[dict[Cut, str]] = {
 CATCH_UP_SECONDS: Final = 0.2  # between two calls of `catch_up` while it has nothing to do
 _AT_ONCE_WATCHERS_MAX: Final = 2_000  # that are looked at for new events within that time; more is a burst
 _BATCH_EVENTS_MAX: Final = 100  # for one watcher in one call of `catch_up`
-_CATCH_UP_EVENTS_MAX: Final = 20_000  # that one call encodes or checks
-_CATCH_UP_BYTES_MAX: Final = 16 << 20  # that one call writes
+# The unit of work is checking one event for one watcher, which takes a few microseconds.
+_STEP_WORK_MAX: Final = 20_000  # for all watchers together, before other tasks may run
+_WRITE_WORK: Final = 10
+_BYTES_PER_WORK: Final = 1024
+_VISITS_MAX: Final = 500  # watchers that a periodic task visits before other tasks may run
 
 
 class Sink(Protocol):
@@ -80,6 +88,7 @@ class Sink(Protocol):
 @dataclass(slots=True, eq=False)
 class Watcher:
     session: SessionClaims
+    owner: str  # see `budget.owner_of`
     prefixes: frozenset[str]
     sink: Sink
     revision: int  # all events up to this revision were written
@@ -123,6 +132,8 @@ class WatchHub:
         self._history = WatchHistory(settings, machine.revision)
         self._watchers: set[Watcher] = set()
         self._current: set[Watcher] = set()  # those that are not behind
+        self._due_events = FairQueue[Watcher]()
+        self._due_revocations = FairQueue[Watcher]()
         self._at_once_left = _AT_ONCE_WATCHERS_MAX
         self.swarm_rate = SwarmRate(monotonic)
         self._by_prefix: dict[str, set[Watcher]] = {}
@@ -192,12 +203,15 @@ class WatchHub:
         assert since <= revision, "the caller has waited until this node reached the revision"
         if since < self._history.floor:
             raise HistoryGoneError
-        watcher = Watcher(session, frozenset(prefixes), sink, since, since)
+        watcher = Watcher(
+            session, owner_of(self._machine.state, session.user), frozenset(prefixes), sink, since, since
+        )
         self._watchers.add(watcher)
         self._by_user.setdefault(watcher.user, set()).add(watcher)
         for prefix in prefixes:
             self._by_prefix.setdefault(prefix, set()).add(watcher)
-        self._catch_up([watcher])
+        self._send_events([watcher])
+        self._send_revocations([watcher])
         if not watcher.has_ended:
             sink.write(b"id: %d\n\n" % watcher.revision)
         return watcher
@@ -235,17 +249,24 @@ class WatchHub:
             watcher.sink.end()
         self._ending = {sink for sink in self._ending if not sink.is_closed()}
 
-    def heartbeat(self) -> None:
+    async def _each_watcher(self) -> AsyncIterator[Watcher]:
+        """Yield the open watchers, and let other tasks run in between."""
+        for number, watcher in enumerate(list(self._watchers), 1):
+            if not watcher.has_ended:
+                yield watcher
+            if number % _VISITS_MAX == 0:
+                await asyncio.sleep(0)
+
+    async def heartbeat(self) -> None:
         """Tell all watchers that this node has a quorum, and which revision they have reached. End slow streams."""
-        revision = self._machine.revision
         full_heartbeats_max = self._settings.unread_seconds / self._settings.heartbeat_seconds
-        for watcher in list(self._watchers):
+        async for watcher in self._each_watcher():
             watcher.full_heartbeats = watcher.full_heartbeats + 1 if self._is_full(watcher) else 0
             if watcher.full_heartbeats > full_heartbeats_max:
                 self.cut(watcher, "slow")
             elif watcher.rounds % watcher.heartbeat_rounds == 0:
                 if watcher in self._current:
-                    watcher.revision = revision
+                    watcher.revision = self._machine.revision
                 watcher.sink.write(b": hb\nid: %d\n\n" % watcher.revision)
             watcher.rounds += 1
         self._limit_unsent()
@@ -256,11 +277,12 @@ class WatchHub:
             self._limit_unsent()
 
     def _limit_unsent(self) -> None:
-        """Count the unsent bytes of all streams. Above the limit, close those with the most, down to half the limit."""
+        """Count the unsent bytes of all streams. Near the limit, close those with the most, down to half the limit."""
         watchers = {watcher.sink: watcher for watcher in self._watchers}
         sizes = {sink: sink.queued_bytes() for sink in (*watchers, *self._ending)}
         self._unsent_bytes = sum(sizes.values())
-        if self._unsent_bytes <= self._settings.watch_unsent_bytes_max:
+        # Without a margin, streams that stay just below the limit would make each write count all streams again.
+        if self._unsent_bytes <= self._settings.watch_unsent_bytes_max * 3 // 4:
             return
         for sink in sorted(sizes, key=lambda sink: sizes[sink], reverse=True):
             if (watcher := watchers.get(sink)) is not None:
@@ -272,9 +294,9 @@ class WatchHub:
             if self._unsent_bytes <= self._settings.watch_unsent_bytes_max // 2:
                 return
 
-    def end_sessions(self, now_ms: int, is_valid: Callable[[SessionClaims], bool]) -> None:
+    async def end_sessions(self, now_ms: int, is_valid: Callable[[SessionClaims], bool]) -> None:
         """End the streams whose session has expired or was ended."""
-        for watcher in list(self._watchers):
+        async for watcher in self._each_watcher():
             if now_ms >= watcher.session.expires_at_ms or not is_valid(watcher.session):
                 self.cut(watcher, "session-ended")
 
@@ -299,60 +321,71 @@ class WatchHub:
         return not watcher.has_ended
 
     def catch_up(self) -> bool:
-        """Give the watchers that are behind their next events. Return whether some could take more at once."""
-        behind = self._watchers - self._current if len(self._current) < len(self._watchers) else ()
-        # The nearest are first, so that streams which begin far back on purpose hold up no others.
-        has_more = self._catch_up(sorted(behind, key=lambda watcher: -watcher.revision))
+        """Do a bounded amount of work for the watchers that are behind. Return whether more can be done at once."""
+        behind = self._watchers - self._current if len(self._current) < len(self._watchers) else set()
+        floor, present = self._history.floor, self._machine.revision
+        for watcher in behind:
+            if watcher.revision < floor or not self._is_full(watcher):
+                self._due_events.add(watcher.owner, watcher.user, watcher)
+        has_more = self._send_events(self._due_events.drain())
+        # Revocations have their own queue and budget, so that they wait for no burst of other events.
+        for watcher in behind:
+            if watcher.ahead_revision < present and watcher not in self._current:
+                self._due_revocations.add(watcher.owner, watcher.user, watcher)
+        has_more |= self._send_revocations(self._due_revocations.drain())
         if not has_more:
             self._at_once_left = _AT_ONCE_WATCHERS_MAX
         return has_more
 
-    def _catch_up(self, watchers: Iterable[Watcher]) -> bool:
-        present, has_more = self._machine.revision, False
+    def _send_events(self, watchers: Iterable[Watcher]) -> bool:
+        """Give each watcher its next batch until the budget is spent. Return whether more can be sent at once."""
+        present, has_more, work = self._machine.revision, False, 0
         batches: dict[int, Batch] = {}  # by the revision after which they begin
-        revocations: dict[int, Batch] = {}
-        checked_ahead: Counter[str] = Counter()  # events, by user
-        events_left, bytes_left = _CATCH_UP_EVENTS_MAX, _CATCH_UP_BYTES_MAX
         for watcher in watchers:
             if watcher.revision < self._history.floor:
                 self.cut(watcher, "slow")
-            if watcher.has_ended:
-                continue
-            is_full = self._is_full(watcher)
-            if not is_full and events_left > 0 and bytes_left > 0:
+                work += _WRITE_WORK
+            if not watcher.has_ended and not self._is_full(watcher):
                 if (batch := batches.get(watcher.revision)) is None:
                     changes, is_all = self._history.after(watcher.revision, _BATCH_EVENTS_MAX)
                     batch = Batch(changes, present if is_all else changes[-1].revision)
                     batches[watcher.revision] = batch
-                checked_before = batch.checked_events
-                data = self._encoded(batch, watcher)
-                events_left -= batch.checked_events - checked_before
-                bytes_left -= len(data)
-                if not self._write(watcher, data):
-                    continue
+                work += self._send(batch, watcher)
                 watcher.revision, watcher.full_heartbeats = batch.revision, 0
-                if batch.revision == present:
+                if batch.revision < present:
+                    has_more = True
+                elif not watcher.has_ended:
                     self._current.add(watcher)
-                    continue
-            has_more |= not is_full
-            # Revocations go ahead whatever others have used of this call, but each user has a limit for them.
-            if checked_ahead[watcher.user] > _CATCH_UP_EVENTS_MAX:
-                has_more = True
-                continue
-            after = max(watcher.revision, watcher.ahead_revision)
-            if after not in revocations:
-                revocations[after] = Batch(self._history.revocations_after(after), present, is_ahead=True)
-            ahead = revocations[after]
-            checked_before = ahead.checked_events
-            self._write(watcher, self._encoded(ahead, watcher))
-            checked_ahead[watcher.user] += ahead.checked_events - checked_before
-            watcher.ahead_revision = present
+            if work > _STEP_WORK_MAX:
+                return True
         return has_more
 
-    def _encoded(self, batch: Batch, watcher: Watcher) -> bytes:
-        if not (prefixes := watcher.prefixes & batch.prefixes):
-            return b""
-        return batch.encoded(batch.scope.view_of(self._machine.state, watcher.user), prefixes)
+    def _send_revocations(self, watchers: Iterable[Watcher]) -> bool:
+        """Send revocations ahead of the order until the budget is spent. Return whether it was."""
+        present, work = self._machine.revision, 0
+        batches: dict[int, Batch] = {}
+        for watcher in watchers:
+            if watcher.has_ended or watcher in self._current:
+                continue
+            after = max(watcher.revision, watcher.ahead_revision)
+            if after not in batches:
+                batches[after] = Batch(self._history.revocations_after(after), present, is_ahead=True)
+            work += self._send(batches[after], watcher)
+            watcher.ahead_revision = present
+            if work > _STEP_WORK_MAX:
+                return True
+        return False
+
+    def _send(self, batch: Batch, watcher: Watcher) -> int:
+        """Write the events of a batch that the watcher gets. Return the work that this took."""
+        work = 1
+        if prefixes := watcher.prefixes & batch.prefixes:
+            view = batch.scope.view_of(self._machine.state, watcher.user)
+            work += len(view.known_groups)
+            if data := batch.encoded(view, prefixes):
+                self._write(watcher, data)
+                work += _WRITE_WORK + len(data) // _BYTES_PER_WORK
+        return work + batch.take_work()
 
     def _deliver(self, change: Change) -> None:
         if self._at_once_left <= 0:
@@ -388,7 +421,7 @@ class WatchHub:
         topics: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
         examples = {topic: change.events[each[0]] for topic, each in numbers.items()}
         scope = Scope(examples.values(), change.revision)
-        if sum(len(self._by_prefix[topic.prefix]) for topic in examples) > _CATCH_UP_EVENTS_MAX:
+        if sum(len(self._by_prefix[topic.prefix]) for topic in examples) > _STEP_WORK_MAX:
             # This runs while the log is applied, so a change with many topics and watchers is left to `catch_up`.
             for prefix in {topic.prefix for topic in examples}:
                 for watcher in self._by_prefix[prefix] & self._current:
@@ -402,6 +435,12 @@ class WatchHub:
         watchers: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
         for watcher, seen in topics.items():
             watchers[tuple(seen)].append(watcher)
+        encoding_work = sum(len(numbers[topic]) for shared in watchers for topic in shared)
+        self._at_once_left -= encoding_work // _WRITE_WORK
+        if encoding_work > _STEP_WORK_MAX:
+            for watcher in topics:
+                self._fall_behind(watcher, change)
+            return
         for shared, alike in watchers.items():
             chosen = sorted({number for topic in shared for number in numbers[topic]})
             data = frame(change.revision, [change.events[number] for number in chosen])
