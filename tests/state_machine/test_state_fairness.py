@@ -159,3 +159,13 @@ def test_one_member_cannot_take_all_file_names(world: World) -> None:
     published = [run(world.machine, publish(f"junk{number}", M0, "mem")) for number in range(100)]
     assert sum(isinstance(outcome, Applied) for outcome in published) == 89
     world.ok(publish("wanted", M0, "two"))
+
+
+def test_removals_by_admins_do_not_keep_members_from_removing_files(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REVOCATIONS_PER_GROUP_MAX", 10)
+    assert all(isinstance(share_and_remove(world, "adm", number), Applied) for number in range(18))
+    world.machine = copy_of(world.machine)
+    removed = [isinstance(share_and_remove(world, "mem", number), Applied) for number in range(100, 120)]
+    assert sum(removed) == 10
