@@ -200,3 +200,10 @@ def test_what_a_password_change_must_revoke_is_bounded(world: World, monkeypatch
     assert world.error(replace(key, group="b")) is Error.TOO_MANY_CREDENTIALS
     entering = c.EnterGroup(group="b", secret_hash=manifest(1), actor="eve", at_ms=0)
     assert world.error(entering) is Error.TOO_MANY_MEMBERSHIPS
+
+
+def test_the_caller_is_charged_for_the_writes_of_a_successful_command() -> None:
+    world, charged = World(), []
+    world.add_file("f", versions=10)
+    world.machine.on_work = lambda _, accesses: charged.append(accesses)
+    assert [world.cost(c.RemoveFile("g", "f", "eve", 0, 0))] == charged
