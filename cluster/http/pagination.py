@@ -13,11 +13,14 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from cluster.service.replica_counts import ACCESSES_PER_ROW
 from cluster.service.request import Request
 from cluster.service.service import Service
+from state_machine.state.meter import METER
 
 PAGE_ROWS_MAX: Final = 2_000
 PAGE_BYTES_MAX: Final = 1 << 20  # of the rows in JSON; a page has at least one row
+PAGE_ACCESSES_MAX: Final = 100_000  # that the views of one page cause, for example to count seeders
 _SCANNED_PER_ROW: Final = 50  # keys that are compared in the time in which one row is listed
 
 Key = tuple[int, str]  # unique within a list, which is sorted by it
@@ -47,18 +50,22 @@ def paginate(
     after = cursor_key(request)
     remaining = rows if after is None else [row for row in rows if key(row) > after]
     views: list[_View] = []
-    size_bytes, cursor = 0, ""
-    for count, row in enumerate(heapq.nsmallest(PAGE_ROWS_MAX + 1, remaining, key=key)):
-        if count == PAGE_ROWS_MAX:
-            return views, cursor
+    candidates = heapq.nsmallest(PAGE_ROWS_MAX + 1, remaining, key=key)
+    size_bytes, cursor, accesses_before = 0, "", METER.accesses
+    for count, row in enumerate(candidates):
+        if count == PAGE_ROWS_MAX or METER.accesses - accesses_before > PAGE_ACCESSES_MAX:
+            break
         if (shown := view(row)) is not None:
             size_bytes += len(msgspec.json.encode(shown))
             if views and size_bytes > PAGE_BYTES_MAX:
-                return views, cursor
+                break
             views.append(shown)
         number, name = key(row)
         cursor = f"{number}.{name}"
-    return views, ""
+    else:
+        cursor = ""
+    service.row_rate.owe(request, (METER.accesses - accesses_before) // ACCESSES_PER_ROW - cost)
+    return views, cursor
 
 
 def cursor_key(request: Request) -> Key | None:

@@ -14,7 +14,9 @@ from cluster.api.routes import ROUTES
 from cluster.client.client import TrackerClient
 from state_machine import codec
 from state_machine import commands as c
-from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
+from state_machine.state.meter import METER
+from state_machine.state.rows import Holding, Peer, swarm_key
+from testkit.trackers.in_memory import Trackers, file_body, manifest_id, peer_id, running
 
 FILES = "/v1/groups/boats/files"
 # A limit of the state, or of the handler, keeps the lists of these routes well below the size of a page.
@@ -160,3 +162,22 @@ async def test_revocations_are_listed_although_the_quota_is_used_up(
     while (await trackers.call("GET", FILES, session=trackers.ana)).status == 200:
         pass
     assert len((await client.list_revocations("boats")).revocations) == 600
+
+
+async def test_counting_seeders_ends_a_page_early_and_is_charged(trackers: Trackers) -> None:
+    names, state = [f"f{number}" for number in range(190)], trackers[0].machine.state
+    publish(trackers, names)
+    for peer in (peer_id(str(number)) for number in range(500)):
+        state.peers.put(peer, Peer("ana", (), True, 1, 1))
+        state.leases.put(peer, 1)
+        for name in names:
+            state.holdings.put(swarm_key("boats", name, manifest_id(name)), peer, Holding(1, True))
+    before = METER.accesses
+    first = await trackers.call("GET", FILES, session=trackers.ana)
+    assert METER.accesses - before < 110_000
+    second = await trackers.call("GET", f"{FILES}?cursor={first.json['next']}", session=trackers.ana)
+    files = first.json["files"] + second.json["files"]
+    assert [(file["name"], file["seeders"]) for file in files] == [
+        (name, 500) for name in names[: len(files)]
+    ]
+    assert (await trackers.call("GET", f"{FILES}?copies=true", session=trackers.ana)).code == "overloaded"
