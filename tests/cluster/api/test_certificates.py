@@ -8,9 +8,11 @@ import ssl
 import stat
 from datetime import timedelta
 from pathlib import Path
+from unittest.mock import Mock, PropertyMock
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from cluster.api import certificates as certs
 from cluster.api.certificate_authority import (
@@ -356,3 +358,24 @@ def test_private_keys_are_for_their_user_alone(tmp_path: Path) -> None:
 def test_a_common_name_is_no_host_name() -> None:
     """The name constraints of a node's peer authority do not cover common names."""
     assert not certs.tracker_context(None).hostname_checks_common_name
+
+
+@pytest.mark.parametrize(
+    ("key", "verifications"),
+    [
+        (ed25519.Ed25519PrivateKey.generate(), 0),
+        (ec.generate_private_key(ec.SECP521R1()), 0),
+        (certs.new_key(), 1),
+    ],
+    ids=["Ed25519", "P-521", "P-256"],
+)
+def test_the_signature_of_a_request_is_verified_only_for_the_expected_key_type(
+    monkeypatch: pytest.MonkeyPatch, key: ec.EllipticCurvePrivateKey, verifications: int
+) -> None:
+    """The sender chooses the key, and so could make the verification arbitrarily slow."""
+    request, is_signature_valid = Mock(public_key=key.public_key), PropertyMock(return_value=False)
+    type(request).is_signature_valid = is_signature_valid
+    monkeypatch.setattr(x509, "load_pem_x509_csr", lambda _: request)
+    with pytest.raises(CertificateError):
+        certs.request_key("")
+    assert is_signature_valid.call_count == verifications
