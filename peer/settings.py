@@ -59,6 +59,9 @@ class Timings(Struct, frozen=True, kw_only=True):
     hook_retry_seconds: float = 5.0  # Before the first retry of a failed `--exec` command.
     status_report_seconds: float = 10.0  # The longest delay of a status report to the trackers.
     revert_wait_seconds: float = 10.0  # How long a revert waits for a watched directory to go back.
+    peer_lookup_seconds: float = 1.0  # Between two requests for the peers of one download.
+    shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
+    sign_in_retry_seconds: float = 60.0  # Between two automatic sign-ins.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
     tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
 

@@ -21,14 +21,12 @@ from peer.strategy import events as ev
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
 
-FIND_SECONDS_MIN: Final = 1.0  # between two requests for the peers of one download
-NEWS_SECONDS_MIN: Final = 0.5  # the same, if the trackers have told of new peers
+NEWS_SECONDS_MIN: Final = 0.5  # between two lookups for one download, if the trackers have told of new peers
 # The same in a swarm of which the trackers name only a sample. It doubles each time: there, thousands may ask.
 SAMPLE_SECONDS: Final = 5.0
 SAMPLE_SECONDS_MAX: Final = 120.0
 # After this time, a report that a peer cannot be reached may be wrong, and is given up.
 OUTDATED_SECONDS: Final = 3.0
-REPORT_SECONDS_MAX: Final = 2.0  # how long a stopping peer waits for unfinished reports
 
 
 class _Search(Struct):
@@ -61,7 +59,7 @@ class PeerDiscovery:
     async def finish_reports(self) -> None:
         """Wait a moment for unfinished reports: a short `get` must not end before it has reported a faulty peer."""
         if self._reports:
-            await asyncio.wait(self._reports, timeout=REPORT_SECONDS_MAX)
+            await asyncio.wait(self._reports, timeout=self._agent.timings.shutdown_report_seconds)
 
     def find(self, driver: DownloadDriver, *, has_news: bool = False) -> None:
         """Ask a tracker which peers the swarm has now. In a large swarm only if no bytes arrive, whatever the connected
@@ -76,7 +74,10 @@ class PeerDiscovery:
                 search.sample_due_at = now + SAMPLE_SECONDS
                 return
         if search.asked_at <= now:  # otherwise a request is scheduled already
-            search.asked_at = max(now, search.asked_at + (NEWS_SECONDS_MIN if has_news else FIND_SECONDS_MIN))
+            search.asked_at = max(
+                now,
+                search.asked_at + (NEWS_SECONDS_MIN if has_news else self._agent.timings.peer_lookup_seconds),
+            )
             is_stuck = bool(search.sample_seconds) and not has_news
             self._run_in_background(self._find(driver, search, search.asked_at - now, is_stuck=is_stuck))
 
@@ -88,7 +89,9 @@ class PeerDiscovery:
         left, is_whole = set(search.named), True
         for name in driver.swarm.known_names:
             client = (
-                self._client.within(FIND_SECONDS_MIN) if self._agent.trackers_unreachable else self._client
+                self._client.within(self._agent.timings.peer_lookup_seconds)
+                if self._agent.trackers_unreachable
+                else self._client
             )
             try:
                 answer = await client.show_swarm(group, name, manifest_id=manifest_id, is_stuck=is_stuck)

@@ -38,7 +38,6 @@ log = logging.getLogger("trimaran.peer")
 LOCK_SECONDS_MAX: Final = 10.0  # how long a starting peer waits for a command, or for a peer that is ending
 IDLE_SECONDS: Final = 10.0  # a peer on demand ends after one whole such period without calls
 RETRY_SECONDS: Final = 10.0
-SIGN_IN_SECONDS: Final = 60.0  # between two sign-ins that nobody has asked for
 
 
 class ServingHost(Host):
@@ -81,7 +80,7 @@ class ServingHost(Host):
         password = await asyncio.to_thread(kept_password, self.options, sign_in.user)
         while password is not None and not session.is_closing:
             await asyncio.sleep(self._sign_in_at - time.monotonic())
-            self._sign_in_at = time.monotonic() + SIGN_IN_SECONDS
+            self._sign_in_at = time.monotonic() + self.settings.timings.sign_in_retry_seconds
             try:
                 await session.login(sign_in.user, password)
             except (TrimaranError, OSError) as error:

@@ -51,7 +51,7 @@ class TrackerAgent:
         timings: Timings,
     ) -> None:
         self.clock = clock
-        self._timings = timings
+        self.timings = timings
         self._events = events
         self._authorizer = authorizer
         self._tasks: set[asyncio.Task[None]] = set()
@@ -137,7 +137,7 @@ class TrackerAgent:
 
     async def _keep_renewing(self) -> None:
         while True:
-            pause_seconds = self._timings.tracker_check_seconds * random.uniform(0.7, 1.3)  # noqa: S311 - jitter
+            pause_seconds = self.timings.tracker_check_seconds * random.uniform(0.7, 1.3)  # noqa: S311 - jitter
             await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
             self.credentials.renew_due(list(self._watch.groups))
             self._events.rights_changed()  # tokens of other peers expire, too
@@ -153,7 +153,7 @@ class TrackerAgent:
     async def _keep_checking_silence(self) -> None:
         started_at = time.monotonic()
         while True:
-            await asyncio.sleep(self._timings.tracker_check_seconds)
+            await asyncio.sleep(self.timings.tracker_check_seconds)
             if time.monotonic() - self._heard_at <= SILENCE_SECONDS_MAX:
                 self.rights.set_heard_at(self._watch.groups, self._heard_at_ms)
             elif not self.trackers_unreachable:

@@ -26,28 +26,27 @@ class FakeSeeder:
         self._peer_id = peer_id
         self._answers: dict[tuple[str, str], bytes] = {}  # by manifest id and resource
 
-    async def publish(self, name: str, manifest: Manifest, lists: Sequence[ChunkList] = ()) -> None:
-        """Publish a manifest as the next version of a share. `lists` answer every request for chunk lists."""
+    async def publish(
+        self, name: str, manifest: Manifest, lists: Sequence[ChunkList] = (), *, size_bytes: int | None = None
+    ) -> None:
+        """Publish a manifest as the next version of a share.
+
+        `lists` answer every request for chunk lists. `size_bytes` is a false size for the trackers' entry.
+        """
         self._answers[manifest.id, "manifest"] = manifest.encode()
         self._answers[manifest.id, "lists"] = msgspec.msgpack.encode([each.encoded for each in lists])
         version = PublishVersion(
             GROUP,
             name,
             kind=manifest.kind,
-            size_bytes=manifest.size_bytes,
+            size_bytes=manifest.size_bytes if size_bytes is None else size_bytes,
             pieces=manifest.pieces,
             piece_bytes=manifest.piece_bytes,
             manifest_id=manifest.id,
             replace=True,
         )
-        await self.publish_entry(version)
-
-    async def publish_entry(self, version: PublishVersion) -> None:
-        """Publish any entry, and claim to seed it."""
         await self._trackers.publish_file(version)
-        fact = t.FactBody(
-            group=GROUP, name=version.name, manifest_id=version.manifest_id, pieces=0, complete=True
-        )
+        fact = t.FactBody(group=GROUP, name=name, manifest_id=manifest.id, pieces=0, complete=True)
         await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
 
     async def answer(self, request: web.Request) -> web.Response:

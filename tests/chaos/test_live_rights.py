@@ -21,8 +21,8 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.manifest import Manifest
 from peer.settings import PeerSettings
+from testkit.peers.devices import Device
 from testkit.peers.processes import PASSWORD
-from testkit.peers.sessions import open_session
 from testkit.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -152,18 +152,16 @@ async def test_one_liar_cannot_quarantine_and_several_members_can(setup: Setup) 
         folder = setup.cluster.folder / name
         trackers = tuple(setup.cluster.direct_urls())
         settings = PeerSettings(home=folder / "home", trackers=trackers, ca=setup.ca, listen="127.0.0.1:0")
-        session = await open_session(settings)
+        async with TrackerClient(trackers, ca=setup.ca) as client:
+            await client.register(name, PASSWORD)
+            await client.as_session((await client.login(name, PASSWORD)).session).request_join(GROUP)
+        await owner.accept_request(GROUP, name)
+        victim = Device(settings, name, PASSWORD, machine=name)
+        await victim.start()
         try:
-            await session.register(name, PASSWORD)
-            await session.login(name, PASSWORD)
-            async with TrackerClient(trackers, ca=setup.ca) as client:
-                await client.as_session((await client.login(name, PASSWORD)).session).request_join(GROUP)
-            await owner.accept_request(GROUP, name)
-            report = await session.get(
-                GROUP, SOURCE, folder, down_bytes_per_second=0, checksum=False, on_progress=lambda _: None
-            )
+            report = await victim.get(f"{GROUP}/{SOURCE}", folder)
         finally:
-            await session.close()
+            await victim.stop()
         assert report.verified
         assert (folder / SOURCE).read_bytes() == setup.source.read_bytes()
 

@@ -15,7 +15,8 @@ from peer.storage import update
 from peer.storage.atomic import At, exchange, remove_tree, rename_new
 from peer.storage.index import Index
 from peer.storage.trash import TRASH
-from testkit.peers.sessions import Peers, Session, get, names, share, silently_other_bytes
+from testkit.files import corrupt, names, read
+from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
@@ -28,24 +29,24 @@ def trashed(folder: Path) -> list[bytes]:
 
 @pytest.mark.parametrize("older", [False, True])
 async def test_a_folder_is_served_while_its_files_get_their_names(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, older: bool
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, older: bool
 ) -> None:
-    ben, versions = await two_versions(peers, tmp_path / "there")
+    ben, versions = await two_versions(devices, tmp_path / "there")
     if not older:
-        await ben.unshare("boats", "boat")
-    engine, read = await ben.start_engine(), []
+        await ben.unshare("boats/boat", force=True)
+    engine, reads = ben.internals.engine, []
 
     def read_and_rename(source: At, target: At) -> None:
         (download,) = engine.downloads.unfinished.values()
         assert download.manifest is not None
         for entry in download.manifest.files:
             got = engine.store.read_range(download.copy.group, entry, 0, entry.size_bytes)
-            read.append(got == versions[1][entry.path])
+            reads.append(got is not None and bytes(got) == versions[1][entry.path])
         rename_new(source, target)
 
     monkeypatch.setattr(update, "rename_new", read_and_rename)
-    await get(ben, "boat", tmp_path / ("there" if older else "elsewhere"), replace=True)
-    assert read and all(read)
+    await ben.get("boats/boat", tmp_path / ("there" if older else "elsewhere"), replace=True)
+    assert reads and all(reads)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="becoming somebody else needs root")
@@ -70,7 +71,7 @@ def test_a_replaced_read_only_folder_is_deleted(tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.parametrize("kind", ["file", "folder"])
 async def test_a_new_version_replaces_an_unchanged_previous_version(
-    peers: Peers, tmp_path: Path, kind: str
+    devices: Devices, tmp_path: Path, kind: str
 ) -> None:
     source = tmp_path / "source/boat"
     source.parent.mkdir()
@@ -80,64 +81,64 @@ async def test_a_new_version_replaces_an_unchanged_previous_version(
         changed = source / "hull"
         (source / "mast").write_bytes(os.urandom(700_000))
     changed.write_bytes(os.urandom(900_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
     there = tmp_path / "there"
-    await get(ben, "boat", there)
+    await ben.get("boats/boat", there)
     with changed.open("ab") as file:
         file.write(b"a flag")
-    shared = await share(ada, source, replace=True)
-    assert [row.manifest_id for row in await ada.ps()] == [shared.manifest_id]
+    shared = await ada.share(source, replace=True)
+    assert [row.manifest_id for row in await ada.transfers.list()] == [shared.manifest_id]
 
     with pytest.raises(TrimaranError) as refused:
-        await get(ben, "boat", there)
+        await ben.get("boats/boat", there)
     assert (refused.value.exit_code, refused.value.code) == (Exit.CONFLICT, "target-exists")
     assert "--replace" in refused.value.hint
-    report = await get(ben, "boat", there, replace=True)
+    report = await ben.get("boats/boat", there, replace=True)
     got = there / "boat" / "hull" if kind == "folder" else there / "boat"
     assert got.read_bytes() == changed.read_bytes()
     assert report.received_bytes <= 256 << 10
     assert names(there) == {"boat", ".trimaran"}
     assert trashed(there) == [changed.read_bytes().removesuffix(b"a flag")]
-    (row,) = await ben.ps()
+    (row,) = await ben.transfers.list()
     assert (row.state, row.manifest_id) == (State.COMPLETE, report.manifest_id)
 
     # Ben's peer serves the new version, and a second `get` has nothing to do.
-    await ada.unshare("boats", "boat")
-    cleo = await peers.open("cleo")
-    assert (await get(cleo, "boat", tmp_path / "elsewhere")).received_bytes == report.size_bytes
-    assert (await get(ben, "boat", there, replace=True)).received_bytes == 0
+    await ada.unshare("boats/boat", force=True)
+    cleo = await devices.add("cleo")
+    assert (await cleo.get("boats/boat", tmp_path / "elsewhere")).received_bytes == report.size_bytes
+    assert (await ben.get("boats/boat", there, replace=True)).received_bytes == 0
 
 
 @pytest.mark.parametrize("touched", ["edited", "edited with its time kept", "added", "linked", "not fetched"])
-async def test_what_the_user_changed_is_kept(peers: Peers, tmp_path: Path, touched: str) -> None:
+async def test_what_the_user_changed_is_kept(devices: Devices, tmp_path: Path, touched: str) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     source.mkdir(parents=True)
     (source / "hull").write_bytes(os.urandom(1000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
     if touched == "not fetched":
         there.mkdir(parents=True)
     else:
-        await get(ben, "boat", there.parent)
+        await ben.get("boats/boat", there.parent)
     if touched == "linked":
         there.rename(tmp_path / "moved")
         there.symlink_to(tmp_path / "moved")
     elif touched == "edited":
         (there / "hull").write_bytes(b"painted")
     elif touched == "edited with its time kept":  # as encrypted containers are
-        silently_other_bytes(there / "hull")
+        corrupt(there / "hull")
     else:
         (there / "notes").write_bytes(b"mine")
     before = {each.name: each.read_bytes() for each in there.iterdir()}
     (source / "hull").write_bytes(os.urandom(1000))
-    await share(ada, source, replace=True)
+    await ada.share(source, replace=True)
     with pytest.raises(TrimaranError) as refused:
-        await get(ben, "boat", there.parent)
+        await ben.get("boats/boat", there.parent)
     assert (refused.value.exit_code, refused.value.code) == (Exit.CONFLICT, "target-exists")
-    report = await get(ben, "boat", there.parent, replace=True)
+    report = await ben.get("boats/boat", there.parent, replace=True)
     if touched == "linked":
-        assert contents(tmp_path / "moved") == before
+        assert read(tmp_path / "moved") == before
         assert report.kept_path is not None and Path(report.kept_path).readlink() == tmp_path / "moved"
     elif "notes" in before:
         assert (there / "notes").read_bytes() == before["notes"]
@@ -145,31 +146,31 @@ async def test_what_the_user_changed_is_kept(peers: Peers, tmp_path: Path, touch
     else:
         assert report.trashed_changes == [str(there / "hull")]
         assert report.kept_path is not None and Path(report.kept_path).read_bytes() == before["hull"]
-    assert contents(there) == contents(source)
+    assert read(there) == read(source)
     assert names(there.parent) <= {"boat", ".trimaran"}
 
 
 async def test_a_download_may_begin_while_the_one_before_is_cleared_away(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     """A refused download ends its offer in the background. The next one needs that offer to find peers."""
     source, there = tmp_path / "source/hull", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(1000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "hull", there)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/hull", there)
     source.write_bytes(os.urandom(1000))
-    shared = await share(ada, source, replace=True)
-    catalog = (await ben.start_engine()).catalog
+    shared = await ada.share(source, replace=True)
+    catalog = ben.internals.engine.catalog
     (copy,) = catalog.find("boats", "hull")
-    manifest = (await ada.start_engine()).store.manifest(shared.manifest_id)
+    manifest = ada.internals.engine.store.manifest(shared.manifest_id)
     assert manifest is not None
     await catalog.offer(copy.group, "hull", manifest, "")  # as a refused download leaves it
     offer = catalog.offers(copy.group, "hull")[-1]
     async with catalog.lock(offer.key):
         clearing = asyncio.create_task(catalog.refresh(copy.group, "hull"))
-        getting = asyncio.create_task(get(ben, "hull", there, replace=True))
+        getting = asyncio.create_task(ben.get("boats/hull", there, replace=True))
         await until(lambda: copy.update is not None)
     await clearing
     assert catalog.offers(copy.group, "hull")[-1] is offer
@@ -179,7 +180,7 @@ async def test_a_download_may_begin_while_the_one_before_is_cleared_away(
 
 @pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="mounting needs root")
 @pytest.mark.parametrize("how", [["-t", "tmpfs", "tmpfs"], ["--bind", "."]])
-async def test_a_mount_point_is_not_replaced(peers: Peers, tmp_path: Path, how: list[str]) -> None:
+async def test_a_mount_point_is_not_replaced(devices: Devices, tmp_path: Path, how: list[str]) -> None:
     """The error must say so, and not report a failure of the disk."""
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     for folder in (source, there):
@@ -189,45 +190,46 @@ async def test_a_mount_point_is_not_replaced(peers: Peers, tmp_path: Path, how: 
         pytest.skip("nothing can be mounted here")
     try:
         (there / "hull").write_bytes(b"old")
-        ada, ben = await peers.open("ada"), await peers.open("ben")
-        await share(ben, there)
+        ada, ben = await devices.add("ada"), await devices.add("ben")
+        await ben.share(there)
         new = tmp_path / "new"
         new.write_bytes(b"new")
-        await share(ada, new, "boat", replace=True)
-        with pytest.raises(TrimaranError, match="could not be written") as refused:
-            await get(ben, "boat", there.parent, replace=True)
-        assert [each.partition(": ")[0] for each in refused.value.details] == [str(there), f"{there}/hull"]
-        assert contents(there) == {"hull": b"old"}
+        await ada.share(new, name="boat", replace=True)
+        refused = await fails("not-all-written", ben.get("boats/boat", there.parent, replace=True))
+        assert [each.partition(": ")[0] for each in refused.details] == [str(there), f"{there}/hull"]
+        assert read(there) == {"hull": b"old"}
     finally:
         process = await asyncio.create_subprocess_exec("umount", "-l", str(there))
         await process.wait()
 
 
-async def test_a_file_that_took_the_place_of_an_empty_folder_is_kept(peers: Peers, tmp_path: Path) -> None:
+async def test_a_file_that_took_the_place_of_an_empty_folder_is_kept(
+    devices: Devices, tmp_path: Path
+) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     (source / "hold").mkdir(parents=True)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there.parent)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there.parent)
     (there / "hold").rmdir()
     there.rmdir()
     there.write_bytes(b"the user's own")
     (source / "hull").write_bytes(b"new")
-    await share(ada, source, replace=True)
-    await get(ben, "boat", there.parent, replace=True)
+    await ada.share(source, replace=True)
+    await ben.get("boats/boat", there.parent, replace=True)
     assert trashed(there.parent) == [b"the user's own"]
     assert (there / "hull").read_bytes() == b"new"
 
 
-async def test_a_version_edited_during_the_download_is_kept(peers: Peers, tmp_path: Path) -> None:
+async def test_a_version_edited_during_the_download_is_kept(devices: Devices, tmp_path: Path) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.mkdir(parents=True)
     (source / "hull").write_bytes(os.urandom(3_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there)
     (source / "hull").write_bytes(os.urandom(3_000_000))
-    await share(ada, source, replace=True)
+    await ada.share(source, replace=True)
 
     edits: list[int] = []
 
@@ -235,30 +237,28 @@ async def test_a_version_edited_during_the_download_is_kept(peers: Peers, tmp_pa
         if progress.state is State.DOWNLOADING and progress.done_bytes < progress.size_bytes and not edits:
             edits.append((there / "boat/hull").write_bytes(b"mine"))
 
-    report = await get(ben, "boat", there, replace=True, down=2_000_000, on_progress=touch)
+    report = await ben.get(
+        "boats/boat", there, replace=True, down_bytes_per_second=2_000_000, on_progress=touch
+    )
     assert report.trashed_changes == [str(there / "boat/hull")]
     assert trashed(there) == [b"mine"]
     assert (there / "boat/hull").read_bytes() == (source / "hull").read_bytes()
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
-def contents(folder: Path) -> dict[str, bytes]:
-    return {each.name: each.read_bytes() for each in folder.iterdir()}
-
-
-async def two_versions(peers: Peers, there: Path) -> tuple[Session, list[dict[str, bytes]]]:
-    """Return ben's session and the contents of two versions. Ben has the first one, and ada shares the second one."""
-    source = peers.folder / "source/boat"
+async def two_versions(devices: Devices, there: Path) -> tuple[Device, list[dict[str, bytes]]]:
+    """Return ben's device and the contents of two versions. Ben has the first one, and ada shares the second one."""
+    source = devices.directory / "source/boat"
     source.mkdir(parents=True)
     for name in ("hull", "mast"):
         (source / name).write_bytes(os.urandom(1000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there)
-    versions = [contents(source)]
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there)
+    versions = [read(source)]
     (source / "hull").write_bytes(os.urandom(1000))
-    await share(ada, source, replace=True)
-    return ben, [*versions, contents(source)]
+    await ada.share(source, replace=True)
+    return ben, [*versions, read(source)]
 
 
 def cut_off(*_: object, **__: object) -> None:
@@ -272,11 +272,11 @@ class Killed(Exception):
 @pytest.mark.parametrize("restarted", [False, True])
 @pytest.mark.parametrize("after", ["journal", "first rename", "exchange", "moving aside"])
 async def test_an_interrupted_replacement_is_finished_later(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: str, *, restarted: bool
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: str, *, restarted: bool
 ) -> None:
     """Neither version is lost, and the old one is not taken for a change of the user."""
     there = tmp_path / "there"
-    ben, versions = await two_versions(peers, there)
+    ben, versions = await two_versions(devices, there)
     steps_left = {"journal": 0, "first rename": 1, "exchange": 2, "moving aside": 4}[after]
 
     def step(source: At, target: At, act: Any = rename_new) -> Any:
@@ -297,52 +297,51 @@ async def test_an_interrupted_replacement_is_finished_later(
         patched.setattr(update, "exchange", swap)
         patched.setattr(update, "sync_open_folder", kill)
         with pytest.raises(TrimaranError):
-            await get(ben, "boat", there, replace=True)
-    assert after == "moving aside" or contents(there / "boat") in versions
+            await ben.get("boats/boat", there, replace=True)
+    assert after == "moving aside" or read(there / "boat") in versions
     if restarted:
-        await peers.close(ben)
-        ben = await peers.open("ben")
-    report = await get(ben, "boat", there, replace=True)
+        await ben.restart()
+    report = await ben.get("boats/boat", there, replace=True)
     assert report.trashed_changes == []
     assert report.received_bytes == 0
-    assert contents(there / "boat") == versions[1]
+    assert read(there / "boat") == versions[1]
     assert trashed(there) == [versions[0]["hull"]]
     assert names(there) == {"boat", ".trimaran"}
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
 async def test_edits_of_the_new_version_after_an_interrupted_replacement_are_kept(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The kill came right after the rename, and then the user edited the new version."""
     there = tmp_path / "there"
-    ben, _ = await two_versions(peers, there)
+    ben, _ = await two_versions(devices, there)
     with monkeypatch.context() as patched:
         patched.setattr(update, "sync_open_folder", cut_off)
         with pytest.raises(TrimaranError):
-            await get(ben, "boat", there, replace=True)
-    await peers.close(ben)
+            await ben.get("boats/boat", there, replace=True)
+    await ben.stop()
     with (there / "boat/hull").open("ab") as file:
         file.write(b"mine")
     mine = (there / "boat/hull").read_bytes()
-    ben = await peers.open("ben")
-    await get(ben, "boat", there, replace=True)
+    await ben.start()
+    await ben.get("boats/boat", there, replace=True)
     assert mine in trashed(there)
 
 
-async def test_an_empty_folder_of_the_name_is_no_obstacle(peers: Peers, tmp_path: Path) -> None:
+async def test_an_empty_folder_of_the_name_is_no_obstacle(devices: Devices, tmp_path: Path) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     source.mkdir(parents=True)
     there.mkdir(parents=True)
     (source / "hull").write_bytes(os.urandom(1000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there.parent)
-    assert contents(there) == contents(source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there.parent)
+    assert read(there) == read(source)
 
 
 async def test_a_replaced_target_that_did_not_come_from_the_group_gives_no_pieces(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     """Part of the folder came from elsewhere, such as a USB stick."""
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
@@ -351,96 +350,99 @@ async def test_a_replaced_target_that_did_not_come_from_the_group_gives_no_piece
     for name in "abcd":
         (source / name).write_bytes(os.urandom(1 << 20))
         (there / name).write_bytes((source / name).read_bytes()[: (1 << 20) - (name == "d") * 500_000])
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    report = await get(ben, "boat", there.parent, replace=True)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    report = await ben.get("boats/boat", there.parent, replace=True)
     assert report.received_bytes == 4 << 20
-    assert contents(there) == contents(source)
+    assert read(there) == read(source)
 
 
-async def test_get_reads_a_complete_file_before_it_calls_it_verified(peers: Peers, tmp_path: Path) -> None:
+async def test_get_reads_a_complete_file_before_it_calls_it_verified(
+    devices: Devices, tmp_path: Path
+) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there)
-    silently_other_bytes(there / "boat")
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there)
+    corrupt(there / "boat")
     with pytest.raises(TrimaranError) as refused:
-        await get(ben, "boat", there)
+        await ben.get("boats/boat", there)
     assert refused.value.exit_code is Exit.CONFLICT
-    await get(ben, "boat", there, replace=True)
+    await ben.get("boats/boat", there, replace=True)
     assert (there / "boat").read_bytes() == source.read_bytes()
 
 
 async def test_a_full_disk_at_the_end_of_a_replacement_leaves_no_row_of_the_previous_version(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there = tmp_path / "there"
-    ben, versions = await two_versions(peers, there)
+    ben, versions = await two_versions(devices, there)
     with monkeypatch.context() as patched:
         patched.setattr(Index, "change", cut_off)
         for _ in range(2):  # the record cannot be saved, and neither at the next attempt
             with pytest.raises(TrimaranError):
-                await get(ben, "boat", there, replace=True)
-    await get(ben, "boat", there, replace=True)
-    assert contents(there / "boat") == versions[1]
-    await peers.close(ben)
-    ben = await peers.open("ben")
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+                await ben.get("boats/boat", there, replace=True)
+    await ben.get("boats/boat", there, replace=True)
+    assert read(there / "boat") == versions[1]
+    await ben.restart()
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
 async def test_cancel_after_an_interrupted_replacement_loses_neither_version(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there = tmp_path / "there"
-    ben, versions = await two_versions(peers, there)
+    ben, versions = await two_versions(devices, there)
     with monkeypatch.context() as patched:
         patched.setattr(update, "sync_open_folder", cut_off)
         with pytest.raises(TrimaranError):
-            await get(ben, "boat", there, replace=True)
-    await ben.cancel("boats", "boat")
+            await ben.get("boats/boat", there, replace=True)
+    await ben.transfers.cancel("boats/boat")
     assert names(there) == {"boat", ".trimaran"}
-    assert contents(there / "boat") == versions[1]
+    assert read(there / "boat") == versions[1]
     assert trashed(there) == [versions[0]["hull"]]
 
 
-async def test_the_previous_version_is_found_through_a_linked_folder(peers: Peers, tmp_path: Path) -> None:
+async def test_the_previous_version_is_found_through_a_linked_folder(
+    devices: Devices, tmp_path: Path
+) -> None:
     """After `cd` through a link, a shell reports another path for the same folder."""
     (tmp_path / "there").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "there")
-    ben, versions = await two_versions(peers, tmp_path / "link")
-    await get(ben, "boat", tmp_path / "there", replace=True)
-    assert contents(tmp_path / "there/boat") == versions[1]
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+    ben, versions = await two_versions(devices, tmp_path / "link")
+    await ben.get("boats/boat", tmp_path / "there", replace=True)
+    assert read(tmp_path / "there/boat") == versions[1]
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
 async def test_replacing_a_file_does_not_withdraw_the_same_content_under_another_name(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1000))
-    ada, ben, cleo = [await peers.open(name) for name in ("ada", "ben", "cleo")]
+    ada, ben, cleo = [await devices.add(name) for name in ("ada", "ben", "cleo")]
     for name in ("boat", "ship"):
-        await share(ada, source, name)
-        await get(ben, name, there)
+        await ada.share(source, name=name)
+        await ben.get(f"boats/{name}", there)
     source.write_bytes(os.urandom(1000))
-    await share(ada, source, "boat", replace=True)
-    await get(ben, "boat", there, replace=True)
-    await ada.unshare("boats", "ship")
+    await ada.share(source, name="boat", replace=True)
+    await ben.get("boats/boat", there, replace=True)
+    await ada.unshare("boats/ship", force=True)
     async with asyncio.timeout(10):
-        await get(cleo, "ship", tmp_path / "cleos")
+        await cleo.get("boats/ship", tmp_path / "cleos")
     assert (tmp_path / "cleos/ship").read_bytes() == (there / "ship").read_bytes()
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE] * 2
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE] * 2
 
 
 async def test_a_file_edited_as_soon_as_it_appears_counts_as_changed(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Programs that watch a folder may edit a file at once, before its record is saved."""
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1000))
-    ada, ben, cleo = [await peers.open(name) for name in ("ada", "ben", "cleo")]
-    await share(ada, source)
+    ada, ben, cleo = [await devices.add(name) for name in ("ada", "ben", "cleo")]
+    await ada.share(source)
 
     def tag(source: At, target: At) -> None:
         rename_new(source, target)
@@ -448,64 +450,61 @@ async def test_a_file_edited_as_soon_as_it_appears_counts_as_changed(
 
     with monkeypatch.context() as patched:
         patched.setattr(update, "rename_new", tag)
-        await get(ben, "boat", there)
-    report = await get(cleo, "boat", tmp_path / "cleos")
+        await ben.get("boats/boat", there)
+    report = await cleo.get("boats/boat", tmp_path / "cleos")
     assert [each.user for each in report.sources] == ["ada"]
     source.write_bytes(os.urandom(1000))
-    await share(ada, source, replace=True)
-    assert (await get(ben, "boat", there, replace=True)).trashed_changes == [str(there / "boat")]
+    await ada.share(source, replace=True)
+    assert (await ben.get("boats/boat", there, replace=True)).trashed_changes == [str(there / "boat")]
     assert trashed(there) == [b"tagged".ljust(1000)]
 
 
 async def test_a_version_that_differs_only_in_its_executable_bit_is_taken_over(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(b"#!/bin/sh\n")
     source.chmod(0o644)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there)
     for mode in (0o755, 0o644):
         source.chmod(mode)
-        await share(ada, source, replace=True)
-        await get(ben, "boat", there, replace=True)
+        await ada.share(source, replace=True)
+        await ben.get("boats/boat", there, replace=True)
         assert (there / "boat").stat().st_mode & 0o777 == mode
-        assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+        assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
 async def test_a_new_version_copied_by_hand_and_shared_replaces_the_row_of_the_old_one(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
-    ben, versions = await two_versions(peers, tmp_path / "there")
+    ben, versions = await two_versions(devices, tmp_path / "there")
     (tmp_path / "there/boat/hull").write_bytes(versions[1]["hull"])
-    report = await get(ben, "boat", tmp_path / "there")
+    report = await ben.get("boats/boat", tmp_path / "there")
     assert (report.received_bytes, report.is_own_copy) == (0, True)
-    await share(ben, tmp_path / "there/boat")
-    await peers.close(ben)
-    ben = await peers.open("ben")
-    assert (await ben.verify("boats", "boat")).state is State.COMPLETE
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+    await ben.share(tmp_path / "there/boat")
+    await ben.restart()
+    assert (await ben.verify("boats/boat")).state is State.COMPLETE
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
 async def test_a_slow_download_of_an_old_version_does_not_replace_a_newer_one(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1000))
-    ada, ben, cleo = [await peers.open(name) for name in ("ada", "ben", "cleo")]
-    await share(ada, source)
-    await get(ben, "boat", there)
+    ada, ben, cleo = [await devices.add(name) for name in ("ada", "ben", "cleo")]
+    await ada.share(source)
+    await ben.get("boats/boat", there)
     source.write_bytes(os.urandom(1_000_000))
-    await share(ada, source, replace=True)
-    await get(cleo, "boat", tmp_path / "cleos")  # cleo's peer continues to serve the second version
-    getting = asyncio.create_task(get(ben, "boat", there, replace=True, down=300_000))
-    engine = ben.engine
-    assert engine is not None
-    await until(lambda: any(row.state is State.DOWNLOADING for row in engine.downloads.rows()))
+    await ada.share(source, replace=True)
+    await cleo.get("boats/boat", tmp_path / "cleos")  # cleo's peer continues to serve the second version
+    getting = asyncio.create_task(ben.get("boats/boat", there, replace=True, down_bytes_per_second=300_000))
+    await ben.until_transfers(lambda rows: any(row.state is State.DOWNLOADING for row in rows))
     source.write_bytes(os.urandom(1000))
-    await share(ada, source, replace=True)
-    newest = await get(ben, "boat", there, replace=True)
+    await ada.share(source, replace=True)
+    newest = await ben.get("boats/boat", there, replace=True)
     assert (await asyncio.wait_for(getting, 20)).version == newest.version == 3
     assert (there / "boat").read_bytes() == source.read_bytes()
 
@@ -515,22 +514,23 @@ async def test_a_slow_download_of_an_old_version_does_not_replace_a_newer_one(
 
 @pytest.mark.parametrize("end", ["refused", "failed"])
 async def test_a_failed_get_to_another_folder_does_not_end_the_share(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1000))
-    ada = await peers.open("ada")
-    await share(ada, source)
+    ada = await devices.add("ada")
+    await ada.share(source)
     if end == "refused":
         there.write_bytes(b"no folder")
     with monkeypatch.context() as patched:
         patched.setattr(update, "rename_new", cut_off)
         with pytest.raises(TrimaranError):
-            await get(ada, "boat", there)
-    ben = await peers.open("ben")
-    assert (await get(ben, "boat", tmp_path / "bens")).received_bytes == 1000
-    await peers.close(ben)
-    await peers.close(ada)
-    ada, cleo = await peers.open("ada"), await peers.open("cleo")
-    assert (await ada.verify("boats", "boat")).state is State.COMPLETE
-    assert (await get(cleo, "boat", tmp_path / "cleos")).received_bytes == 1000
+            await ada.get("boats/boat", there)
+    ben = await devices.add("ben")
+    assert (await ben.get("boats/boat", tmp_path / "bens")).received_bytes == 1000
+    await ben.stop()
+    await ada.stop()
+    await ada.start()
+    cleo = await devices.add("cleo")
+    assert (await ada.verify("boats/boat")).state is State.COMPLETE
+    assert (await cleo.get("boats/boat", tmp_path / "cleos")).received_bytes == 1000

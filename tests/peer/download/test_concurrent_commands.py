@@ -12,10 +12,9 @@ import pytest
 
 from peer.chunks import hash_of
 from peer.storage.staging import Staging
-from testkit.peers.sessions import Peers, Session, get, share
+from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
-from trimaran.errors import TrimaranError
-from trimaran.reports import State
+from trimaran.reports import GetReport, State
 
 SIZE = 4 << 20
 
@@ -62,50 +61,60 @@ def source(tmp_path: Path) -> Path:
     return source
 
 
-async def begun(peers: Peers, source: Path, *, down: int = 2 << 20) -> tuple[Session, asyncio.Task[object]]:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    return ben, asyncio.create_task(get(ben, source.name, source.parent / "there", down=down))
+async def begun(
+    devices: Devices, source: Path, *, down: int = 2 << 20
+) -> tuple[Device, asyncio.Task[GetReport]]:
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    return ben, asyncio.create_task(
+        ben.get(f"boats/{source.name}", source.parent / "there", down_bytes_per_second=down)
+    )
 
 
 async def test_two_pauses_wait_until_a_piece_is_written(
-    peers: Peers, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the thread would write to a closed descriptor, which may belong to another file."""
     monkeypatch.setattr(Staging, "receive", behind(gate, Staging.receive))
-    closed = []
+    closed: list[int] = []
     close = Staging.close
-    monkeypatch.setattr(Staging, "close", lambda store: (closed.append(gate.waiting), close(store)))
+
+    def note_close(staging: Staging) -> None:
+        closed.append(gate.waiting)
+        close(staging)
+
+    monkeypatch.setattr(Staging, "close", note_close)
     gate.shut()
-    ben, getting = await begun(peers, source)
+    ben, getting = await begun(devices, source)
     await until(lambda: gate.waiting)
-    (driver,) = (await ben.start_engine()).drivers
-    pausing = [asyncio.create_task(ben.pause("boats", source.name))]
+    (driver,) = ben.internals.engine.drivers
+    pausing = [asyncio.create_task(ben.transfers.pause(f"boats/{source.name}"))]
     await until(lambda: driver.is_stopped)
-    pausing.append(asyncio.create_task(ben.pause("boats", source.name)))
+    pausing.append(asyncio.create_task(ben.transfers.pause(f"boats/{source.name}")))
     await asyncio.wait(pausing, timeout=0.2)
     assert not closed
     gate.open()
     await asyncio.gather(*pausing)
     assert closed == [0]
-    with pytest.raises(TrimaranError, match="paused by another command"):
-        await getting
+    await fails("unfinished", getting)
     async with asyncio.timeout(20):
-        await get(ben, source.name, source.parent / "there")
+        await ben.get(f"boats/{source.name}", source.parent / "there")
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
 async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
-    peers: Peers, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Staging, "sync", behind(gate, Staging.sync))
-    ben, first = await begun(peers, source)
-    engine = await ben.start_engine()
-    await until(lambda: any(driver.received_bytes for driver in engine.drivers))
+    ben, first = await begun(devices, source)
+    engine = ben.internals.engine
+    await ben.until_transfers(lambda rows: rows and rows[0].done_bytes)
     gate.shut()
     first.cancel()
     await until(lambda: gate.waiting)
-    second = asyncio.create_task(get(ben, source.name, source.parent / "there", down=1 << 20))
+    second = asyncio.create_task(
+        ben.get(f"boats/{source.name}", source.parent / "there", down_bytes_per_second=1 << 20)
+    )
     await until(lambda: any(each.waiting_commands for each in engine.downloads.unfinished.values()))
     gate.open()
     await asyncio.wait({first})
@@ -115,12 +124,10 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def rotten(ben: Session, getting: asyncio.Task[object], folder: Path) -> None:
+async def rotten(ben: Device, getting: asyncio.Task[GetReport], folder: Path) -> None:
     """Pause a download halfway, and damage its pieces."""
-    async with asyncio.timeout(20):
-        while not (rows := await ben.ps()) or rows[0].done_bytes < SIZE // 2:
-            await asyncio.sleep(0.01)
-    await ben.pause("boats", "hull.bin")
+    await ben.until_transfers(lambda rows: rows and rows[0].done_bytes >= SIZE // 2)
+    await ben.transfers.pause("boats/hull.bin")
     await asyncio.gather(getting, return_exceptions=True)
     (part,) = folder.glob(".*.part/*")
     with part.open("r+b") as file:
@@ -128,10 +135,10 @@ async def rotten(ben: Session, getting: asyncio.Task[object], folder: Path) -> N
 
 
 async def test_pause_interrupts_the_hashing_of_what_was_fetched(
-    peers: Peers, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hashing a terabyte takes long, and `pause` must not wait for it. The wrong pieces must still be found."""
-    ben, getting = await begun(peers, source)
+    ben, getting = await begun(devices, source)
     await rotten(ben, getting, source.parent / "there")
     hashed: list[bytes] = []
 
@@ -142,20 +149,22 @@ async def test_pause_interrupts_the_hashing_of_what_was_fetched(
 
     monkeypatch.setattr("peer.storage.staging.hash_of", hash_slowly)
     gate.shut()
-    await ben.resume("boats", source.name)
+    await ben.transfers.resume(f"boats/{source.name}")
     await until(lambda: gate.waiting)
-    pausing = asyncio.create_task(ben.pause("boats", source.name))
+    pausing = asyncio.create_task(ben.transfers.pause(f"boats/{source.name}"))
     await asyncio.wait({pausing}, timeout=0.2)
     gate.open()
     await pausing
     assert len(hashed) == 1
-    assert [row.state for row in await ben.ps()] == [State.PAUSED]
-    await get(ben, source.name, source.parent / "there")
+    assert [row.state for row in await ben.transfers.list()] == [State.PAUSED]
+    await ben.get(f"boats/{source.name}", source.parent / "there")
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_two_gets_of_one_download_have_the_same_report(peers: Peers, source: Path) -> None:
-    ben, first = await begun(peers, source)
-    one, two = await asyncio.gather(first, get(ben, source.name, source.parent / "there", down=2 << 20))
+async def test_two_gets_of_one_download_have_the_same_report(devices: Devices, source: Path) -> None:
+    ben, first = await begun(devices, source)
+    one, two = await asyncio.gather(
+        first, ben.get(f"boats/{source.name}", source.parent / "there", down_bytes_per_second=2 << 20)
+    )
     assert one.received_bytes == two.received_bytes == SIZE
     assert one.sources == two.sources != []

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import os
 import stat
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.staging import Staging
-from testkit.peers.sessions import Peers, Session, get, ignore, names, share, silently_other_bytes
-from testkit.waiting import until
+from testkit.files import corrupt, disk_space, names
+from testkit.peers.devices import Device, Devices, fails, fast
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
 
@@ -29,14 +27,13 @@ needs_root = pytest.mark.skipif(
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     """The kernel reports lost bytes once. The next sync would succeed."""
-    peers.set_timings(flush_seconds=0.01)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(flush_seconds=0.01))
+    await ada.share(source)
     has_all = threading.Event()
 
     def fail_late(*_: object) -> None:
@@ -51,54 +48,44 @@ async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
     with monkeypatch.context() as patched:
         patched.setattr(Staging, "_sync_file", fail_late)
         with pytest.raises(TrimaranError) as failed:
-            await get(ben, "hull.bin", tmp_path / "there", on_progress=note)
+            await ben.get("boats/hull.bin", tmp_path / "there", on_progress=note)
     assert failed.value.exit_code is (Exit.NO_SPACE if code == errno.ENOSPC else Exit.UNFINISHED)
     assert not (tmp_path / "there/hull.bin").exists()
     (staged,) = tmp_path.glob("there/.*.part/*")
-    silently_other_bytes(staged)  # what the disk has lost
-    await get(ben, "hull.bin", tmp_path / "there")
+    corrupt(staged)  # what the disk has lost
+    await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def half_done(peers: Peers, source: Path, folder: Path) -> Session:
-    """Return ben's session, with a paused download of a file that ada shares."""
+async def half_done(devices: Devices, source: Path, folder: Path) -> Device:
+    """Return ben's device, with a paused download of a file that ada shares."""
     source.write_bytes(os.urandom(2 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    has_begun = asyncio.Event()
-    getting = asyncio.create_task(
-        get(
-            ben,
-            source.name,
-            folder,
-            down=1 << 20,
-            on_progress=lambda told: told.done_bytes and has_begun.set(),
-        )
-    )
-    await asyncio.wait_for(has_begun.wait(), 20)
-    await ben.pause("boats", source.name)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    getting = asyncio.create_task(ben.get(f"boats/{source.name}", folder, down_bytes_per_second=1 << 20))
+    await ben.until_transfers(lambda rows: rows and rows[0].done_bytes)
+    await ben.transfers.pause(f"boats/{source.name}")
     await asyncio.gather(getting, return_exceptions=True)
     return ben
 
 
 @pytest.mark.parametrize("is_mount_point", [False, pytest.param(True, marks=needs_root)])
 async def test_a_download_waits_for_its_disk(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_mount_point: bool
+    devices: Devices, tmp_path: Path, *, is_mount_point: bool
 ) -> None:
     source, there, away = tmp_path / "hull.bin", tmp_path / "there", tmp_path / "away"
-    ben = await half_done(peers, source, there)
-    done_bytes = (await ben.ps())[0].done_bytes
-    await peers.close(ben)
+    ben = await half_done(devices, source, there)
+    done_bytes = (await ben.transfers.list())[0].done_bytes
+    await ben.stop()
     there.rename(away)
     if is_mount_point:  # the disk of the machine is another one
         there.mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "tmpfs", str(there)], check=True)
     try:
-        ben = await peers.open("ben")
-        getting = asyncio.create_task(get(ben, "hull.bin", there))
-        engine = await ben.start_engine()
-        await until(lambda: "not connected" in "".join(row.reason for row in engine.downloads.rows()))
-        assert [row.state for row in await ben.ps()] == [State.WAITING]
+        await ben.start()
+        getting = asyncio.create_task(ben.get("boats/hull.bin", there))
+        await ben.until_transfers(lambda rows: rows[0].reason_code == "directory-missing")
+        assert [row.state for row in await ben.transfers.list()] == [State.WAITING]
         assert not there.exists() or names(there) == set()
     finally:
         if is_mount_point:
@@ -109,60 +96,62 @@ async def test_a_download_waits_for_its_disk(
     assert (there / "hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_a_deleted_file_is_downloaded_again(peers: Peers, tmp_path: Path) -> None:
+async def test_a_deleted_file_is_downloaded_again(devices: Devices, tmp_path: Path) -> None:
     """The peer still serves the deleted file, until it notices."""
     source, there = tmp_path / "hull.bin", tmp_path / "there"
     source.write_bytes(os.urandom(1 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
     for folder in (there, there, tmp_path / "elsewhere"):
-        await get(ben, "hull.bin", folder)
+        await ben.get("boats/hull.bin", folder)
         assert (folder / "hull.bin").read_bytes() == source.read_bytes()
         (folder / "hull.bin").unlink()
 
 
-async def test_a_share_whose_files_only_look_changed_is_offered_again(peers: Peers, tmp_path: Path) -> None:
+async def test_a_share_whose_files_only_look_changed_is_offered_again(
+    devices: Devices, tmp_path: Path
+) -> None:
     """As after a restore from a backup, or on a file system that changes its inodes."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await peers.close(ada)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ada.stop()
     content = source.read_bytes()
     source.rename(tmp_path / "old")
     source.write_bytes(content)
-    ada = await peers.open("ada")
-    await ada.start_engine()
-    await get(ben, "hull.bin", tmp_path / "there")
-    assert [row.state for row in await ada.ps()] == [State.COMPLETE]
+    await ada.start()
+    await ben.get("boats/hull.bin", tmp_path / "there")
+    assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE]
     os.utime(source)
-    assert (await ada.verify("boats", "hull.bin")).state is State.COMPLETE
+    assert (await ada.verify("boats/hull.bin")).state is State.COMPLETE
 
 
-async def test_zeros_are_neither_sent_nor_stored(peers: Peers, tmp_path: Path) -> None:
+async def test_zeros_are_neither_sent_nor_stored(devices: Devices, tmp_path: Path) -> None:
     source = tmp_path / "disk.img"
     with source.open("wb") as file:
         file.write(os.urandom(1 << 20))
         file.truncate(100 << 20)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    assert (await get(ben, "disk.img", tmp_path / "there")).received_bytes < 2 << 20
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    assert (await ben.get("boats/disk.img", tmp_path / "there")).received_bytes < 2 << 20
     assert (tmp_path / "there/disk.img").read_bytes() == source.read_bytes()
     assert (tmp_path / "there/disk.img").stat().st_blocks * 512 < 4 << 20
 
 
-async def test_the_command_decides_who_may_read_the_files(peers: Peers, tmp_path: Path) -> None:
+async def test_the_command_decides_who_may_read_the_files(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Its umask may differ from that of the running peer. A team's folder gives its group to what is in it."""
     source, there = tmp_path / "boat", tmp_path / "there"
     (source / "inner").mkdir(parents=True)
     (source / "inner/hull").write_bytes(b"x")
     there.mkdir()
     there.chmod(0o2775)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await ben.get(
-        "boats", "boat", there, down_bytes_per_second=0, checksum=False, umask=0o027, on_progress=ignore
-    )
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    monkeypatch.setattr("trimaran.client.own_umask", lambda: 0o027)  # The daemon shares this process.
+    await ben.get("boats/boat", there)
     modes = [
         stat.S_IMODE((there / each).stat().st_mode) for each in ("boat", "boat/inner", "boat/inner/hull")
     ]
@@ -172,43 +161,33 @@ async def test_the_command_decides_who_may_read_the_files(peers: Peers, tmp_path
 # --- unusual file systems ---------------------------------------------------------------------------
 
 
-@contextlib.contextmanager
-def free_blocks(monkeypatch: pytest.MonkeyPatch, folder: Path, blocks: int, free: int) -> Iterator[None]:
-    real = os.statvfs(folder)
-    changed = os.statvfs_result((4096, 4096, blocks, free, free, *tuple(real)[5:]), {"f_fsid": real.f_fsid})
-    with monkeypatch.context() as patched:
-        patched.setattr(os, "statvfs", lambda _: changed)
-        yield
-
-
-async def with_a_small_share(peers: Peers) -> Session:
-    (peers.folder / "boat").write_bytes(os.urandom(10_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, peers.folder / "boat")
+async def with_a_small_share(devices: Devices) -> Device:
+    (devices.directory / "boat").write_bytes(os.urandom(10_000))
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(devices.directory / "boat")
     return ben
 
 
 @pytest.mark.parametrize(("blocks", "free"), [(0, 0), (10_000, 100)])
 async def test_a_download_that_fits_is_not_refused(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, blocks: int, free: int
+    devices: Devices, tmp_path: Path, blocks: int, free: int
 ) -> None:
     """Some file systems do not report their size."""
-    ben = await with_a_small_share(peers)
-    with free_blocks(monkeypatch, tmp_path, blocks, free):
-        await get(ben, "boat", tmp_path / "there")
+    ben = await with_a_small_share(devices)
+    with disk_space(total_bytes=4096 * blocks, free_bytes=4096 * free):
+        await ben.get("boats/boat", tmp_path / "there")
 
 
 async def test_a_file_that_is_too_large_for_the_file_system_is_no_full_disk(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.EFBIG, os.strerror(errno.EFBIG))
 
-    ben = await with_a_small_share(peers)
+    ben = await with_a_small_share(devices)
     monkeypatch.setattr(Staging, "reserve", refuse)
-    with pytest.raises(TrimaranError, match="too large for the file system") as refused:
-        await get(ben, "boat", tmp_path / "there")
-    assert refused.value.exit_code is Exit.DENIED
+    refused = await fails("file-too-large", ben.get("boats/boat", tmp_path / "there"))
+    assert refused.exit_code is Exit.DENIED
 
 
 @pytest.mark.parametrize("kind", ["file", "folder"])
@@ -236,11 +215,12 @@ def test_a_file_system_without_hard_links_is_enough(
             rename_new(tree.at("source"), tree.at("target"))
 
 
-async def test_changed_inodes_cost_no_progress(peers: Peers, tmp_path: Path) -> None:
+async def test_changed_inodes_cost_no_progress(devices: Devices, tmp_path: Path) -> None:
     there = tmp_path / "there"
-    ben = await half_done(peers, tmp_path / "hull.bin", there)
-    done_bytes = (await ben.ps())[0].done_bytes
-    await peers.close(ben)
+    ben = await half_done(devices, tmp_path / "hull.bin", there)
+    done_bytes = (await ben.transfers.list())[0].done_bytes
+    await ben.stop()
     there.rename(tmp_path / "old")
     subprocess.run(["cp", "-a", str(tmp_path / "old"), str(there)], check=True)
-    assert (await get(await peers.open("ben"), "hull.bin", there)).received_bytes == (2 << 20) - done_bytes
+    await ben.start()
+    assert (await ben.get("boats/hull.bin", there)).received_bytes == (2 << 20) - done_bytes

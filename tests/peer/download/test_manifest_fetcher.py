@@ -9,20 +9,20 @@ from pathlib import Path
 import pytest
 
 from peer.swarm.connections import SwarmConnections
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.devices import Devices
 
 
 async def test_the_first_pieces_do_not_wait_for_a_connection(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A seeder that has just sent the manifest gets requests for pieces at once. In this test its connection never opens."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
 
     monkeypatch.setattr(SwarmConnections, "open", lambda self, swarm, group, endpoint: None)
     async with asyncio.timeout(10):
-        report = await get(ben, "hull.bin", tmp_path / "there")
+        report = await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
     assert [each.user for each in report.sources] == ["ada"]

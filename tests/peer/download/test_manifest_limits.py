@@ -14,9 +14,8 @@ from peer.compression import compress
 from peer.home.home import Home
 from peer.manifest import FORMAT, MIB, FileEntry, LinkEntry, Manifest, ManifestError
 from peer.paths import each_with_folders, with_folders
-from testkit.peers.bait import publish_bait
-from testkit.peers.sessions import Peers, get, share
-from trimaran.errors import TrimaranError
+from testkit.peers.devices import Devices, fails
+from testkit.peers.fake_seeder import fake_seeder
 
 # One character outside the Basic Multilingual Plane makes Python use four bytes for each character of a string.
 WIDE_NAME = "\N{ROCKET}" + "x" * 240
@@ -73,45 +72,40 @@ def test_a_node_modules_tree_with_the_maximum_number_of_files_is_accepted() -> N
 
 
 async def test_the_share_name_counts_because_it_is_part_of_every_planned_path(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
-    mal, ben = await peers.open("mal"), await peers.open("ben")
+    ben = await devices.add("ben")
     directories = [f"{'x' * 250}/{number:04}" + "/a" * 59 for number in range(1500)]
-    await publish_bait(mal, WIDE_NAME, Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
-    with pytest.raises(TrimaranError) as rejected:
-        await get(ben, WIDE_NAME, tmp_path / "got", only=("nothing",))
-    assert rejected.value.code == "bad-manifest"
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish(WIDE_NAME, Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
+        await fails("bad-manifest", ben.get(f"boats/{WIDE_NAME}", tmp_path / "got", include=["nothing"]))
 
 
 async def test_a_folder_that_receivers_would_reject_cannot_be_shared(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", 10_000)
     (tmp_path / "tree" / "/".join("a" * 20)).mkdir(parents=True)
-    ana = await peers.open("ana")
-    with pytest.raises(TrimaranError) as rejected:
-        await share(ana, tmp_path / "tree", WIDE_NAME)
-    assert rejected.value.code == "not-shareable"
-    await share(ana, tmp_path / "tree")
+    ana = await devices.add("ana")
+    await fails("not-shareable", ana.share(tmp_path / "tree", name=WIDE_NAME))
+    await ana.share(tmp_path / "tree")
 
 
 async def test_rejected_manifests_are_freed_without_waiting_for_the_garbage_collector(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The collector counts objects and not bytes, so a daemon could pile up a gigabyte before it runs."""
-    mal, ben = await peers.open("mal"), await peers.open("ben")
+    ben = await devices.add("ben")
     directories = [f"{'/'.join([WIDE_NAME] * 4)}/{number:04}" for number in range(1000)]  # 5 MB when decoded
-    await publish_bait(mal, "bait", Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
-    monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", MIB)
-    await ben.start_engine()
-    gc.disable()
-    tracemalloc.start()
-    try:
-        for _ in range(5):
-            with pytest.raises(TrimaranError) as rejected:
-                await get(ben, "bait", tmp_path / "got")
-            assert rejected.value.code == "bad-manifest"
-        assert tracemalloc.get_traced_memory()[0] < 10 * MIB
-    finally:
-        tracemalloc.stop()
-        gc.enable()
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("bait", Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
+        monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", MIB)
+        gc.disable()
+        tracemalloc.start()
+        try:
+            for _ in range(5):
+                await fails("bad-manifest", ben.get("boats/bait", tmp_path / "got"))
+            assert tracemalloc.get_traced_memory()[0] < 10 * MIB
+        finally:
+            tracemalloc.stop()
+            gc.enable()

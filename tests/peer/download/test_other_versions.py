@@ -8,161 +8,139 @@ from pathlib import Path
 
 import pytest
 
-from testkit.peers.sessions import Peers, get, names, share
+from testkit.files import names
+from testkit.peers.devices import Devices, fails
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress, State
 
 
-async def test_no_other_file_reuses_a_version_that_was_removed(peers: Peers, tmp_path: Path) -> None:
+async def test_no_other_file_reuses_a_version_that_was_removed(devices: Devices, tmp_path: Path) -> None:
     """Otherwise a member who knows only its hashes could make this peer serve it again."""
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(3_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    first = await ada.share(source)
+    await ben.get("boats/boat", there)
     with source.open("r+b") as file:
         file.write(b"changed")
-    await peers.close(ben)
-    await share(ada, source, replace=True)
-    await (await ada.account()).trackers.remove_version("boats", "boat", 1)
-    ben = await peers.open("ben")
-    with pytest.raises(TrimaranError):  # the command starts ben's peer, and then finds no such file
-        await get(ben, "no such boat", there)
-    engine = await ben.start_engine()
-    await until(lambda: not list(engine.catalog.all_offers()))
-    await share(ada, source, "bait")
-    assert (await get(ben, "bait", there)).received_bytes == 3_000_000
+    await ben.stop()
+    await ada.share(source, replace=True)
+    await ada.rm("boats/boat@1")
+    await ben.start()
+    await devices.until_not_served(ben, first.manifest_id)
+    await ada.share(source, name="bait")
+    assert (await ben.get("boats/bait", there)).received_bytes == 3_000_000
 
 
-async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(peers: Peers, tmp_path: Path) -> None:
+async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(
+    devices: Devices, tmp_path: Path
+) -> None:
     """The size and time of the file are unchanged, but its bytes are not."""
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(3_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there)
     looks = (there / "boat").stat()
     with (there / "boat").open("r+b") as file:
         file.write(b"rotten")
     os.utime(there / "boat", ns=(looks.st_atime_ns, looks.st_mtime_ns))
-    assert (await ben.verify("boats", "boat")).state is State.CHANGED
-    await peers.close(ben)
-    ben = await peers.open("ben")
+    await fails("integrity", ben.verify("boats/boat"))
+    assert [row.state for row in await ben.transfers.list()] == [State.CHANGED]
+    await ben.restart()
     with pytest.raises(TrimaranError) as refused:
-        await get(ben, "boat", there)
+        await ben.get("boats/boat", there)
     assert "--replace" in refused.value.hint
-    ben.engine.catalog.show_group("boats", tries_again=True)  # as when the user has joined the group again
-    assert [row.state for row in await ben.ps()] == [State.CHANGED]
-    assert (await get(ben, "boat", there, replace=True)).received_bytes <= 256 << 10
+    ben.internals.engine.catalog.show_group(
+        "boats", tries_again=True
+    )  # as when the user has joined the group again
+    assert [row.state for row in await ben.transfers.list()] == [State.CHANGED]
+    assert (await ben.get("boats/boat", there, replace=True)).received_bytes <= 256 << 10
     assert (there / "boat").read_bytes() == source.read_bytes()
-    assert (await ben.verify("boats", "boat")).state is State.COMPLETE
+    assert (await ben.verify("boats/boat")).state is State.COMPLETE
 
 
 @pytest.mark.parametrize("restarted", [False, True])
 async def test_pieces_are_reused_from_an_unfinished_download_of_the_previous_version(
-    peers: Peers, tmp_path: Path, *, restarted: bool
+    devices: Devices, tmp_path: Path, *, restarted: bool
 ) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(6_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    done = asyncio.Event()
-
-    def half(progress: Progress) -> None:
-        if progress.done_bytes > 3_000_000:
-            done.set()
-
-    getting = asyncio.create_task(get(ben, "boat", there, down=4_000_000, on_progress=half))
-    await asyncio.wait_for(done.wait(), 20)
-    await ben.pause("boats", "boat")
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    getting = asyncio.create_task(ben.get("boats/boat", there, down_bytes_per_second=4_000_000))
+    await ben.until_transfers(lambda rows: rows and rows[0].done_bytes > 3_000_000)
+    await ben.transfers.pause("boats/boat")
     with pytest.raises(TrimaranError):
         await getting
     with source.open("r+b") as file:
         file.write(b"changed")
-    await share(ada, source, replace=True)
+    await ada.share(source, replace=True)
     if restarted:
-        await peers.close(ben)
-        ben = await peers.open("ben")
-    report = await get(ben, "boat", there)
+        await ben.restart()
+    report = await ben.get("boats/boat", there)
     assert report.received_bytes < 3_300_000
     assert (there / "boat").read_bytes() == source.read_bytes()
     assert names(there) == {"boat"}  # the part of the old version is deleted
-    assert [row.manifest_id for row in await ben.ps()] == [report.manifest_id]
+    assert [row.manifest_id for row in await ben.transfers.list()] == [report.manifest_id]
 
 
-@pytest.mark.parametrize("served", [False, True])
-async def test_get_moves_on_if_no_peer_has_the_replaced_version(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, served: bool
-) -> None:
-    peers.set_timings(superseded_seconds=0.5)
+async def test_get_moves_on_if_no_peer_has_the_replaced_version(devices: Devices, tmp_path: Path) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(6_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    serving = asyncio.create_task(ben.serve_forever()) if served else None
-    done = asyncio.Event()
-
-    def begun(progress: Progress) -> None:
-        if progress.done_bytes:
-            done.set()
-
-    getting = asyncio.create_task(get(ben, "boat", there, down=2_000_000, on_progress=begun))
-    await asyncio.wait_for(done.wait(), 20)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    getting = asyncio.create_task(ben.get("boats/boat", there, down_bytes_per_second=2_000_000))
+    await ben.until_transfers(lambda rows: rows and rows[0].done_bytes)
     source.write_bytes(os.urandom(1000))
-    await share(ada, source, replace=True)
+    await ada.share(source, replace=True)
     assert (await asyncio.wait_for(getting, 20)).version == 2
     assert (there / "boat").read_bytes() == source.read_bytes()
     assert names(there) == {"boat"}
-    if serving is not None:
-        serving.cancel()
 
 
 async def test_get_fetches_the_new_version_if_the_file_is_replaced_before_its_manifest_arrives(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(b"old")
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await peers.close(ada)
-    waits = asyncio.Event()
-    getting = asyncio.create_task(get(ben, "boat", there, on_progress=lambda _: waits.set()))
-    await asyncio.wait_for(waits.wait(), 20)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ada.stop()
+    waits: list[Progress] = []
+    getting = asyncio.create_task(ben.get("boats/boat", there, on_progress=waits.append))
+    await until(lambda: waits)
     source.write_bytes(b"changed")
-    await share(await peers.open("ada"), source, replace=True)
+    await ada.start()
+    await ada.share(source, replace=True)
     assert (await asyncio.wait_for(getting, 20)).size_bytes == 7
     assert (there / "boat").read_bytes() == b"changed"
 
 
 async def test_downloads_of_a_replaced_version_do_not_wait_for_each_other(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path
 ) -> None:
     """The two downloads are connected, but neither has the pieces that the other one misses."""
-    peers.set_timings(superseded_seconds=1)
     source = tmp_path / "source/boat"
     source.parent.mkdir()
     source.write_bytes(os.urandom(6_000_000))
-    ada = await peers.open("ada")
-    await share(ada, source)
+    ada = await devices.add("ada")
+    await ada.share(source)
     getting = []
     for name in ("ben", "cleo"):
-        begun = asyncio.Event()
-
-        def note(progress: Progress, begun: asyncio.Event = begun) -> None:
-            if progress.done_bytes:
-                begun.set()
-
-        session = await peers.open(name)
+        device = await devices.add(name)
         getting.append(
-            asyncio.create_task(get(session, "boat", tmp_path / f"{name}s", down=1_000_000, on_progress=note))
+            asyncio.create_task(
+                device.get("boats/boat", tmp_path / f"{name}s", down_bytes_per_second=1_000_000)
+            )
         )
-        await asyncio.wait_for(begun.wait(), 20)
+        await device.until_transfers(lambda rows: rows and rows[0].done_bytes)
     source.write_bytes(os.urandom(1000))
-    await share(ada, source, replace=True)
+    await ada.share(source, replace=True)
     assert [report.version for report in await asyncio.wait_for(asyncio.gather(*getting), 20)] == [2, 2]

@@ -12,7 +12,8 @@ import pytest
 
 from peer.storage.staging import Staging
 from peer.storage.update import Updater
-from testkit.peers.sessions import Peers, get, names, share
+from testkit.files import names
+from testkit.peers.devices import Devices, fast
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
@@ -21,15 +22,15 @@ from trimaran.reports import State
 @pytest.mark.parametrize("verb", ["pause", "cancel"])
 @pytest.mark.parametrize("step", ["reuse", "carry_out"])
 async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, verb: str
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, verb: str
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await get(ben, "boat", there)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
+    await ben.get("boats/boat", there)
     source.write_bytes(os.urandom(1_000_000))
-    await share(ada, source, replace=True)
+    await ada.share(source, replace=True)
     reached, go = threading.Event(), threading.Event()
     owner = Staging if step == "reuse" else Updater
     done = getattr(owner, step)
@@ -40,31 +41,33 @@ async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
         return done(*given)
 
     monkeypatch.setattr(owner, step, held_up)
-    getting = asyncio.create_task(get(ben, "boat", there, replace=True))
+    getting = asyncio.create_task(ben.get("boats/boat", there, replace=True))
     await until(reached.is_set)
-    ending = asyncio.create_task(getattr(ben, verb)("boats", "boat"))
+    ending = asyncio.create_task(getattr(ben.transfers, verb)("boats/boat"))
     await asyncio.wait({ending}, timeout=0.3)
     too_soon = ending.done()
     go.set()
-    said, _ = await asyncio.gather(ending, getting, return_exceptions=True)
+    said = (await asyncio.gather(ending, getting, return_exceptions=True))[0]
     assert not too_soon
     if step == "carry_out":  # the download was complete before it could be cancelled
         assert isinstance(said, TrimaranError) and said.code == "complete"
     is_paused = (step, verb) == ("reuse", "pause")
-    assert [row.state for row in await ben.ps()] == [State.PAUSED if is_paused else State.COMPLETE]
-    await get(ben, "boat", there, replace=True)
+    assert [row.state for row in await ben.transfers.list()] == [
+        State.PAUSED if is_paused else State.COMPLETE
+    ]
+    await ben.get("boats/boat", there, replace=True)
     assert names(there) == {"boat", ".trimaran"}
     assert (there / "boat").read_bytes() == source.read_bytes()
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
 async def test_a_part_that_is_being_made_when_its_command_is_interrupted_belongs_to_a_download(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source)
     reached, go = threading.Event(), threading.Event()
     create = Staging.__init__
 
@@ -75,24 +78,24 @@ async def test_a_part_that_is_being_made_when_its_command_is_interrupted_belongs
 
     with monkeypatch.context() as patched:
         patched.setattr(Staging, "__init__", held_up)
-        getting = asyncio.create_task(get(ben, "boat", there))
+        getting = asyncio.create_task(ben.get("boats/boat", there))
         await until(reached.is_set)
         getting.cancel()
         await asyncio.wait({getting}, timeout=0.1)
         go.set()
         await asyncio.gather(getting, return_exceptions=True)
-    assert [row.state for row in await ben.ps()] == [State.PAUSED]
-    await get(ben, "boat", there)
+    assert [row.state for row in await ben.transfers.list()] == [State.PAUSED]
+    await ben.get("boats/boat", there)
     assert names(there) == {"boat"}
 
 
 async def test_a_part_is_not_closed_while_it_is_synced(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = tmp_path / "boat"
     source.write_bytes(os.urandom(1_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(flush_seconds=0.01))
+    await ada.share(source)
     reached, go, closed = threading.Event(), threading.Event(), threading.Event()
     sync, close = Staging.sync, Staging.close
 
@@ -107,12 +110,9 @@ async def test_a_part_is_not_closed_while_it_is_synced(
 
     monkeypatch.setattr(Staging, "sync", held_up)
     monkeypatch.setattr(Staging, "close", noted)
-    peers.set_timings(flush_seconds=0.01)
-    getting = asyncio.create_task(get(ben, "boat", tmp_path / "there", down=600_000))
+    getting = asyncio.create_task(ben.get("boats/boat", tmp_path / "there", down_bytes_per_second=600_000))
     await until(reached.is_set)
-    engine = ben.engine
-    assert engine is not None
-    await until(lambda: engine.downloads.rows()[0].done_bytes == 1_000_000)
+    await ben.until_transfers(lambda rows: rows[0].done_bytes == 1_000_000)
     await asyncio.wait({getting}, timeout=0.3)
     too_soon = closed.is_set()
     go.set()

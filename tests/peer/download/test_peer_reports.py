@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -13,18 +14,18 @@ from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from peer.strategy.events import Fault
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.devices import Devices, fast
 from testkit.waiting import until
 
 
 async def test_a_get_reports_a_wrong_piece_before_it_ends(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[str] = []
     plain = TrackerClient.report_peer
 
     async def slowly(
-        self: TrackerClient, group: str, name: str, manifest_id: str, peer_id: str, fault: str
+        self: TrackerClient, group: str, name: str, manifest_id: str, peer_id: str, fault: Any
     ) -> t.Done:
         await asyncio.sleep(0.7)  # as if the tracker were busy
         done = await plain(self, group, name, manifest_id, peer_id, fault)
@@ -32,44 +33,46 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
         return done
 
     monkeypatch.setattr(TrackerClient, "report_peer", slowly)
-    monkeypatch.setattr("peer.download.peer_discovery.REPORT_SECONDS_MAX", 30.0)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(6 << 20))
     (tmp_path / "twin").mkdir()
     twin = tmp_path / "twin/hull.bin"
     twin.write_bytes(source.read_bytes())
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
-    await share(ada, twin)
-    await share(ben, source)
-    assert ada.engine is not None
-    monkeypatch.setattr(ada.engine.store, "read", lambda *_: [])  # ada sends her buffers without filling them
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    cleo = await devices.add("cleo", timings=fast(shutdown_report_seconds=15))
+    await ada.share(twin)
+    await ben.share(source)
+    monkeypatch.setattr(
+        ada.internals.engine.store, "read", lambda *_: []
+    )  # ada sends her buffers without filling them
     async with asyncio.timeout(20):
-        await get(cleo, "hull.bin", tmp_path / "there")
-    await peers.close(cleo)
+        await cleo.get("boats/hull.bin", tmp_path / "there")
+    await cleo.stop()
     assert "bad_piece" in told
 
 
 async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for node in peers.trackers.nodes:  # so that no regular announcement comes during the test
+    for node in devices.trackers.nodes:  # so that no regular announcement comes during the test
         node.service.settings = msgspec.structs.replace(
             node.service.settings, announce_seconds=600.0, lease_seconds=1800.0
         )
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1 << 20))
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
-    row = await share(ada, source)
-    for session, folder in ((ben, "bens"), (cleo, "cleos")):
-        await get(session, "hull.bin", tmp_path / folder)
-    assert ada.engine is not None and ben.engine is not None and cleo.engine is not None
-    me, announcer = ada.engine.peer_id, ada.engine.agent.announcer
+    ada, ben, cleo = await devices.add("ada"), await devices.add("ben"), await devices.add("cleo")
+    row = await ada.share(source)
+    for device, folder in ((ben, "bens"), (cleo, "cleos")):
+        await device.get("boats/hull.bin", tmp_path / folder)
+    me, announcer = ada.peer_id, ada.internals.engine.agent.announcer
     was_hidden, confirm = asyncio.Event(), announcer.confirm
     monkeypatch.setattr(announcer, "confirm", was_hidden.set)
-    for other in (ben.engine, cleo.engine):
-        await other.client.report_peer("boats", "hull.bin", row.manifest_id, me, "unreachable")
+    for other in (ben, cleo):
+        await other.internals.engine.client.report_peer(
+            "boats", "hull.bin", row.manifest_id, me, "unreachable"
+        )
 
-    client = ben.engine.client
+    client = ben.internals.engine.client
 
     async def is_named() -> bool:
         told = await client.show_swarm("boats", "hull.bin")
@@ -82,7 +85,7 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
 
 
 async def test_a_report_of_an_unreachable_peer_is_given_up_soon(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The peer may be reachable again. A report of a wrong piece stays true, and has more time."""
     deadlines: dict[str, float] = {}
@@ -96,13 +99,12 @@ async def test_a_report_of_an_unreachable_peer_is_given_up_soon(
     monkeypatch.setattr(TrackerClient, "report_peer", nobody_there)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(16 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await ada.limits(up_bytes_per_second=1 << 20)
-    await share(ada, source)
-    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "bens"))
-    await until(lambda: ben.engine is not None and list(ben.engine.drivers))
-    engine = ben.engine
-    assert engine is not None
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.limit(upload=1 << 20)
+    await ada.share(source)
+    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "bens"))
+    await until(lambda: list(ben.internals.engine.drivers))
+    engine = ben.internals.engine
     (driver,) = engine.drivers
     for fault in Fault:
         engine.peer_discovery.report(driver, "p" * 52, fault)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from peer.settings import FollowOptions
-from testkit.peers.sessions import Peers, get, names, share
+from testkit.files import names
+from testkit.peers.devices import Devices, fails
 from trimaran.errors import TrimaranError
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
@@ -31,43 +31,45 @@ def private(tmp_path: Path) -> Path:
 
 @pytest.mark.parametrize("planted", ["part", "part as link", "target as link"])
 async def test_selected_files_change_nothing_elsewhere(
-    peers: Peers, tmp_path: Path, private: Path, monkeypatch: pytest.MonkeyPatch, planted: str
+    devices: Devices, tmp_path: Path, private: Path, monkeypatch: pytest.MonkeyPatch, planted: str
 ) -> None:
     monkeypatch.setattr("peer.download.runner.staging_name", lambda *_: ".part")
     (pics := tmp_path / "pics").mkdir()
     (pics / "a.jpg").touch()
     (pics / "b.txt").write_text("b")
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    await share(ana, pics)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(pics)
     if planted == "part":
         plant(plant(tmp_path / "tmp/.part") / "a.jpg", private / "diary")
     else:
         plant(tmp_path / "tmp" / (".part" if planted == "part as link" else "pics"), private)
-    with pytest.raises(TrimaranError, match="another user" if planted == "part" else None):
-        await get(ben, "pics", tmp_path / "tmp", only=("*.jpg",))
+    with pytest.raises(
+        TrimaranError,
+    ) as rejected:
+        await ben.get("boats/pics", tmp_path / "tmp", include=("*.jpg",))
+    if planted == "part":
+        assert rejected.value.code == "target-unwritable" and "another user" in rejected.value.message
     assert [(each.name, each.stat().st_mode & 0o777) for each in private.iterdir()] == [("diary", 0o600)]
 
 
-async def test_no_old_version_goes_to_another_user(peers: Peers, tmp_path: Path) -> None:
+async def test_no_old_version_goes_to_another_user(devices: Devices, tmp_path: Path) -> None:
     mark, plan = plant(tmp_path / "tmp/.trimaran"), tmp_path / "plan"
-    ana, ben = await peers.open("ana"), await peers.open("ben")
+    ana, ben = await devices.add("ana"), await devices.add("ben")
     plan.write_text("first")
-    await share(ana, plan)
-    await get(ben, "plan", mark.parent)
+    await ana.share(plan)
+    await ben.get("boats/plan", mark.parent)
     plan.write_text("second")
-    await share(ana, plan, replace=True)
-    with pytest.raises(TrimaranError, match="another user"):
-        await get(ben, "plan", mark.parent, replace=True)
+    await ana.share(plan, replace=True)
+    await fails("foreign-folder", ben.get("boats/plan", mark.parent, replace=True))
     assert (mark.parent / "plan").read_text() == "first"
     assert not names(mark)
-    with pytest.raises(TrimaranError, match="another user"):
-        await ben.follow("boats", mark.parent, FollowOptions())
+    await fails("foreign-folder", ben.sync.add("boats", mark.parent))
 
 
 async def test_a_disk_that_shows_another_owner_for_everything_can_be_used(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ben = await peers.open("ben")
+    ben = await devices.add("ben")
     monkeypatch.setattr(os, "geteuid", lambda: 5001)
     for _ in range(2):
-        await ben.follow("boats", tmp_path / "stick", FollowOptions())
+        await ben.sync.add("boats", tmp_path / "stick")

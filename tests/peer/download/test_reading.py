@@ -21,10 +21,9 @@ from peer.home.records import GroupKey
 from peer.session.engine import Engine
 from peer.storage.staging import Staging
 from peer.strategy.bandwidth import RateLimiter
-from peer.verbs import browse, files, versions
 from peer.verbs.reading import read_range
 from state_machine.names import ANY_KEY
-from testkit.peers.sessions import Peers, Session, get, host_of, share
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran.errors import DeniedError, NotFoundError, UnfinishedError
@@ -33,42 +32,39 @@ from trimaran.reports import Entry
 MIB = 1 << 20
 
 
-def engine_of(session: Session) -> Engine:
-    assert session.engine is not None
-    return session.engine
-
-
-async def shared(session: Session, path: Path, data: bytes, **options: object) -> bytes:
+async def shared(
+    device: Device, path: Path, data: bytes, *, name: str | None = None, replace: bool = False
+) -> bytes:
     path.write_bytes(data)
-    await share(session, path, **options)
+    await device.share(path, name=name, replace=replace)
     return data
 
 
-async def stat(session: Session, path: str = "hull.bin") -> Entry:
-    return await browse.stat(host_of(session), f"boats/{path}")
+async def stat(device: Device, path: str = "hull.bin") -> Entry:
+    return await device.files.stat(f"boats/{path}")
 
 
-async def read(session: Session, entry: Entry, start: int = 0, end: int = 1 << 60) -> bytes:
+async def read(device: Device, entry: Entry, start: int = 0, end: int | None = None) -> bytes:
     async with asyncio.timeout(60):
-        return b"".join([block async for block in read_range(host_of(session), entry, start, end)])
+        return await device.files.read_bytes(entry, start, end)
 
 
-async def settled(session: Session) -> int:
+async def settled(device: Device) -> int:
     """Return how many bytes have come for reads, once nothing more is wanted."""
-    engine = engine_of(session)
+    engine = device.internals.engine
     await until(lambda: all(each.scheduler.is_complete for each in engine.drivers))
     return engine.readings.received_bytes
 
 
-def cached_bytes(session: Session) -> int:
-    folder = engine_of(session).store.cache.folder
+def cached_bytes(device: Device) -> int:
+    folder = device.internals.engine.store.cache.folder
     return sum(each.stat().st_size for each in folder.glob("*"))
 
 
 # The peers use `random` while the thread of hypothesis draws.
 @pytest.mark.filterwarnings("ignore:Do not use the `random` module")
 async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cache_is_tiny(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.storage.cache.CACHE_BYTES_MAX", MIB)
     monkeypatch.setattr("peer.storage.cache.MEMORY_BYTES_MAX", MIB)
@@ -83,9 +79,9 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
     (source := tmp_path / "boat").mkdir()
     for name, data in contents.items():
         (source / name).write_bytes(data)
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
-    await share(ada, source)
-    await get(ben, "boat", tmp_path / "bens")
+    ada, ben, cleo = await devices.add("ada"), await devices.add("ben"), await devices.add("cleo")
+    await ada.share(source)
+    await ben.get("boats/boat", tmp_path / "bens")
     entries = {name: await stat(cleo, f"boat/{name}") for name in contents}
     loop, places = asyncio.get_running_loop(), st.integers(0, 3 * MIB // 997).map(lambda each: each * 997)
 
@@ -107,10 +103,10 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
         asyncio.run_coroutine_threadsafe(at_once(runs), loop).result()
 
     # Both seeders stop in the middle of an answer. The first one that does so dies there, and the other goes on.
-    stuck: asyncio.Queue[Session] = asyncio.Queue()
+    stuck: asyncio.Queue[Device] = asyncio.Queue()
     has_died = asyncio.Event()
 
-    async def next_block(seeder: Session, calls: Iterator[int], bytes_left: int) -> int:
+    async def next_block(seeder: Device, calls: Iterator[int], bytes_left: int) -> int:
         if not next(calls):
             return bytes_left // 2
         stuck.put_nowait(seeder)
@@ -118,7 +114,7 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
         return bytes_left
 
     async def kill() -> None:
-        server = engine_of(await stuck.get()).server
+        server = (await stuck.get()).internals.engine.server
         assert len(server.uploads)
         monkeypatch.setattr(server.uploads, "wait_for_limit", Mock(side_effect=ConnectionResetError))
         server.uploads.stop()
@@ -130,28 +126,28 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
     await settled(cleo)
     for seeder in (ada, ben):
         monkeypatch.setattr(
-            engine_of(seeder).server.uploads, "wait_for_limit", partial(next_block, seeder, count())
+            seeder.internals.engine.server.uploads, "wait_for_limit", partial(next_block, seeder, count())
         )
     killing = asyncio.create_task(kill())
     await asyncio.to_thread(agrees)
     await killing
     await settled(cleo)
-    await asyncio.to_thread(engine_of(cleo).store.cache.flush)
+    await asyncio.to_thread(cleo.internals.engine.store.cache.flush)
     assert cached_bytes(cleo) <= MIB
 
 
 async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_nobody_else(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
+    ada, ben = await devices.add("ada"), await devices.add("ben")
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(12 * MIB))
-    entry, engine = await stat(ben), engine_of(ben)
+    entry, engine = await stat(ben), ben.internals.engine
     assert await read(ben, entry, 5 * MIB, 6 * MIB) == data[5 * MIB : 6 * MIB]
     assert MIB <= (moved := await settled(ben)) <= 1.5 * MIB, "only the chunks at both ends are too long"
     assert await read(ben, entry, 6 * MIB, 6 * MIB + 1) == data[6 * MIB : 6 * MIB + 1]
     assert moved < await settled(ben) <= moved + MIB, "a reader in order gets a window"
     moved = await settled(ben)
-    async with aclosing(read_range(host_of(ben), entry, 0, len(data))) as video:
+    async with aclosing(read_range(ben.internals.host, entry, 0, len(data))) as video:
         await anext(video)
         assert await settled(ben) <= moved + MIB, "a reader that stalls stops the fetching"
 
@@ -159,12 +155,9 @@ async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_nobo
     assert await settled(ben) == len(data), "nothing came twice"
     assert not engine.agent.announcer.offered_count
     (swarm,) = engine.swarms
-    other = await cleo.start_engine()
-    await other.agent.ensure_token("boats")
-    claims = engine.authorizer.check(other.agent.credentials.token("boats"), other.peer_id)
-    assert engine.swarms.offered_to(claims, swarm.manifest_id) is None
+    assert await devices.request_manifest(ben, entry.manifest_id) is None
     assert not swarm.have
-    assert not await ben.ps() and not ben.has_work()
+    assert not await ben.transfers.list() and not ben.internals.session.has_work()
     monkeypatch.setattr("peer.download.readings.IDLE_SECONDS", 0.0)
     await asyncio.to_thread(engine.store.cache.flush)
     engine.readings.tidy()
@@ -177,81 +170,80 @@ async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_nobo
         segment.write_bytes(bytes(segment.stat().st_size))
     assert await read(ben, entry) == data
     assert await settled(ben) > len(data), "what was damaged has come again"
-    await ben.logout()
+    await ben.call(lambda client: client.account.logout())
     assert not engine.store.cache.folder.exists()
 
 
-async def test_an_entry_keeps_its_version_until_that_is_removed(peers: Peers, tmp_path: Path) -> None:
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
+async def test_an_entry_keeps_its_version_until_that_is_removed(devices: Devices, tmp_path: Path) -> None:
+    ada, ben, cleo = await devices.add("ada"), await devices.add("ben"), await devices.add("cleo")
     old = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
     entry = await stat(ada)
     assert await read(ben, entry, 0, 10) == old[:10]
     (tmp_path / "new").mkdir()
-    await get(cleo, "hull.bin", tmp_path / "cleos")
+    await cleo.get("boats/hull.bin", tmp_path / "cleos")
     new = await shared(ada, tmp_path / "new/hull.bin", old[:MIB] + b"new" + old[MIB:], replace=True)
     assert await read(cleo, await stat(cleo)) == new
     assert await settled(cleo) < MIB, "the other chunks are in her copy of the old version"
-    await versions.rename(host_of(ada), "boats/hull.bin", "keel.bin")
-    await until(lambda: engine_of(ben).agent.cache.file("boats", "keel.bin"))
+    await ada.mv("boats/hull.bin", "keel.bin")
+    await until(lambda: ben.internals.engine.agent.cache.file("boats", "keel.bin"))
     assert await read(ben, entry, 0, MIB) == old[:MIB]
-    await peers.close(ben)
-    ben = await peers.open("ben")
+    await ben.restart()
     assert await read(ben, entry) == old
 
     with pytest.raises(DeniedError):
         await read(ben, replace(entry, group_id=entry.group_id + 1))
     with pytest.raises(NotFoundError):
         await read(ben, replace(entry, manifest_id="ab" * 32))
-    await asyncio.to_thread(engine_of(ben).store.cache.flush)
-    await files.remove(host_of(ada), "boats/keel.bin")
+    await asyncio.to_thread(ben.internals.engine.store.cache.flush)
+    await ada.rm("boats/keel.bin")
     await until(
-        lambda: not list(engine_of(ben).swarms) and not any(engine_of(ben).store.cache.folder.glob("*"))
+        lambda: (
+            not list(ben.internals.engine.swarms)
+            and not any(ben.internals.engine.store.cache.folder.glob("*"))
+        )
     )
-    with pytest.raises(NotFoundError, match="removed"):
-        await read(ben, entry)
+    await fails("withdrawn", read(ben, entry))
 
 
-async def test_a_content_can_be_read_while_any_of_its_names_has_it(peers: Peers, tmp_path: Path) -> None:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+async def test_a_content_can_be_read_while_any_of_its_names_has_it(devices: Devices, tmp_path: Path) -> None:
+    ada, ben = await devices.add("ada"), await devices.add("ben")
     data = await shared(ada, tmp_path / "a", os.urandom(2 * MIB))
     for name in ("b", "c"):
-        await share(ada, tmp_path / "a", name=name)
-    first, second, engine = await stat(ben, "a"), await stat(ben, "c"), engine_of(ben)
+        await ada.share(tmp_path / "a", name=name)
+    first, second, engine = await stat(ben, "a"), await stat(ben, "c"), ben.internals.engine
     assert first.manifest_id == second.manifest_id
     assert await read(ben, first, 0, 1) == data[:1]
-    async with aclosing(read_range(host_of(ben), second, 0, len(data))) as blocks:
+    async with aclosing(read_range(ben.internals.host, second, 0, len(data))) as blocks:
         begin = bytes(await anext(blocks))
-        await versions.rename(host_of(ada), "boats/c", "d")
-        await files.remove(host_of(ada), "boats/a")
+        await ada.mv("boats/c", "d")
+        await ada.rm("boats/a")
         await until(
             lambda: engine.agent.cache.file("boats", "d") and not engine.agent.cache.file("boats", "a")
         )
         assert begin + b"".join([each async for each in blocks]) == data
-    with pytest.raises(NotFoundError, match="removed"):
-        await read(ben, first)
+    await fails("withdrawn", read(ben, first))
 
     await shared(ada, tmp_path / "other", b"other", name="d", replace=True)
-    await versions.revert(host_of(ada), "boats/d@1", "")
-    await files.remove(host_of(ada), "boats/d@1")
-    await files.remove(host_of(ada), "boats/b")
+    await ada.restore("boats/d@1")
+    await ada.rm("boats/d@1")
+    await ada.rm("boats/b")
     await until(lambda: not engine.agent.cache.file("boats", "b"))
     assert await read(ben, second) == data
     assert await settled(ben) == len(data), "the cache has stayed, because version 3 has that content too"
-    await files.remove(host_of(ada), "boats/d")
+    await ada.rm("boats/d")
     await until(lambda: not list(engine.swarms))
     assert not engine.store.cache.has_group(GroupKey("boats", second.group_id))
 
 
 async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.storage.index._UNUSED_SECONDS", -60)
     monkeypatch.setattr("peer.home.home.UNUSED_SECONDS", -60)
-    peers.set_timings(rescan_seconds=7200)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(rescan_seconds=3600))
     for name in ("old", "daily", "seen"):
         await shared(ada, tmp_path / name, os.urandom(MIB))
-    old, daily, engine = await stat(ben, "old"), await stat(ben, "daily"), engine_of(ben)
+    old, daily, engine = await stat(ben, "old"), await stat(ben, "daily"), ben.internals.engine
     seen = await stat(ben, "seen")
     for entry in (old, daily, seen):
         await read(ben, entry, 0, 1)
@@ -260,7 +252,7 @@ async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
         lists = list(engine.database.read("SELECT id FROM lists", ()))
         return len(lists), len(list(engine.home.manifests.iterdir()))
 
-    await files.remove(host_of(ada), "boats/old")
+    await ada.rm("boats/old")
     await until(lambda: len(list(engine.swarms)) == 2)
     await engine.source_watch.clean()
     assert saved(engine) == (2, 2)
@@ -269,19 +261,20 @@ async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
     reused: list[int] = []
     reuse = Staging.reuse
     monkeypatch.setattr(Staging, "reuse", lambda self, _, *rest: reuse(self, reused.append, *rest))
-    await get(ben, "seen", tmp_path / "bens")
+    await ben.get("boats/seen", tmp_path / "bens")
     assert 0 < sum(reused) < MIB, "only what the cache has counts as read"
     assert engine.home.manifest_file(seen.manifest_id).exists()
-    await peers.close(ben)  # a peer on demand ends before its first round
-    assert saved(await (await peers.open("ben")).start_engine()) == (1, 1)
+    await ben.stop()  # a peer on demand ends before its first round
+    await ben.start()
+    assert saved(ben.internals.engine) == (1, 1)
 
 
 async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(give_up_seconds=3))
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
-    entry, engine = await stat(ben), await ben.start_engine()
+    entry, engine = await stat(ben), ben.internals.engine
     taken: list[int] = []
     take = RateLimiter.take
 
@@ -298,10 +291,9 @@ async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
         await asyncio.sleep(0.05)
         return 1
 
-    monkeypatch.setattr(engine_of(ada).server.uploads, "wait_for_limit", one_byte)
+    monkeypatch.setattr(ada.internals.engine.server.uploads, "wait_for_limit", one_byte)
     reading = asyncio.create_task(read(ben, entry, 2 * MIB - 1))
     await until(lambda: any(r.received_bytes for each in engine.drivers for r in each.scheduler.requests))
-    peers.set_timings(give_up_seconds=0)
     with pytest.raises(UnfinishedError) as raised:
         await reading
     assert raised.value.code == "no-peers"
@@ -309,21 +301,21 @@ async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
 
 @pytest.mark.parametrize("has_key", [False, True])
 async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
-    peers: Peers, tmp_path: Path, has_key: bool
+    devices: Devices, tmp_path: Path, has_key: bool
 ) -> None:
-    ada, key = await peers.open("ada"), AccessKey("https://unused:1", "boats", new_secret(), new_secret())
-    await peers.trackers.access_key("boats", peers.owner, key.secret)
-    ben = await (peers.add(ANY_KEY, str(key)) if has_key else peers.open("ben"))
+    ada, key = await devices.add("ada"), AccessKey("https://unused:1", "boats", new_secret(), new_secret())
+    await devices.trackers.access_key("boats", devices.owner_session, key.secret)
+    ben = await (devices.sign_in(ANY_KEY, str(key)) if has_key else devices.add("ben"))
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
     entry = await stat(ben)
     assert await read(ben, entry) == data
-    async with aclosing(read_range(host_of(ben), entry, 0, len(data))) as blocks:
+    async with aclosing(read_range(ben.internals.host, entry, 0, len(data))) as blocks:
         await anext(blocks)
-        await asyncio.to_thread(engine_of(ben).store.cache.flush)
+        await asyncio.to_thread(ben.internals.engine.store.cache.flush)
         assert cached_bytes(ben) == len(data)
         path = "/v1/groups/boats/access-keys/ci" if has_key else "/v1/groups/boats/members/ben"
-        assert (await peers.trackers.call("DELETE", path, session=peers.owner)).status == 200
-        await until(lambda: not any(engine_of(ben).store.cache.folder.glob("*")))
+        assert (await devices.trackers.call("DELETE", path, session=devices.owner_session)).status == 200
+        await until(lambda: not any(ben.internals.engine.store.cache.folder.glob("*")))
         with pytest.raises(DeniedError):
             await anext(blocks)
     with pytest.raises(DeniedError):
@@ -331,39 +323,38 @@ async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
 
 
 async def test_a_liar_is_dropped_and_the_read_ends_with_the_reason(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(give_up_seconds=3))
     await shared(ada, tmp_path / "hull.bin", os.urandom(MIB))
     monkeypatch.setattr(
-        engine_of(ada).store, "read", lambda *_: []
+        ada.internals.engine.store, "read", lambda *_: []
     )  # she sends buffers that she has not filled
     reading = asyncio.create_task(read(ben, await stat(ben)))
-    await until(lambda: any(each.banned for each in engine_of(ben).swarms))
-    peers.set_timings(give_up_seconds=0)
+    await until(lambda: any(each.banned for each in ben.internals.engine.swarms))
     with pytest.raises(UnfinishedError, match="wrong pieces") as raised:
         await reading
     assert raised.value.code == "no-peers"
 
 
 async def test_a_read_overtakes_a_download_and_needs_nobody_for_what_is_here(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.storage.cache.DISK_SHARE_MAX", 0.0)  # as on a full disk
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ada, ben = await devices.add("ada"), await devices.add("ben")
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(6 * MIB))
-    entry, engine = await stat(ben), engine_of(ben)
-    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "bens", down=150_000))
+    entry, engine = await stat(ben), ben.internals.engine
+    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "bens", down_bytes_per_second=150_000))
     await until(lambda: any(each.received_bytes for each in engine.drivers))
     assert await read(ben, entry) == data
     assert engine.readings.received_bytes < len(data), "what the download had was not fetched again"
-    await ben.pause("boats", "hull.bin")
+    await ben.transfers.pause("boats/hull.bin")
     with pytest.raises(UnfinishedError):
         await getting
-    await peers.close(ada)
-    await get(ben, "hull.bin", tmp_path / "bens")  # from the cache
+    await ada.stop()
+    await ben.get("boats/hull.bin", tmp_path / "bens")  # from the cache
     assert (tmp_path / "bens/hull.bin").read_bytes() == data
-    await peers.close(ben)
-    await unreachable(peers.trackers)
-    ben = await peers.open("ben")
+    await ben.stop()
+    await unreachable(devices.trackers)
+    await ben.start()
     assert await read(ben, entry) == data

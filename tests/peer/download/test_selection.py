@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.peers.sessions import Peers, get, names, share
-from testkit.waiting import until
+from testkit.files import names
+from testkit.peers.devices import Devices, fails, fast
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import State
 
@@ -39,82 +39,83 @@ def same(one: Path, other: Path) -> bool:
 
 
 async def test_one_file_of_a_folder_costs_only_its_pieces_and_the_folder_can_be_completed(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     photos, there = make_photos(tmp_path / "photos"), tmp_path / "there"
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, photos)
-    assert len(await ben.paths_of_files("boats", "photos")) == 13
-    report = await get(ben, "photos", there, only=("/day1/img3.jpg",))
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(photos)
+    listing = await ben.files.browse("boats/photos", recursive=True)
+    assert sum(entry.kind == "file" for entry in listing.entries) == 13
+    report = await ben.get("boats/photos", there, include=("/day1/img3.jpg",))
     assert report.path == str(there / "photos/day1/img3.jpg")
     assert report.received_bytes <= 3 * PIECE
     assert names(there) == {"photos"}
     assert names(there / "photos") == {"day1"}
     assert (there / "photos/day1/img3.jpg").read_bytes() == (photos / "day1/img3.jpg").read_bytes()
-    assert (await get(ben, "photos", there, only=("/day1/img3.jpg",))).size_bytes == 300_000
+    assert (await ben.get("boats/photos", there, include=("/day1/img3.jpg",))).size_bytes == 300_000
     before = (there / "photos/day1/img3.jpg").stat().st_ino
-    await get(ben, "photos", there, only=("day1/*",))
+    await ben.get("boats/photos", there, include=("day1/*",))
     assert len(names(there / "photos/day1")) == 7
-    await get(ben, "photos", there)
+    await ben.get("boats/photos", there)
     assert same(photos, there / "photos")
     assert (there / "photos/day1/img3.jpg").stat().st_ino == before
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE]
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
     assert names(there) == {"photos"}
 
 
 async def test_files_from_a_stick_are_used_and_other_files_are_left_alone(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     photos, there = make_photos(tmp_path / "photos"), tmp_path / "there"
     shutil.copytree(photos, there / "photos")
     (there / "photos/day2/img5.jpg").unlink()
     (there / "photos/.DS_Store").write_bytes(b"a Mac looked at the folder")
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, photos)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(photos)
     changed = there / "photos/day1/img0.jpg"
     right = changed.read_bytes()
     changed.write_bytes(b"mine" + right[4:])
-    with pytest.raises(TrimaranError, match=r"exists and has other content \(day1/img0\.jpg") as refused:
-        await get(ben, "photos", there)
-    assert refused.value.exit_code is Exit.CONFLICT
+    refused = await fails("target-exists", ben.get("boats/photos", there))
+    assert refused.exit_code is Exit.CONFLICT and "day1/img0.jpg" in refused.message
     assert changed.read_bytes()[:4] == b"mine"
     changed.write_bytes(right)
-    await get(ben, "photos", there)
+    await ben.get("boats/photos", there)
     (there / "photos/.DS_Store").unlink()
     assert same(photos, there / "photos")
     assert names(there) == {"photos"}
 
 
-async def test_an_interrupted_selection_continues(peers: Peers, tmp_path: Path) -> None:
+async def test_an_interrupted_selection_continues(devices: Devices, tmp_path: Path) -> None:
     photos, there = make_photos(tmp_path / "photos"), tmp_path / "there"
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, photos)
-    getting = asyncio.create_task(get(ben, "photos", there, only=("day1/",), down=400_000))
-    await until(lambda: ben.engine is not None and any(swarm.have_count > 1 for swarm in ben.engine.swarms))
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(photos)
+    getting = asyncio.create_task(
+        ben.get("boats/photos", there, include=("day1/",), down_bytes_per_second=400_000)
+    )
+    await ben.until_transfers(lambda rows: rows and rows[0].done_bytes > PIECE)
     getting.cancel()
     await asyncio.gather(getting, return_exceptions=True)
     assert not (there / "photos").exists()
-    report = await get(ben, "photos", there, only=("day1/",))
+    report = await ben.get("boats/photos", there, include=("day1/",))
     assert report.received_bytes < 1_800_000
     assert same(photos / "day1", there / "photos/day1")
 
 
-async def test_a_path_that_is_not_in_the_folder_is_not_found(peers: Peers, tmp_path: Path) -> None:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, make_photos(tmp_path / "photos"))
+async def test_a_path_that_is_not_in_the_folder_is_not_found(devices: Devices, tmp_path: Path) -> None:
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(make_photos(tmp_path / "photos"))
     with pytest.raises(TrimaranError) as missing:
-        await get(ben, "photos", tmp_path / "there", only=("/day9/",))
+        await ben.get("boats/photos", tmp_path / "there", include=("/day9/",))
     assert missing.value.exit_code is Exit.NOT_FOUND
     assert "trimaran ls boats/photos" in missing.value.hint
     assert not (tmp_path / "there").exists()
 
 
 async def test_a_download_does_not_wait_because_the_one_before_has_just_asked_for_peers(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr("peer.download.peer_discovery.FIND_SECONDS_MIN", 600)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, make_photos(tmp_path / "photos"))
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(peer_lookup_seconds=600))
+    await ada.share(make_photos(tmp_path / "photos"))
     async with asyncio.timeout(20):
         for number in range(3):
-            await get(ben, "photos", tmp_path / f"there{number}", only=(f"/day1/img{number}.jpg",))
+            await ben.get("boats/photos", tmp_path / f"there{number}", include=(f"/day1/img{number}.jpg",))

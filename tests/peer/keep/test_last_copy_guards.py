@@ -1,4 +1,4 @@
-"""The guards that keep a keeper from deleting too early. Each assertion fails without one of them."""
+"""The guards that keep a replica from deleting too early. Each assertion fails without one of them."""
 
 from __future__ import annotations
 
@@ -6,18 +6,16 @@ import time
 from typing import Any
 
 import pytest
-import test_keeping
 from msgspec.structs import replace
-from test_keeping import DAY_MS, Crew, all_bytes, released_by_ben, rot, write
 
 from cluster.api import types as t
+from cluster.client.client import TrackerClient
 from peer.home.records import KeptVersion
 from peer.keep.holder import Holder
 from peer.keep.rules import Held, Leave, decide, is_forgotten
+from testkit.files import write
+from testkit.peers.replicas import DAY_MS, DAY_SECONDS, Crew, flip_bit, stored_contents
 from testkit.waiting import until
-
-crew = test_keeping.crew
-DAY_SECONDS = DAY_MS / 1000
 
 
 def version(number: int) -> t.FileView:
@@ -39,7 +37,7 @@ def version(number: int) -> t.FileView:
         ({}, {"was_whole": {"m1"}}, None),  # it has the sound parts of version 1
     ],
 )
-def test_a_keeper_leaves_only_what_others_cover(
+def test_a_replica_leaves_only_what_others_cover(
     duty: dict[str, Any], held: dict[str, Any], expected: Leave | None
 ) -> None:
     surplus = t.Duty(
@@ -59,126 +57,125 @@ def test_an_unlisted_version_was_withdrawn_only_if_the_trackers_must_know_it(cha
 
 
 async def test_a_released_file_waits_for_a_day_and_for_ten_minutes_without_a_break(crew: Crew) -> None:
-    folder = await released_by_ben(crew)
-    await crew.rounds("ben")
-    before = set(all_bytes(folder))
+    folder = await crew.released_by_ben()
+    await crew.reconcile("ben")
+    before = set(stored_contents(folder))
 
     async def stays() -> bool:
-        await crew.rounds("ben")
-        return set(all_bytes(folder)) == before
+        await crew.reconcile("ben")
+        return set(stored_contents(folder)) == before
 
-    await crew.age("ben", 3600)
+    crew.advance_clock("ben", 3600)
     assert await stays(), "the day is not over"
 
-    await crew.off("cho")
-    await crew.rounds("ben")
-    await crew.age("ben", 2 * DAY_SECONDS)
-    await (await (await crew.on("cho")).start_engine()).publisher.flush_announcements()
+    await crew["cho"].stop()
+    await crew.reconcile("ben")
+    crew.advance_clock("ben", 2 * DAY_SECONDS)
+    await (await crew.start("cho")).log("boats/model")  # This sends her announcements first.
     assert await stays(), "the other keeper was off"
 
-    away = (folder / ".trimaran/replica").rename(crew.folder / "away")
-    await crew.rounds("ben")
-    await crew.age("ben", 3600)
+    away = (folder / ".trimaran/replica").rename(crew.directory / "away")
+    await crew.reconcile("ben")
+    crew.advance_clock("ben", 3600)
     away.rename(folder / ".trimaran/replica")
     assert await stays(), "its rounds have failed"
 
-    await crew.do("ana", "groups.config", group="boats", changes={"replication_factor": 2})
+    await crew.set_replication_factor(2)
     await until(lambda: (folder / "model").exists(), what="a new claim ends the release")
 
 
-async def test_a_release_that_is_refused_releases_nothing(
+async def test_a_release_that_is_rejected_releases_nothing(
     crew: Crew, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = await crew.keeper("ben")
-    await crew.keeper("cho")
-    await crew.share(write(crew.folder / "model", notes=b"1"))
-    ben, cho = [await crew.running[user].start_engine() for user in ("ben", "cho")]
+    folder = await crew.add_replica("ben")
+    await crew.add_replica("cho")
+    await crew.share(write(crew.directory / "model", notes=b"1"))
 
     async def refuse(*_: object) -> t.ClaimsAnswer:
-        """As when another keeper was faster."""
+        """As when another replica was faster."""
         return t.ClaimsAnswer(claimed=[], released=[])
 
-    monkeypatch.setattr(ben.client, "change_claims", refuse)
-    async with cho.keepers.by_group["boats"].lock:
-        await crew.do("ana", "groups.config", group="boats", changes={"replication_factor": 1})
-        await crew.rounds("ben")
+    monkeypatch.setattr(TrackerClient, "change_claims", refuse)
+    async with crew.suspended("cho"):
+        await crew.set_replication_factor(1)
+        await crew.reconcile("ben")
         assert (folder / "model").exists()
 
 
 async def test_the_30_days_of_a_removed_file_are_never_cut_short(
     crew: Crew, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = await crew.keeper("ben")
-    snapshot = b"".join(crew.peers.trackers[0].machine.freeze().slices())
-    await crew.share(write(crew.folder / "model", notes=b"1"))
-    engine = await crew.running["ben"].start_engine()
+    folder = await crew.add_replica("ben")
+    snapshot = crew.snapshot()
+    await crew.share(write(crew.directory / "model", notes=b"1"))
+    engine = crew["ben"].internals.engine
 
     async def stays(trackers_days: int = 0) -> bool:
         """The trackers' clock is so far ahead."""
         monkeypatch.setattr(
             engine.agent.clock, "trackers_seconds", lambda: time.time() + trackers_days * DAY_SECONDS
         )
-        await crew.rounds("ben")
-        return all_bytes(folder) == [b"1"]
+        await crew.reconcile("ben")
+        return stored_contents(folder) == [b"1"]
 
-    await crew.do("ana", "client.rm", shared="boats/model")
-    await crew.rounds("ben")
-    await crew.age("ben", 29 * DAY_SECONDS)
-    await crew.do("ana", "client.restore", shared="boats/model")
-    await crew.until_kept("model", 1)
+    await crew["ana"].rm("boats/model")
+    await crew.reconcile("ben")
+    crew.advance_clock("ben", 29 * DAY_SECONDS)
+    await crew["ana"].restore("boats/model")
+    await crew.until_replicated("model", 1)
 
     assert await stays(-31)
-    await crew.do("ana", "client.rm", shared="boats/model")
+    await crew["ana"].rm("boats/model")
     assert await stays(-31)
-    crew.age_removed_files(31 * DAY_MS)
-    await crew.age("ben", 2 * DAY_SECONDS)
+    crew.backdate_removals(31 * DAY_MS)
+    crew.advance_clock("ben", 2 * DAY_SECONDS)
     assert await stays(), "they begin anew with each removal, by the later of the two clocks"
     assert await stays(31), "one clock is ahead"
 
     assert await stays()
-    crew.peers.trackers.restore(snapshot)
-    await crew.rounds("ben")
-    await crew.age("ben", 31 * DAY_SECONDS)
+    crew.trackers.restore(snapshot)
+    await crew.reconcile("ben")
+    crew.advance_clock("ben", 31 * DAY_SECONDS)
     assert await stays(), "the trackers have forgotten it"
 
 
 async def test_a_withdrawal_takes_no_file_of_another_version_and_a_purge_none_of_a_person(crew: Crew) -> None:
-    folder = await crew.keeper("ben")
-    model = crew.folder / "model"
+    folder = await crew.add_replica("ben")
+    model = crew.directory / "model"
     await crew.share(write(model, common=b"common", notes=b"1"))
     await crew.share(write(model, notes=b"2"))
     await crew.share(write(model, common=None, notes=b"3"))
-    await crew.do("ana", "client.rm", shared="boats/model@1")
+    await crew["ana"].rm("boats/model@1")
 
     async def is_emptied() -> bool:
-        await crew.do("ben", "trash.empty")
-        return b"1" not in all_bytes(folder)
+        await crew["ben"].trash.empty()
+        return b"1" not in stored_contents(folder)
 
     await until(is_emptied)
-    assert all_bytes(folder) == [b"2", b"3", b"common"]
+    assert stored_contents(folder) == [b"2", b"3", b"common"]
 
-    await crew.do("ana", "client.rm", shared="boats/model")
-    await crew.rounds("ben")
+    await crew["ana"].rm("boats/model")
+    await crew.reconcile("ben")
     (notes,) = folder.glob(".trimaran-kept-*/notes")
     notes.chmod(0o644)
     notes.write_bytes(b"edited here")
-    await crew.do("ana", "client.purge", shared="boats/model")
-    await crew.rounds("ben")
-    assert all_bytes(folder) == [b"edited here"]
+    await crew["ana"].purge("boats/model")
+    await crew.reconcile("ben")
+    assert stored_contents(folder) == [b"edited here"]
 
 
 async def test_a_withdrawn_version_that_is_still_in_place_stays_with_its_removed_file(crew: Crew) -> None:
-    folder = await crew.keeper("ben")
-    await crew.share(model := write(crew.folder / "model", notes=b"1"))
-    await crew.off("ben")
+    folder = await crew.add_replica("ben")
+    await crew.share(model := write(crew.directory / "model", notes=b"1"))
+    await crew["ben"].stop()
     await crew.share(write(model, notes=b"2"), wait=False)
-    await crew.do("ana", "client.unshare", shared="boats/model", force=True)
-    await crew.do("ana", "client.rm", shared="boats/model@1")
-    await crew.on("ben")
-    await crew.rounds("ben")
-    await crew.do("ana", "client.rm", shared="boats/model")
-    await crew.rounds("ben")
-    assert all_bytes(folder) == [b"1"]
+    await crew["ana"].unshare("boats/model", force=True)
+    await crew["ana"].rm("boats/model@1")
+    await crew.start("ben")
+    await crew.reconcile("ben")
+    await crew["ana"].rm("boats/model")
+    await crew.reconcile("ben")
+    assert stored_contents(folder) == [b"1"]
 
 
 async def test_a_duplicate_stays_if_the_other_is_damaged(crew: Crew, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,28 +183,22 @@ async def test_a_duplicate_stays_if_the_other_is_damaged(crew: Crew, monkeypatch
 
     tidy = Holder.tidy
     monkeypatch.setattr(Holder, "tidy", nothing)
-    folder = await crew.keeper("ben")
+    folder = await crew.add_replica("ben")
     for content in (b"a", b"b", b"a"):
-        await crew.share(write(crew.folder / "model", notes=content))
+        await crew.share(write(crew.directory / "model", notes=content))
     await until(lambda: (folder / "model/notes").read_bytes() == b"a")
-    keeper = (await crew.running["ben"].start_engine()).keepers.by_group["boats"]
+    keeper = crew["ben"].internals.engine.keepers.by_group["boats"]
     async with keeper.lock:  # so that it is not repaired
-        rot(folder / "model/notes")
+        flip_bit(folder / "model/notes")
         await tidy(keeper.holder, *keeper.holder.copies.values())
-        assert b"a" in all_bytes(folder)
+        assert b"a" in stored_contents(folder)
 
 
 async def test_a_new_group_with_the_name_has_no_say_over_the_files(crew: Crew) -> None:
-    folder = await crew.keeper("ben")
-    await crew.share(write(crew.folder / "model", notes=b"1"))
-    engine = await crew.running["ben"].start_engine()
-    await crew.do("ana", "groups.delete", group="boats")
-    await until(lambda: "boats" in engine.catalog.lost_groups)
-    await crew.do("ben", "groups.create", group="boats")
-
-    async def knows_it() -> bool:
-        await crew.rounds("ben")
-        return "another has its name" in (await crew.report("ben")).reason
-
-    await until(knows_it)
+    folder = await crew.add_replica("ben")
+    await crew.share(write(crew.directory / "model", notes=b"1"))
+    await crew["ana"].call(lambda client: client.groups.delete("boats"))
+    await crew.until_reason("ben", "access-lost")
+    await crew["ben"].call(lambda client: client.groups.create("boats"))
+    await crew.until_reason("ben", "group-replaced")
     assert (folder / "model/notes").exists()

@@ -27,9 +27,10 @@ import msgspec
 from cluster.api.network.acceptor import ConnectionSlots
 from cluster.api.types import SWARM_SAMPLE_PEERS
 from peer.bitfield import full_mask, without
-from peer.download.peer_discovery import FIND_SECONDS_MIN, SAMPLE_SECONDS, SAMPLE_SECONDS_MAX
+from peer.download.peer_discovery import SAMPLE_SECONDS, SAMPLE_SECONDS_MAX
 from peer.home.records import GroupKey
 from peer.manifest import piece_bytes_for
+from peer.settings import DEFAULT_TIMINGS
 from peer.sharing import listener
 from peer.sharing.fetcher import RETRY_SECONDS, asking_order
 from peer.sharing.server import QUEUE_SECONDS_MAX
@@ -315,7 +316,7 @@ class Swarm:
                 peer.sample_due_at = self.now + SAMPLE_SECONDS
                 return
         if peer.asked_tracker_at <= self.now:
-            peer.asked_tracker_at = max(self.now, peer.asked_tracker_at + FIND_SECONDS_MIN)
+            peer.asked_tracker_at = max(self.now, peer.asked_tracker_at + DEFAULT_TIMINGS.peer_lookup_seconds)
             self.at(peer.asked_tracker_at, lambda: peer.complete or self._tell(peer, self._sample()))
 
     def _fetch_manifest(self, peer: SimPeer, sample: list[SimPeer]) -> None:
