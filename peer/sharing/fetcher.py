@@ -11,6 +11,7 @@ import random
 import time
 import traceback
 from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
@@ -53,6 +54,9 @@ UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they
 FAILURES_SHOWN_MAX: Final = 3  # of connections, in one message
 NOBODY_RUNS: Final = "no peer that has this file is running"
 
+# Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread that has
+# used it. So one thread decodes all responses.
+_DECODING_THREAD: Final = ThreadPoolExecutor(1, "decode")
 _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=LISTS_MAX)])
 
 
@@ -205,7 +209,8 @@ class Fetcher:
                 return None
             self.answered.peer_ids.add(peer.peer_id)
             failures[peer.user] = "its answer is of no use"
-            return await asyncio.to_thread(decode, answer.body)
+            async with context.catalog.lock(("decode", peer.user)):  # Senders take turns.
+                return await loop.run_in_executor(_DECODING_THREAD, decode, answer.body)
 
         if (found := await self._round(asking_order(self.answered.all()), ask)) is not None:
             return found

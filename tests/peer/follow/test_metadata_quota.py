@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import secrets
 import struct
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -107,3 +109,26 @@ async def test_chunk_lists_do_not_use_up_the_free_space_of_the_home(
     ):
         await ben.sync.add("boats", tmp_path / "crew")
         await ben.until_held_back("bait", "no-space")
+
+
+async def test_received_manifests_are_decoded_one_at_a_time(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Decoding takes many times the size of a manifest in memory."""
+    ben, decode, threads, all_sent = await devices.add("ben"), Manifest.decode, [], threading.Event()
+
+    def held_decode(*arguments: Any, is_checked: bool = False) -> Manifest:
+        if not is_checked:
+            threads.append(threading.current_thread())
+            all_sent.wait(60)
+        return decode(*arguments, is_checked=is_checked)
+
+    for name in ("first", "second", "third"):
+        await mal.publish(name, incompressible_manifest(1))
+    monkeypatch.setattr(Manifest, "decode", held_decode)
+    await ben.sync.add("boats", tmp_path / "crew")
+    await until(lambda: len(mal.sent_manifests) == 3)
+    await ben.sync.list()  # Meanwhile the daemon receives the responses.
+    all_sent.set()
+    await until(lambda: len(threads) >= 3)
+    assert len(set(threads)) == 1
