@@ -257,7 +257,7 @@ async def _use_signed_out(
             new = NewAccount(user=name, password=account.password)
             return await join_as_tracker(options, link, new, port), account, False
         async with tracker_client(options) as client:
-            answer = await client.register_by_link(link.group, link.secret, name, account.password)
+            answer = await client.register_by_link(link.group, name, account.password, link.secret)
         return options, account, answer.asked
     except (ConfigError, TrackerError) as error:
         if isinstance(error, ConfigError) or error.outcome == "definite":
