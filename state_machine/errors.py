@@ -316,7 +316,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.NOT_FOUND,
         "there is no user {user}",
         "user",
-        f"See all users: {command_line('cluster users list')}",
+        f"See all users: {command_line('cluster user list')}",
     ),
     Error.NOT_REGISTERED: _Template(Code.DENIED, "there is no user {user}", hint="Register first."),
     Error.USER_NAME_TAKEN: _Template(
@@ -332,7 +332,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "{user} is disabled",
         "user",
-        lambda p: f"An operator can enable the user: {command_line('cluster users enable', p.user)}",
+        lambda p: f"An operator can enable the user: {command_line('cluster user enable', p.user)}",
     ),
     Error.TOO_MANY_USERS: _Template(Code.OVER_LIMIT, "the cluster has {limit} users already", "user"),
     Error.PASSWORD_CHANGED: _Template(
@@ -689,7 +689,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "this operator was revoked",
         "key",
-        f"Create another one in the data directory of a node: {command_line('tracker operator new', data_dir='DIR')}",
+        f"Create another one in the data directory of a node: {command_line('cluster operator add', data_dir='DIR')}",
     ),
     Error.TOO_MANY_OPERATORS: _Template(Code.OVER_LIMIT, "the cluster has {limit} operators already"),
     Error.SIGNING_KEY_NOT_FOUND: _Template(Code.NOT_FOUND, "there is no signing key {key_id}", "key_id"),

@@ -16,7 +16,7 @@ from typing import Any
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from cluster.api.types import CreateOperator, OperatorView
+from cluster.api.types import CreateOperator, OperatorAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
@@ -33,7 +33,7 @@ from .common_options import CommonOptions, login_name
 from .output import Output
 
 _NEW_OPERATOR = (
-    f"Make a new one on a computer with a tracker: {command_line('tracker operator new', data_dir='DIR')}"
+    f"Make a new one on a computer with a tracker: {command_line('cluster operator add', data_dir='DIR')}"
 )
 RENEWAL = timedelta(days=365)  # before its end, a certificate is renewed when it is used
 WARNING = timedelta(days=90)
@@ -59,7 +59,7 @@ async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[T
 
 async def make_operator(
     common: CommonOptions, node_folder: Path, name: str, output: Path | None
-) -> OperatorView:
+) -> OperatorAnswer:
     """Make an operator with the certificate of the node in `node_folder`, which must be a member of the cluster.
 
     The certificate and a new key are written to `output`, or else to the node's folder.
@@ -89,14 +89,7 @@ async def make_operator(
     if output is not None:
         write_durably(output / node.ca.name, node.ca.read_bytes())
         write_durably(output / node.trackers.name, "\n".join(trackers).encode())
-    return OperatorView(
-        key=answer.key,
-        name=name,
-        node_id=operation.node_id,
-        added_at_ms=0,
-        expires_at_ms=answer.expires_at_ms,
-        revoked_at_ms=None,
-    )
+    return answer
 
 
 async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificate: Path, key: Path) -> None:

@@ -1,6 +1,6 @@
 """The file of a saved snapshot: a description, the replicated state, and a digest over both.
 
-A tracker sends it (`cluster/http/nodes.py`), `trimaran cluster snapshot save` keeps it, and `trimaran tracker restore`
+A tracker sends it (`cluster/http/nodes.py`), `trimaran cluster snapshot` keeps it, and `trimaran tracker restore`
 begins a new cluster with it.
 
     trimaran snapshot 2       the format

@@ -56,10 +56,17 @@ class Unavailable(TrackerError):
     """No tracker has handled the request. `is_busy` says that one was reached, and asked to try again later."""
 
     def __init__(
-        self, message: str, *, code: str = "cluster-unavailable", hint: str = "", is_busy: bool = False
+        self,
+        message: str,
+        *,
+        code: str = "cluster-unavailable",
+        hint: str = "",
+        is_busy: bool = False,
+        reasons: dict[str, str] | None = None,
     ) -> None:
         super().__init__(message, code=code, outcome="definite", hint=hint)
         self.is_busy = is_busy
+        self.reasons = reasons or {}  # Why each tracker failed, by URL.
 
 
 class UnknownOutcome(TrackerError):

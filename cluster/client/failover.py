@@ -203,6 +203,7 @@ def _error(call: _Call) -> TrackerError:
         f"no tracker could answer: {reasons}",
         hint=hint or f"nothing was changed; see `{command_line('cluster status')}`, and try again",
         is_busy=any(failure.code == "overloaded" for failure in call.failures.values()),
+        reasons={url: failure.message for url, failure in call.failures.items()},
     )
 
 

@@ -1,4 +1,4 @@
-"""The CA that a client trusts, and its replacement after `trimaran cluster ca rotate`.
+"""The CA that a client trusts, and its replacement after `trimaran cluster rotate-ca`.
 
 `TrackerPool` (`tracker_pool.py`) opens its connections with `TrustedCa`, and shows it the CA that a tracker names in its
 status. That answer came over a connection which the present CA has authenticated.

@@ -6,14 +6,13 @@ import asyncio
 import hashlib
 from collections.abc import Awaitable
 from typing import TypeVar
-from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.snapshot_file import SnapshotDescription, encode
-from cluster.consensus import MembershipError, MembershipUnknownError, NodeInfo
+from cluster.consensus import MembershipError, MembershipUnknownError
 from cluster.http.handlers import handler
 from cluster.http.operating.operators import revoke_operators_of
 from cluster.service.problems import ProblemError
@@ -88,27 +87,6 @@ async def _change_membership(change: Awaitable[_A]) -> _A:
         raise ProblemError(
             kinds.CONFLICT, str(error), hint=f"See the nodes, then decide: {command_line('cluster status')}"
         ) from None
-
-
-@handler
-async def add_node(service: Service, request: Request, args: t.AddNode) -> t.Done:
-    body = args.body
-    for field, address in (("http", body.http), ("raft", body.raft)):
-        if not _has_host_and_port(address):
-            raise ProblemError(kinds.INVALID, f"{field} needs a host and a port.", field=field)
-    node = NodeInfo(body.id, body.raft, body.http, body.key_fingerprint)
-    await _change_membership(
-        service.consensus.add_node(node, deadline_seconds=service.settings.membership_seconds)
-    )
-    return t.Done()
-
-
-def _has_host_and_port(address: str) -> bool:
-    try:
-        parts = urlsplit(address if "://" in address else f"//{address}")
-        return bool(parts.hostname and parts.port)
-    except ValueError:
-        return False
 
 
 @handler

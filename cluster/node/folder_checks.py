@@ -97,7 +97,7 @@ def _keys(folder: DataFolder) -> Finding:
                     "keys",
                     State.SOON,
                     "a rotation of the CA is not finished",
-                    command_line("cluster ca rotate"),
+                    command_line("cluster rotate-ca"),
                 )
         pairs.append((folder.ca, folder.ca_key))
     if folder.operator.exists():

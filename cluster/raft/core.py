@@ -341,7 +341,7 @@ class RaftCore:
                 self.state.stopped = True
                 self.fatal(
                     f"Entry {index} of the log could not be applied: {error!r}. Free memory and start the node again. "
-                    f"If every node stops at this entry, skip it: {command_line('tracker recover', data_dir='DIR')}"
+                    f"If every node stops at this entry, skip it: {command_line('tracker restore', 'DIR')}"
                 )
                 return
             self.divergence.on_applied(index)

@@ -70,11 +70,14 @@ class DeleteUser(Command, Operation[Done], tag="user.delete"):
     token_expiry_ms: Milliseconds = 0
 
 
+Registration = Literal["open", "invitation"]
+
+
 @Route("PUT", "/v1/policy", Access.OPERATOR, retry="safe")
 class SetPolicy(Command, Operation[Done], tag="policy.set"):
     """Set whether registration needs an invitation."""
 
-    registration: Literal["open", "invitation"]
+    registration: Registration
 
 
 QuotaValue = Annotated[int, Meta(ge=0, le=limits.USERS_MAX)]

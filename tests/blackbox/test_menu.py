@@ -173,7 +173,7 @@ def test_from_nothing_to_a_shared_file(
     menu.type("")
     menu.expect("Sharing menu-crew/letter to all.txt")
 
-    menu.choose("List my downloads and shares")
+    menu.choose("Show transfers")
     menu.expect("[C]")
     menu.choose("List a group's files")
     menu.expect("1  menu-crew")
@@ -215,12 +215,12 @@ def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
     menu.type("6")
     menu.expect("\n")
     shown = menu.expect("What would you like to do")
-    assert "Sign out" in shown
+    assert "Log out" in shown
     assert len(shown.splitlines()) < 24  # and the question itself
     assert max(len(line.rstrip()) for line in shown.splitlines()) <= 80
 
     menu.type("")
-    menu.choose("Show who is signed in")
+    menu.choose("Show the status")
     menu.expect("small-ana (peer")
     assert len(menu.expect("What would you like to do").splitlines()) < 5
     menu.type("1")
@@ -229,7 +229,7 @@ def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
     menu.type("")
 
     # A number that was typed blind means nothing after signing out: the menu is another.
-    menu.choose("Sign out")
+    menu.choose("Log out")
     menu.expect("igned out")
     menu.expect("What would you like to do")
     menu.type("1")
@@ -341,7 +341,7 @@ def test_a_closed_terminal_leaves_nothing_behind(
     peer = int((tmp_path / "home" / "lock").read_text())
     os.kill(peer, 0)
     menu.type("")
-    menu.choose("Show who is signed in")  # a command has handlers of its own for signals
+    menu.choose("Show the status")  # a command has handlers of its own for signals
     menu.expect("closing-ana (peer")
     menu.expect("What would you like to do")
     menu.vanish()

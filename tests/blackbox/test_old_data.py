@@ -60,8 +60,8 @@ def test_tracker_data_directory(tmp_path: Path, data_format: int | None) -> None
     )
     before = contents(data)
     for argv in (
-        ("inspect", str(data)),
-        ("recover", "--data-dir", str(data), "--yes"),
+        ("doctor", str(data)),
+        ("restore", str(data), "--yes"),
         ("init", "--if-needed", "--data-dir", str(data)),
         ("run", "--data-dir", str(data)),
         ("local", "--nodes", "1", "--base-port", str(port), "--data-dir", str(data.parent)),
@@ -86,7 +86,7 @@ def test_snapshot_file(tmp_path: Path) -> None:
     before = contents(snapshot.parent)
     new_node = ("--data-dir", str(snapshot.parent / "n1"), "--node-id", "n1")
     for argv in (
-        ("cluster", "snapshot", "info", str(snapshot)),
+        ("tracker", "doctor", str(snapshot)),
         ("tracker", "restore", str(snapshot), *new_node),
     ):
         error = run_in(tmp_path / "home", *argv).error

@@ -476,7 +476,7 @@ def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     for node in status["nodes"]:
         assert node.keys() >= {"id", "address", "role", "reachable", "applied", "committed"}
     assert sum(node["role"] == "leader" for node in status["nodes"]) == 1
-    watched = cluster.run("cluster", "watch", "--count", "1")
+    watched = cluster.run("cluster", "status", "--watch", "--count", "1")
     assert watched.json["leader"]
     # any one node answers for all
     for node in cluster.nodes:
@@ -485,10 +485,10 @@ def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     # operators alone
     home = {"TRIMARAN_HOME": str(tmp_path / "stranger")}
     follower = next(node["id"] for node in status["nodes"] if node["role"] == "follower")
-    refused = run("cluster", "transfer", follower, environment=cluster.options | home)
+    refused = run("cluster", "move-leader", follower, environment=cluster.options | home)
     assert refused.code in (2, 4), refused
     operator = {"TRIMARAN_OPERATOR": str(cluster.data_dir)}
-    moved = run("cluster", "transfer", follower, environment=cluster.options | operator)
+    moved = run("cluster", "move-leader", follower, environment=cluster.options | operator)
     assert moved.code == 0, moved
     assert moved.json.keys() >= REVISION_ONLY
     wait_for(lambda: cluster.status()["leader"] == follower, "the new leader")

@@ -61,6 +61,6 @@ def test_three_nodes_find_each_other(nodes: list[dict[str, str]], tmp_path: Path
             )
             stack.callback(node.kill)
             if not number:
-                operator.answer("tracker", "operator", "new", "--data-dir", "0", "-o", "operator")
+                operator.answer("cluster", "operator", "add", "--data-dir", "0", "-o", "operator")
         wait_until(lambda: operator.answer("cluster", "status")["one_more_may_fail"], 30, "three nodes")
         assert node.stop() == 0, "the node itself gets the signal"

@@ -173,7 +173,7 @@ def test_every_command_of_the_contract_exists() -> None:
         group/create group/list group/join group/leave group/delete group/log group/config
         member/list member/accept member/remove member/unban member/role device/list device/remove
         peer/run config tracker/local tracker/init tracker/invite tracker/run
-        cluster/status cluster/watch cluster/add cluster/remove cluster/transfer
+        cluster/status cluster/config cluster/remove cluster/move-leader cluster/snapshot cluster/rotate-ca
     """
     for path in contract.split():
         found = app

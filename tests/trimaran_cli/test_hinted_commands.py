@@ -13,6 +13,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import example, given, settings
@@ -21,6 +22,8 @@ from hypothesis import strategies as st
 from trimaran.hints import command_line, shell_line
 from trimaran_cli.cli.arguments import command_first
 from trimaran_cli.cli.command_tree import COMMANDS, build_app
+from trimaran_cli.menu.choices import FIRST, MORE, SIGNED_IN, SIGNED_OUT
+from trimaran_cli.menu.questions import Questions
 
 ROOT = Path(__file__).parents[2]
 NAMES_A_COMMAND = re.compile(
@@ -116,3 +119,30 @@ def test_a_shell_passes_each_word_on_unchanged(shell: str, words: list[str]) -> 
         [shell, "-c", line], capture_output=True, check=True, env=os.environ | {"LC_ALL": "C.UTF-8"}
     )
     assert os.fsdecode(done.stdout).split("\0") == ["first", *words, ""]
+
+
+def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
+    answers = Mock(spec=Questions)
+    for question in (
+        "text",
+        "path",
+        "my_group",
+        "other_group",
+        "group_to_share_with",
+        "file_of",
+        "member_of",
+        "download",
+    ):
+        getattr(answers, question).return_value = "x"
+    answers.files_of.return_value = ["x"]
+    answers.role.return_value = "admin"
+    answers.request_of.return_value = Mock(user="x", role="member")
+    choices = [choice for section in (*FIRST, *SIGNED_IN, *SIGNED_OUT) for choice in section.choices]
+    lines = [shell_line("trimaran", *choice.arguments(answers)) for choice in choices if choice is not MORE]
+    for line in lines:
+        parsed(line)
+    core = (
+        *("register", "login", "logout", "group list", "group create", "group join", "group leave"),
+        *("member list", "member accept", "share", "ls", "get", "transfer list", "unshare", "rm"),
+    )
+    assert [step for step in core if not any(line.startswith(f"trimaran {step}") for line in lines)] == []

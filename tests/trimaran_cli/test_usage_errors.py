@@ -37,7 +37,6 @@ from trimaran_cli.cli import main as front
         ("tracker", "run", "--data-dir", "/nowhere"),
         ("tracker", "init", "--data-dir", "/proc/nowhere", "--node-id", "N 1"),
         ("tracker", "local", "--data-dir", "/tmp/never-made", "--nodes", "0"),
-        ("cluster", "watch", "--interval-seconds", "0", "--trackers", "a:1"),
         ("config", "limit_upload", "-5M", "--trackers", "a:1"),
         ("config", "limit_upload", "9" * 400, "--trackers", "a:1"),
     ],

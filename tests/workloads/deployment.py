@@ -197,7 +197,7 @@ class Deployment:
 
     def save_snapshot(self) -> None:
         self._operator.answer(
-            "cluster", "snapshot", "save", str(self._snapshot), "--with-keys", "--operator", str(self._data)
+            "cluster", "snapshot", str(self._snapshot), "--with-keys", "--operator", str(self._data)
         )
 
     def restore_snapshot(self) -> None:

@@ -29,7 +29,7 @@ class Account(Subject):
 
     @verb()
     def logout(self) -> r.Done:
-        """Sign out. This peer stops sharing."""
+        """Log out. This device stops sharing."""
 
     @verb(repeatable=True)
     def whoami(self) -> r.WhoReport:

@@ -129,5 +129,5 @@ def _note_trackers(out: Output, device: str, trackers: dict[str, str]) -> None:
         "To lock it out, run these commands on a device with another tracker:"
     )
     out.note(f"  {command_line('cluster remove', node)}")
-    out.note(f"  {command_line('cluster ca rotate')}")
+    out.note(f"  {command_line('cluster rotate-ca')}")
     out.note(f"Then check what a thief may have changed: {command_line('cluster log')}")

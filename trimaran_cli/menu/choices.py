@@ -75,7 +75,7 @@ FIRST: tuple[Section, ...] = (
     Section(
         "Files and people",
         (
-            Choice("Open the page in a browser", lambda _: ["ui"]),
+            Choice("Open the web UI", lambda _: ["ui"]),
             Choice("Share a file or a folder", _share),
             Choice("Download files", _get),
             Choice("Invite a person to a group", lambda ask: ["invite", ask.my_group()]),
@@ -92,7 +92,7 @@ SIGNED_IN: tuple[Section, ...] = (
             Choice("List a group's files", lambda ask: ["ls", ask.my_group()]),
             Choice("Download files", _get),
             Choice("Share a file or a folder", _share),
-            Choice("List my downloads and shares", lambda _: ["transfer", "list"]),
+            Choice("Show transfers", lambda _: ["transfer", "list"]),
             Choice("Show which peers have a file", lambda ask: ["ls", "--peers", _shared_name(ask)]),
             Choice("Pause a download", lambda ask: ["transfer", "pause", ask.download()]),
             Choice("Resume a download", lambda ask: ["transfer", "resume", ask.download()]),
@@ -130,9 +130,9 @@ SIGNED_IN: tuple[Section, ...] = (
         (
             Choice("Limit the bandwidth", _limits),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),
-            Choice("Show who is signed in", lambda _: ["status"]),
+            Choice("Show the status", lambda _: ["status"]),
             Choice("Change my password", lambda _: ["passwd"]),
-            Choice("Sign out", lambda _: ["logout"]),
+            Choice("Log out", lambda _: ["logout"]),
         ),
     ),
 )
@@ -142,7 +142,7 @@ SIGNED_OUT: tuple[Section, ...] = (
         "First steps",
         (
             Choice("Create an account", lambda ask: ["register", ask.text("Your user name")]),
-            Choice("Sign in", lambda ask: ["login", ask.text("Your user name")]),
+            Choice("Log in", lambda ask: ["login", ask.text("Your user name")]),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),
             Choice("Watch the demo (half a minute, on this computer only)", lambda _: ["demo"]),
         ),

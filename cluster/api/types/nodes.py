@@ -59,13 +59,6 @@ class AddNodeBody(Body, frozen=True, kw_only=True):
     key_fingerprint: str
 
 
-@Route("POST", "/v1/cluster/nodes", Access.OPERATOR, retry="never")
-class AddNode(Operation[Done]):
-    """Add a node."""
-
-    body: AddNodeBody
-
-
 class RemoveNodeAnswer(Done, frozen=True, kw_only=True):
     """`revoked_operators` are the names of operators whose keys were in the removed node's data folder."""
 

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
+from state_machine.commands.users import Registration
 from state_machine.fields import (
     Number,
     Password,
@@ -74,11 +75,12 @@ class OperatorsLog(Operation[OperatorsLogAnswer]):
 
 class QuotasAnswer(Answer, frozen=True, kw_only=True):
     quotas: dict[str, int]
+    registration: Registration
 
 
 @Route("GET", "/v1/cluster/quotas", Access.OPERATOR)
 class ShowQuotas(Operation[QuotasAnswer]):
-    """Show the quotas."""
+    """Show the quotas and the registration policy."""
 
 
 @Route("PUT", "/v1/cluster/users/{user}/password", Access.OPERATOR)
@@ -96,17 +98,6 @@ class UsersAnswer(Page, frozen=True, kw_only=True):
 @Route("GET", "/v1/cluster/users", Access.OPERATOR)
 class ListUsers(Operation[UsersAnswer]):
     """List the users."""
-
-
-class UserAnswer(Answer, frozen=True, kw_only=True):
-    user: UserView
-
-
-@Route("GET", "/v1/cluster/users/{user}", Access.OPERATOR)
-class ShowUser(Operation[UserAnswer]):
-    """Show a user with groups and peers."""
-
-    user: str
 
 
 class GroupLogView(LogView, frozen=True, kw_only=True):

@@ -43,11 +43,6 @@ async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.Us
 
 
 @handler
-async def show_user(service: Service, request: Request, args: t.ShowUser) -> t.UserAnswer:
-    return t.UserAnswer(user=_user(service, args.user))
-
-
-@handler
 async def export_user(service: Service, request: Request, args: t.ExportUser) -> t.UserExportAnswer:
     state, name = service.machine.state, args.user
     user = _user(service, name)
@@ -83,4 +78,6 @@ def _user(service: Service, name: str) -> t.UserView:
 
 @handler
 async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasAnswer:
-    return t.QuotasAnswer(quotas={name: service.machine.state.quota(name) for name in get_args(Quota)})
+    state = service.machine.state
+    quotas = {name: state.quota(name) for name in get_args(Quota)}
+    return t.QuotasAnswer(quotas=quotas, registration=state.registration)

@@ -1,6 +1,6 @@
 """New clusters of one node, which begin with the state of an old cluster.
 
-`trimaran tracker recover` calls `recover` in the folder of a node that survived, `trimaran tracker restore` calls `restore`
+`trimaran tracker restore` calls `recover` with the folder of a node that survived, or `restore`
 with a saved snapshot. The new cluster has another id, so no node of the old one can connect to it. It keeps the CA, the
 users and their sessions, so that peers go on by themselves. Other nodes join with invites, as always.
 

@@ -24,6 +24,7 @@ from cluster.node.recovery.sealed_key import seal
 from trimaran.hints import command_line
 
 SUFFIX = ".snapshot"
+PASSPHRASE_VARIABLE = "TRIMARAN_SNAPSHOT_PASSPHRASE"  # noqa: S105 - the name of a variable
 
 
 async def save_snapshot(
@@ -73,7 +74,7 @@ def _check_key(ca: Path, ca_key: Path) -> None:
     except CertificateError as error:
         raise NodeConflictError(
             f"{ca_key} is not the key of the cluster's present CA",
-            hint=f"Nothing was saved. Use another node's folder, or finish a rotation: {command_line('cluster ca rotate')}",
+            hint=f"Nothing was saved. Use another node's folder, or finish a rotation: {command_line('cluster rotate-ca')}",
         ) from error
 
 

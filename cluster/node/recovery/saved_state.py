@@ -1,6 +1,6 @@
 """The state in a stopped node's folder or in a saved snapshot, read without changing anything.
 
-`trimaran tracker inspect` and `trimaran cluster snapshot info` show it. `new_cluster.py` begins a new cluster with it.
+`trimaran tracker doctor` shows it. `new_cluster.py` begins a new cluster with it.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ from cluster.raft.storage.journal_format import Identity
 from state_machine import codec
 from state_machine.commands import Command, Entry
 from state_machine.machine import StateMachine
+from state_machine.queries import counts
+from state_machine.timestamps import rfc3339
 from trimaran.hints import command_line
 
 
@@ -65,6 +67,35 @@ class SavedState:
     last_term: int = 0
     members: tuple[NodeInfo, ...] = ()
     damage: str = ""  # what could not be read, and so is missing
+
+    def summary(self) -> dict[str, object]:
+        """Describe the state for JSON output."""
+        rows = counts(self.machine.state)
+        return {
+            "cluster_id": self.cluster_id,
+            "revision": self.machine.revision,
+            "log_level": self.machine.log_level,
+            "users": rows["users"],
+            "groups": rows["groups"],
+            "files": rows["files"],
+            "last_term": self.last_term,
+            "last_index": self.last_index,
+            "changed_at_ms": self.changed_at_ms,
+            "nodes": [member.node_id for member in self.members],
+            "damage": self.damage,
+        }
+
+
+def snapshot_summary(path: Path, about: SnapshotDescription, state: SavedState) -> dict[str, object]:
+    """Describe a snapshot file and its state for JSON output."""
+    return state.summary() | {
+        "path": str(path),
+        "size_bytes": path.stat().st_size,
+        "created_at": rfc3339(about.created_at_ms),
+        "node": about.node,
+        "version": about.version,
+        "has_ca_key": bool(about.sealed_ca_key),
+    }
 
 
 def interrupted_recovery(folder: DataFolder, cluster_id: str) -> Path:

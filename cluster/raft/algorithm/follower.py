@@ -53,7 +53,7 @@ class Follower:
                 f"This node has another log than the leader {node_id}, so one of the two was put back from an old copy. "
                 f"If the other nodes go on, replace this one: `{command_line('cluster remove', 'NODE')}`, then `{command_line('tracker invite', 'NODE', raft='HOST:PORT')}`. If all "
                 "nodes were put back from copies, begin a new cluster with the copy that has the most: "
-                f"`{command_line('tracker inspect', 'DIR')}`, then `{command_line('tracker recover', data_dir='DIR')}`."
+                f"`{command_line('tracker doctor', 'DIR')}`, then `{command_line('tracker restore', 'DIR')}`."
             )
             return
         committed_before, commit_index = state.commit_index, min(m.commit_index, verified)

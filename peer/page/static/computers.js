@@ -19,7 +19,7 @@ async function removeComputer({ peer_id }, name, tell) {
   const after = await act("devices.after_removal", {}).catch(() => null), trackers = Object.keys(after?.trackers ?? {});
   return [...said, unawareWords(after?.unaware, name), trackers.length > 0
     && `If it ran your tracker ${named(trackers, "or")}, a thief still controls the whole cluster. To end that, type \`trimaran cluster `
-    + `remove ${trackers.length > 1 ? "NODE" : trackers[0]}\` on a computer with another tracker, and then: trimaran cluster ca rotate`];
+    + `remove ${trackers.length > 1 ? "NODE" : trackers[0]}\` on a computer with another tracker, and then: trimaran cluster rotate-ca`];
 }
 
 function AddComputer({ me, onClose }) {

@@ -28,14 +28,14 @@ def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path:
             ana.ok("share", str(tmp_path / "film"), "--group", "crew")
             (nodes.folder("n3") / "ca/ca.key").unlink()
             (nodes.folder("n3") / "ca/ca.key").mkdir()  # so that n3 cannot write the new key
-            assert nodes.run("cluster", "ca", "rotate", *operator).code == 7
+            assert nodes.run("cluster", "rotate-ca", *operator).code == 7
             begun = (nodes.folder("n1") / "ca/ca.key").read_text()
             assert (nodes.folder("n1") / "ca.pem").read_text() == first_ca, "n3 would be refused"
             (nodes.folder("n3") / "ca/ca.key").rmdir()
-            nodes.ok("cluster", "ca", "rotate", *operator)
+            nodes.ok("cluster", "rotate-ca", *operator)
             (key,) = {(nodes.folder(each) / "ca/ca.key").read_text() for each in IDS}
             assert key != begun, "a node that was lost meanwhile could have that key"
-            nodes.ok("cluster", "ca", "rotate", *operator)
+            nodes.ok("cluster", "rotate-ca", *operator)
             nodes.kill(*IDS)
             nodes.start(*IDS)
             nodes.wait_for_quorum(*IDS)
@@ -57,7 +57,7 @@ def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path:
             ana.stop_peer()
         # The first operator still counts, and a snapshot brings the new CA back.
         snapshot, secret = str(tmp_path / "saved"), {"TRIMARAN_SNAPSHOT_PASSPHRASE": PASSWORD}
-        nodes.ok("cluster", "snapshot", "save", snapshot, "--with-keys", *operator, **secret)
+        nodes.ok("cluster", "snapshot", snapshot, "--with-keys", *operator, **secret)
         nodes.kill(*IDS)
         shutil.rmtree(nodes.folder("n1"))
         addresses = ("--http", nodes.url("n1"), "--raft", f"127.0.0.1:{nodes.port + 100}")
@@ -79,7 +79,7 @@ async def test_a_running_client_refuses_a_tracker_with_the_old_key(tmp_path: Pat
             TrackerClient([nodes.url("n1")], ca=ca) as told,
             TrackerClient([nodes.url("n1")], ca=ca) as not_told,
         ):
-            nodes.ok("cluster", "ca", "rotate", *operator)
+            nodes.ok("cluster", "rotate-ca", *operator)
             await told.status()
             nodes.kill("n1", "n2")
             nodes.start("n3")  # the stolen disk
@@ -94,7 +94,7 @@ def test_a_node_whose_folder_is_older_than_the_rotation_is_not_ready(tmp_path: P
         shutil.copytree(nodes.folder("n3"), tmp_path / "copy")
         nodes.start("n3")
         nodes.wait_for_quorum(*IDS)
-        nodes.ok("cluster", "ca", "rotate", "--operator", str(nodes.folder("n1")))
+        nodes.ok("cluster", "rotate-ca", "--operator", str(nodes.folder("n1")))
         nodes.kill("n3")
         shutil.rmtree(nodes.folder("n3"))
         (tmp_path / "copy").rename(nodes.folder("n3"))

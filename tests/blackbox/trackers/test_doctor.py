@@ -24,7 +24,7 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
     before = {path: path.stat().st_mtime_ns for path in folder.rglob("*") if path.is_file()}
 
     def doctor() -> tuple[int, dict[str, Any]]:
-        done = run("tracker", "doctor", "--data-dir", str(folder), environment=environment)
+        done = run("tracker", "doctor", str(folder), environment=environment)
         return done.code, {each["name"]: each for each in done.json["checks"]}
 
     code, found = doctor()
@@ -37,11 +37,11 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
         code, found = doctor()
         assert code == 1, found
         assert found["nodes"]["state"] == "soon", "one node alone may not fail"
-        assert found["last snapshot"]["hint"].endswith("trimaran cluster snapshot save FILE")
+        assert found["last snapshot"]["hint"].endswith("trimaran cluster snapshot FILE")
         good = ["clocks", "keys", "addresses", "equal data", "certificate: CA", "certificate: this node"]
         assert {name: found[name]["state"] for name in good} == dict.fromkeys(good, "fine")
 
-        save = [COMMAND, "cluster", "snapshot", "save", str(tmp_path / "s")]
+        save = [COMMAND, "cluster", "snapshot", str(tmp_path / "s")]
         full = subprocess.run(
             ["sh", "-c", 'ulimit -f 0; "$@"', "sh", *save], env=os.environ | environment, capture_output=True
         )
@@ -50,7 +50,7 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
             "a snapshot that was not written does not count"
         )
 
-        saved = run("cluster", "snapshot", "save", str(tmp_path / "s"), environment=environment)
+        saved = run("cluster", "snapshot", str(tmp_path / "s"), environment=environment)
         assert saved.code == 0, saved
         (folder / "tls" / "node.key").chmod(0o644)
         code, found = doctor()

@@ -66,7 +66,7 @@ def _hand_over(nodes: Nodes, node_id: str) -> bool:
     """Return whether the node leads. It may lose the election, because a node that has moved is dialled anew."""
     operator = ("--operator", str(nodes.folder("n1")))
     done = nodes.run(
-        "cluster", "transfer", node_id, *operator, TRIMARAN_TRACKERS=f"https://127.0.0.6:{nodes.port}"
+        "cluster", "move-leader", node_id, *operator, TRIMARAN_TRACKERS=f"https://127.0.0.6:{nodes.port}"
     )
     assert done.code == 0 or "lost the election" in done.err or "cannot be reached" in done.err, done
     return done.code == 0

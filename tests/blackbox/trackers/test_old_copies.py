@@ -44,7 +44,7 @@ def test_a_node_from_last_nights_image_catches_up(nodes: Nodes, tmp_path: Path) 
     nodes.stop("n3")
     shutil.copytree(nodes.folder("n3"), tmp_path / "image")
     nodes.start("n3")
-    nodes.ok("cluster", "transfer", "n1", "--operator", str(nodes.data))
+    nodes.ok("cluster", "move-leader", "n1", "--operator", str(nodes.data))
     for number in range(4):
         ana.ok("group", "create", f"group-{number}")
     reached = nodes.status("n1")["revision"]
@@ -84,7 +84,7 @@ def test_copies_of_different_hours_never_serve_different_users(nodes: Nodes, tmp
     wait_for(is_settled, "n3 to stop, or to have the state of the others")
     if n3.poll() is not None:
         message = nodes.running.pop("n3").process.communicate()[1]
-        assert "trimaran tracker recover" in message
+        assert "trimaran tracker restore" in message
 
 
 def test_a_node_that_runs_twice_is_told_so_by_both(nodes: Nodes, tmp_path: Path) -> None:

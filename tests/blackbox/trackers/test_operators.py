@@ -22,7 +22,8 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
     with three_nodes(tmp_path / "trackers") as running:
         first = str(running.folder("n1"))
         wait_for(
-            lambda: running.ok("cluster", "operators", "--operator", first)["operators"], "the first operator"
+            lambda: running.ok("cluster", "operator", "list", "--operator", first)["operators"],
+            "the first operator",
         )
         yield running
 
@@ -32,9 +33,9 @@ def test_an_operator_is_added_although_the_first_node_never_ran(tmp_path: Path) 
     try:
         nodes.start("n2", "n3")
         nodes.wait_for_quorum("n2")
-        nodes.ok("tracker", "operator", "new", "--data-dir", str(nodes.folder("n2")), "--name", "ana")
+        nodes.ok("cluster", "operator", "add", "--data-dir", str(nodes.folder("n2")), "--name", "ana")
         nodes.ok("cluster", "remove", "n1")
-        listed = wait_for(lambda: nodes.ok("cluster", "operators")["operators"], "the list")
+        listed = wait_for(lambda: nodes.ok("cluster", "operator", "list")["operators"], "the list")
         assert [each["name"] for each in listed] == ["ana"]
     finally:
         nodes.kill(*nodes.running)
@@ -44,21 +45,21 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     nodes.kill("n1")
     shutil.rmtree(nodes.folder("n1"))
     n2 = str(nodes.folder("n2"))
-    doctor = nodes.run("tracker", "doctor", "--data-dir", n2)
+    doctor = nodes.run("tracker", "doctor", n2)
     found = {each["name"]: each["detail"] for each in doctor.json["checks"]}
     assert doctor.code == 2
     assert found["clocks"] == "not known of n1"
     assert "n2 has no connection to n1" in found["addresses"]
     refused = nodes.run("cluster", "remove", "n1", "--operator", n2)
     assert refused.code == 4
-    assert "tracker operator new" in refused.error["hint"]
+    assert "cluster operator add" in refused.error["hint"]
 
-    made = nodes.ok("tracker", "operator", "new", "--data-dir", n2, "--name", "ana")
+    made = nodes.ok("cluster", "operator", "add", "--data-dir", n2, "--name", "ana")
     removed = nodes.ok("cluster", "remove", "n1")
     assert removed["revoked_operators"] == ["operator"], "the lost disk may be in other hands"
     nodes.ok("tracker", "invite", "n4", "--raft", f"127.0.0.1:{nodes.port + 100}")
 
-    listed = {each["name"]: each for each in nodes.ok("cluster", "operators")["operators"]}
+    listed = {each["name"]: each for each in nodes.ok("cluster", "operator", "list")["operators"]}
     assert listed["ana"]["key"] == made["key"]
     assert listed["operator"]["revoked_at_ms"]
     acts = nodes.ok("cluster", "log")["acts"]
@@ -71,10 +72,10 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
 
     # A colleague gets a folder of her own, and is revoked.
     bea = tmp_path / "bea"
-    nodes.ok("tracker", "operator", "new", "--data-dir", n2, "--name", "bea", "-o", str(bea))
-    nodes.ok("cluster", "policy", "invitation", "--operator", str(bea), TRIMARAN_TRACKERS="")
-    nodes.ok("cluster", "operators", "revoke", "bea", "--operator", n2)
-    refused = nodes.run("cluster", "policy", "open", "--operator", str(bea))
+    nodes.ok("cluster", "operator", "add", "--data-dir", n2, "--name", "bea", "-o", str(bea))
+    nodes.ok("cluster", "config", "registration", "invitation", "--operator", str(bea), TRIMARAN_TRACKERS="")
+    nodes.ok("cluster", "operator", "revoke", "bea", "--operator", n2)
+    refused = nodes.run("cluster", "config", "registration", "open", "--operator", str(bea))
     assert (refused.code, refused.error["code"]) == (4, "operators-only")
 
 
@@ -82,7 +83,7 @@ def test_a_removed_machine_can_make_no_operator(nodes: Nodes, tmp_path: Path) ->
     nodes.person("ana")
     nodes.ok("cluster", "remove", "n3", "--operator", str(nodes.folder("n1")))
     n3 = nodes.folder("n3")
-    refused = nodes.run("tracker", "operator", "new", "--data-dir", str(n3))
+    refused = nodes.run("cluster", "operator", "add", "--data-dir", str(n3))
     assert (refused.code, refused.error["code"]) == (4, "operators-only")
 
     thief = tmp_path / "thief"
@@ -106,16 +107,16 @@ def test_an_operators_certificate_is_renewed_by_using_it(nodes: Nodes, tmp_path:
     nodes.start("n1")
     nodes.wait_for_quorum("n1")
     before = certificates.load_certificate(n1 / "operator" / "operator.pem").not_valid_after_utc
-    nodes.ok("cluster", "policy", "invitation", "--operator", str(n1))
+    nodes.ok("cluster", "config", "registration", "invitation", "--operator", str(n1))
     after = certificates.load_certificate(n1 / "operator" / "operator.pem").not_valid_after_utc
     assert after - before > timedelta(days=4 * 365)
-    nodes.ok("cluster", "policy", "open", "--operator", str(n1))
+    nodes.ok("cluster", "config", "registration", "open", "--operator", str(n1))
 
     sign_operator(n1, tmp_path / "ended", age=timedelta(days=5 * 365 + 30))
-    refused = nodes.run("cluster", "policy", "open", "--operator", str(tmp_path / "ended"))
+    refused = nodes.run("cluster", "config", "registration", "open", "--operator", str(tmp_path / "ended"))
     assert refused.code == 4
     assert "ended on" in refused.error["message"]
-    assert "tracker operator new" in refused.error["hint"]
+    assert "cluster operator add" in refused.error["hint"]
 
 
 def sign_operator(node: Path, output: Path, age: timedelta = timedelta(0)) -> None:

@@ -28,32 +28,35 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
     old_cluster = nodes.status("n1")["cluster_id"]
     n3 = str(nodes.folder("n3"))
     wait_for(
-        lambda: nodes.ok("cluster", "operators", "--operator", str(nodes.folder("n1")))["operators"],
+        lambda: nodes.ok("cluster", "operator", "list", "--operator", str(nodes.folder("n1")))["operators"],
         "the list",
     )
-    nodes.ok("tracker", "operator", "new", "--data-dir", n3, "--name", "former")
-    nodes.ok("cluster", "operators", "revoke", "former", "--operator", str(nodes.folder("n1")))
+    nodes.ok("cluster", "operator", "add", "--data-dir", n3, "--name", "former")
+    nodes.ok("cluster", "operator", "revoke", "former", "--operator", str(nodes.folder("n1")))
     assert nodes.can_sign_in("ana", "n3")
 
     nodes.stop("n3")
-    refused = nodes.run("tracker", "recover", "--data-dir", n3)
+    refused = nodes.run("tracker", "restore", n3)
     assert refused.code == 5, "the other two nodes are a majority"
     assert "n1 and n2 answer" in refused.error["message"]
 
     nodes.kill("n1", "n2")
-    content = nodes.ok("tracker", "inspect", n3)
+    content = nodes.run("tracker", "doctor", n3).json
     assert (content["users"], content["groups"], content["damage"]) == (1, 1, "")
     assert content["last_term"] >= 1
-    recovered = nodes.ok("tracker", "recover", "--data-dir", n3)
+    elsewhere = nodes.run("tracker", "restore", n3, "--data-dir", str(tmp_path / "elsewhere"))
+    assert elsewhere.code == 2, "a node is restored only in place"
+    recovered = nodes.ok("tracker", "restore", n3)
     assert recovered["old_cluster_id"] == old_cluster != recovered["cluster_id"]
     nodes.start("n3")
     nodes.wait_for_quorum("n3")
     assert nodes.status("n3")["revision"] > 1_000_000_000
     assert ana.ok("status").items() >= {"user": "ana", "signed_in": True}.items(), "the session goes on"
     ana.ok("group", "create", "after")
-    assert nodes.run("cluster", "policy", "open", "--operator", str(nodes.folder("n1"))).code == 4, (
-        "a lost disk"
-    )
+    assert (
+        nodes.run("cluster", "config", "registration", "open", "--operator", str(nodes.folder("n1"))).code
+        == 4
+    ), "a lost disk"
 
     nodes.start("n1")  # a node of the old cluster comes back
     assert not nodes.status("n1")["quorum"]
@@ -84,11 +87,11 @@ def test_running_peers_go_on_after_a_recovery_that_was_repeated(nodes: Nodes, tm
         folder = nodes.folder("n1")
         identity = folder / "cluster.json"
         old = identity.read_bytes()
-        nodes.ok("tracker", "recover", "--data-dir", str(folder))
+        nodes.ok("tracker", "restore", str(folder))
         identity.write_bytes(old)  # it is written last, so a kill leaves the old one
-        content = nodes.ok("tracker", "inspect", str(folder))
+        content = nodes.run("tracker", "doctor", str(folder)).json
         assert (content["users"], content["damage"]) == (2, "")
-        nodes.ok("tracker", "recover", "--data-dir", str(folder))
+        nodes.ok("tracker", "restore", str(folder))
         nodes.start("n1")
         nodes.wait_for_quorum("n1")
         ben.ok("get", "crew/after", "-o", str(tmp_path / "got"))
@@ -102,11 +105,11 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     file = tmp_path / "night.snapshot"
     secret = {"TRIMARAN_SNAPSHOT_PASSPHRASE": "a long passphrase"}
     operator = ("--operator", str(nodes.folder("n1")))
-    nodes.ok("cluster", "snapshot", "save", str(file), "--with-keys", *operator, **secret)
-    assert nodes.ok("cluster", "snapshot", "info", str(file))["users"] == 1
+    nodes.ok("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)
+    assert nodes.ok("tracker", "doctor", str(file))["users"] == 1
     nodes.person("ben")  # after the snapshot, so he is lost
     shutil.copy(nodes.folder("n1") / "tls/node.key", nodes.folder("n1") / "ca/ca.key")
-    refused = nodes.run("cluster", "snapshot", "save", str(file), "--with-keys", *operator, **secret)
+    refused = nodes.run("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)
     assert "not the key of" in refused.error["message"]
     nodes.kill(*nodes.running)
     (nodes.folder("n2") / "cluster.json").unlink()
@@ -142,7 +145,7 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
 
 
 def test_a_folder_of_snapshots_is_made_and_stands_for_its_newest_one(nodes: Nodes, tmp_path: Path) -> None:
-    save = ("cluster", "snapshot", "save", "--operator", str(nodes.folder("n1")))
+    save = ("cluster", "snapshot", "--operator", str(nodes.folder("n1")))
     folder, letter = tmp_path / "new/snapshots", tmp_path / "letter.txt"
     first = Path(nodes.ok(*save, str(folder), "--keep", "30")["path"])
     assert first.parent == folder
@@ -152,9 +155,9 @@ def test_a_folder_of_snapshots_is_made_and_stands_for_its_newest_one(nodes: Node
     )
     nodes.person("ana")
     second = nodes.ok(*save, str(folder), "--keep", "30")["path"]
-    assert nodes.ok("cluster", "snapshot", "info", str(folder))["path"] == second
+    assert nodes.ok("tracker", "doctor", str(folder))["path"] == second
     assert Path(nodes.ok(*save, f"{tmp_path}/other/")["path"]).parent == tmp_path / "other"
-    assert "no snapshot" in nodes.run("cluster", "snapshot", "info", str(folder.parent)).error["message"]
+    assert "no snapshot" in nodes.run("tracker", "doctor", str(folder.parent)).error["message"]
 
     nodes.ok(*save, second)  # a snapshot may be replaced
     letter.write_text("precious")
@@ -162,17 +165,17 @@ def test_a_folder_of_snapshots_is_made_and_stands_for_its_newest_one(nodes: Node
     assert letter.read_text() == "precious"
 
     (folder / "broken.snapshot").write_bytes(b"")  # it may be the newest one
-    assert "broken.snapshot" in nodes.run("cluster", "snapshot", "info", str(folder)).error["message"]
+    assert "broken.snapshot" in nodes.run("tracker", "doctor", str(folder)).error["message"]
 
 
 def test_a_damaged_snapshot_is_refused(nodes: Nodes, tmp_path: Path) -> None:
     operator = ("--operator", str(nodes.folder("n1")))
     folder = tmp_path / "snapshots"
     folder.mkdir()
-    file = Path(nodes.ok("cluster", "snapshot", "save", str(folder), *operator)["path"])
+    file = Path(nodes.ok("cluster", "snapshot", str(folder), *operator)["path"])
     data = bytearray(file.read_bytes())
     data[-40] ^= 1
     file.write_bytes(data)
-    assert nodes.run("cluster", "snapshot", "info", str(file)).code != 0
+    assert nodes.run("tracker", "doctor", str(file)).code != 0
     file.write_bytes(data[:-100])
-    assert nodes.run("cluster", "snapshot", "info", str(file)).code != 0
+    assert nodes.run("tracker", "doctor", str(file)).code != 0

@@ -38,7 +38,6 @@ FACT = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a"), "
 ANNOUNCEMENT = {"addresses": ["http://h:1"], "facts": []}
 
 REPORT = {"name": "hull.bin", "manifest_id": manifest_id("a"), "peer_id": ANNAS, "fault": "bad_piece"}
-NODE = {"id": "n9", "raft": "h:1", "http": "https://h:2", "key_fingerprint": ""}
 JOIN = {"id": "n9", "secret": "guess", "raft": "h:1", "http": "h:2", "csr_pem": "", "peer_ca_csr_pem": ""}
 DEVICE_LINK = {"secret_hash": "0" * 64, "valid_seconds": 60}
 NEW_COMPUTER = {
@@ -53,7 +52,6 @@ NEW_COMPUTER = {
 SAMPLES: dict[str, Sample] = {
     "status": Sample("/v1/status", stranger=200),
     "list_nodes": Sample("/v1/cluster/nodes"),
-    "add_node": Sample("/v1/cluster/nodes", NODE),
     "remove_node": Sample("/v1/cluster/nodes/n2"),
     "create_tracker_link": Sample("/v1/cluster/links", {"secret_hash": "0" * 64}),
     "list_tracker_links": Sample("/v1/cluster/links"),
@@ -69,7 +67,6 @@ SAMPLES: dict[str, Sample] = {
     "download_snapshot": Sample("/v1/cluster/snapshot"),
     "reset_password": Sample("/v1/cluster/users/anna/password", {"new_password": PASSWORD}),
     "list_users": Sample("/v1/cluster/users"),
-    "show_user": Sample("/v1/cluster/users/anna"),
     "next_ca": Sample("/v1/cluster/ca"),
     "use_ca": Sample("/v1/cluster/ca", {"key_pem": "", "publish": True}),
     "show_quotas": Sample("/v1/cluster/quotas"),

@@ -115,7 +115,7 @@ async def test_the_end_of_a_session_voids_the_tokens_of_the_users_peers(trackers
     if way == "disable":
         sign_in = {"user": "ben", "password": PASSWORD}
         assert (await trackers.call("POST", "/v1/sessions", body=sign_in)).status == 403
-        shown = await trackers.call("GET", "/v1/cluster/users/ben")
+        shown = await trackers.call("GET", "/v1/cluster/users/ben/export")
         assert b'"disabled":true' in shown.body and b'"boats":' in shown.body, "the user stays in the group"
         assert (await trackers.call("DELETE", path)).status == 200
     trackers.ben = await trackers.login("ben", new)  # type: ignore[attr-defined]
@@ -342,9 +342,8 @@ async def test_the_leader_retires_the_keys_that_removed_nodes_left(tmp_path: Pat
 
 
 async def test_membership_changes_say_whether_they_may_have_happened(trackers: Trackers) -> None:
-    node = {"id": "n9", "raft": "h:1", "http": "http://h:2", "key_fingerprint": ""}
     trackers[0].consensus.membership_error = MembershipError("another change is under way")
-    reply = await trackers.call("POST", "/v1/cluster/nodes", body=node, key="")
+    reply = await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")
     assert (reply.status, reply.json["outcome"], reply.json["detail"]) == (
         409,
         "definite",
@@ -352,7 +351,7 @@ async def test_membership_changes_say_whether_they_may_have_happened(trackers: T
     )
     assert "cluster status" in reply.json["hint"], "files and members of groups have nothing to do with it"
     trackers[0].consensus.membership_error = MembershipUnknownError("not confirmed in time")
-    reply = await trackers.call("POST", "/v1/cluster/nodes", body=node, key="")
+    reply = await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")
     assert (reply.status, reply.json["outcome"]) == (504, "indefinite")
 
 

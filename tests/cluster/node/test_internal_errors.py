@@ -126,7 +126,7 @@ async def test_offline_recovery_skips_a_command_that_stops_every_node(
     with pytest.raises(TrackerError):
         await client.within(1.0).create_group("huge")
     await until(lambda: not leader.is_alive, 60, "the leader stops")
-    assert "tracker recover" in leader.log.read_text()
+    assert "tracker restore" in leader.log.read_text()
 
     monkeypatch.setitem(RULES, CreateGroup, RULES[CreateGroup])  # restores the rule after the test
     plant_bug("MemoryError", "huge")

@@ -34,8 +34,6 @@ def before_call(context: object, case: schemathesis.Case, kwargs: dict[str, Any]
         case.path_parameters = {key: EXISTING.get(key, value) for key, value in case.path_parameters.items()}
         if isinstance(case.body, dict) and case.meta.generation.mode.is_positive:
             case.body = {key: USABLE.get(key, value) for key, value in case.body.items()}
-    if name == "add_node" and isinstance(case.body, dict) and ":" in str(case.body.get("http")):
-        case.body["http"] = "nowhere"  # the tracker would dial the new node for a minute
     # For a future revision the tracker waits, and then answers 503, as intended.
     if re.fullmatch("[0-9]{1,18}", str(case.query.get("min_revision"))):
         case.query["min_revision"] = 1

@@ -162,6 +162,6 @@ def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) 
 
 async def test_a_tracker_link_does_not_yield_the_key_of_a_later_ca(ana: Person) -> None:
     sent = ana.answer("invite", "--tracker")["link"]
-    ana.answer("cluster", "ca", "rotate")
+    ana.answer("cluster", "rotate-ca")
     with pytest.raises(TrackerError, match="expired, was revoked"):
         await ask_for_the_cas_key(ana, sent)

@@ -21,16 +21,16 @@ def groups_of(person: Person) -> set[str]:
         "group leave crew",
         "member role crew ben owner",
         "group config crew public_links false",
-        "remove crew/film",
-        "cancel crew/film",
+        "rm crew/film",
+        "transfer cancel crew/film",
         "unshare crew",
         "device remove abc",
         "cluster remove n2",
-        "cluster users delete ben",
-        "cluster operators revoke ben",
-        "cluster reset-password ben",
-        "cluster ca rotate",
-        "tracker recover --data-dir .",
+        "cluster user delete ben",
+        "cluster operator revoke ben",
+        "cluster user reset ben --set-password",
+        "cluster rotate-ca",
+        "tracker restore .",
     ],
 )
 def test_only_the_command_line_spares_the_question(
@@ -38,7 +38,7 @@ def test_only_the_command_line_spares_the_question(
 ) -> None:
     monkeypatch.setenv("TRIMARAN_YES", "1")
     monkeypatch.setenv("TRIMARAN_NEW_PASSWORD", "correct horse battery")
-    (tmp_path / "cluster.json").touch()  # for `tracker recover`
+    (tmp_path / "cluster.json").touch()  # for `tracker restore`
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
@@ -52,7 +52,7 @@ def test_only_the_command_line_spares_the_question(
 
 
 @pytest.mark.parametrize(
-    "command", ["remove crew", "cancel crew", "tracker recover", "tracker recover --data-dir nowhere"]
+    "command", ["rm crew", "transfer cancel crew", "tracker restore", "tracker restore nowhere"]
 )
 def test_a_command_that_cannot_work_asks_nothing(
     command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

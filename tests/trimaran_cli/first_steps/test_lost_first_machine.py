@@ -29,10 +29,10 @@ async def test_the_home_that_is_left_recovers_and_members_go_on(
     await until(lambda: "off or asleep" in ben.run("status").stdout, 30, "status misses the majority")
     said = ben.run("status").stdout
     assert "recover" not in said and "trimaran cluster status" in said
-    await until(lambda: "trimaran tracker recover" in ben.run("cluster", "status").stdout, 30, "the way out")
-    assert ben.run("tracker", "recover").stderr.endswith("trimaran stop\n")
+    await until(lambda: "trimaran tracker restore" in ben.run("cluster", "status").stdout, 30, "the way out")
+    assert ben.run("tracker", "restore").stderr.endswith("trimaran stop\n")
     ben.answer("stop")
-    done = ben.run("tracker", "recover")
+    done = ben.run("tracker", "restore")
     assert done.returncode == 0, done.stderr
     assert "trimaran start\n" in done.stderr
     ben.answer("start")

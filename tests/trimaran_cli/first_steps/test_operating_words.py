@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 from testkit.people import Person
@@ -16,10 +17,29 @@ def test_a_member_whose_trackers_do_not_answer_learns_what_helps(tmp_path: Path)
     assert "trimaran join" in done.stderr
 
 
+def test_an_outage_lists_each_node_once(tmp_path: Path) -> None:
+    urls = [f"http://{host}:{port}" for port in free_ports(2) for host in ("localhost", "127.0.0.1")]
+    status = ("cluster", "status", "--trackers", ",".join(urls), "--insecure", "--json")
+    error = json.loads(Person(tmp_path / "ben").run(*status).stderr)["error"]
+    assert error["code"] == "cluster-unavailable"
+    assert sorted(line.partition(": ")[0] for line in error["details"]) == sorted(urls[1::2])
+
+
+def test_cluster_config_shows_and_changes_settings(ana: Person) -> None:
+    assert ana.answer("cluster", "config", "registration", "open") == {"registration": "open"}
+    ana.answer("cluster", "config", "groups_per_user", "7")
+    assert ana.refusal("cluster", "config", "groups_per_user", "open")[0] == 2
+    assert ana.answer("cluster", "config").items() >= {("registration", "open"), ("groups_per_user", 7)}
+    ana.answer("group", "create", "crew")
+    assert [group["name"] for group in ana.answer("group", "list", "--as-operator")] == ["crew"]
+    assert ana.answer("member", "role", "crew", "ana", "owner", "--as-operator")["revision"]
+    assert ana.answer("cluster", "user", "list", "ana")["user"]["groups"] == {"crew": "owner"}
+
+
 def test_times_and_counts_are_for_people(ana: Person, tmp_path: Path) -> None:
-    (user,) = ana.answer("cluster", "users", "list")
-    assert format_time(user["registered_at"]) in ana.run("cluster", "users", "list").stdout
-    saved = ana.answer("cluster", "snapshot", "save", str(tmp_path / "saved.snapshot"))
-    info = ana.run("cluster", "snapshot", "info", saved["path"]).stdout
+    (user,) = ana.answer("cluster", "user", "list")
+    assert format_time(user["registered_at"]) in ana.run("cluster", "user", "list").stdout
+    saved = ana.answer("cluster", "snapshot", str(tmp_path / "saved.snapshot"))
+    info = ana.run("tracker", "doctor", saved["path"]).stdout
     assert f"{format_time(saved['created_at'])} by node" in info
     assert "1 user, 0 groups" in info

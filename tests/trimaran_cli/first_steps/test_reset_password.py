@@ -18,7 +18,7 @@ def test_the_new_password_works_in_the_home_that_kept_the_old_one(
     ben = person("ben")
     ana.answer("group", "create", "crew")
     ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
-    done = ana.run("cluster", "reset-password", "ben", "--password-stdin", stdin="from the operator\n")
+    done = ana.run("cluster", "user", "reset", "ben", "--password-stdin", stdin="from the operator\n")
     assert done.returncode == 0, done.stderr
 
     # The kept password fails, so `login` asks.
@@ -49,7 +49,7 @@ def test_the_kept_password_is_only_for_the_cluster_of_the_home(
 
 
 def test_a_home_whose_session_has_ended_signs_in_at_its_own_stopped_tracker(ana: Person) -> None:
-    done = ana.run("cluster", "reset-password", "ana", "--password-stdin", stdin="from the operator\n")
+    done = ana.run("cluster", "user", "reset", "ana", "--password-stdin", stdin="from the operator\n")
     assert done.returncode == 0, done.stderr
     ana.answer("stop")
     (ana.home / "keep-running").touch()  # as after a restart of the machine

@@ -153,7 +153,7 @@ def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, com
 
 def test_who_lost_the_only_computer_gets_a_link_from_the_operator(ana: Person, computer: Computer) -> None:
     lost, new = member(ana, computer("lost"), "eli"), computer("new")
-    link = ana.answer("cluster", "users", "link", "eli")["link"]
+    link = ana.answer("cluster", "user", "reset", "eli")["link"]
     assert lost.refusal("group", "list")[0] == DENIED
     assert "no longer works" in lost.run("login", "eli").stderr
     assert new.answer("join", link) == {"user": "eli", "computer": "new", "groups": ["crew"]}

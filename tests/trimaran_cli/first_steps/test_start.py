@@ -57,7 +57,7 @@ def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callabl
     assert "trimaran start" in dan.run("status").stderr
     ana.answer("group", "create", "leavers")
     dan.answer("join", ana.answer("invite", "leavers")["link"], "--name", "dan")
-    ana.answer("cluster", "users", "disable", "dan")
+    ana.answer("cluster", "user", "disable", "dan")
     said = dan.run("status").stdout
     assert "session of dan has ended" in said and "can reach" not in said
     assert dan.answer("status")["signed_in"] is False
@@ -155,9 +155,9 @@ def test_the_peer_signs_in_after_a_long_absence_but_does_not_bring_back_a_delete
     ben.answer("stop")
     let_session_expire(ben.home)
     operator = ("--operator", str(ana.home / "tracker"))
-    ana.answer("cluster", "users", "delete", "ben", *operator)
+    ana.answer("cluster", "user", "delete", "ben", *operator)
     assert ben.run("start").returncode != 0
-    assert "ben" not in ana.run("cluster", "users", "list", *operator).stdout
+    assert "ben" not in ana.run("cluster", "user", "list", *operator).stdout
 
 
 @pytest.mark.slow

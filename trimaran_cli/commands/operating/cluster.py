@@ -1,196 +1,342 @@
-"""The cluster for its operators: its state, nodes and leader, and who may register.
-
-`cli/main.py` calls the function of the command that the user gave.
-"""
+"""The `cluster` commands."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
+import os
+from pathlib import Path
 from typing import Annotated, Literal
 
+import msgspec
 from cyclopts import App, Parameter
 
-from cluster.api.types import AddNodeBody
+from cluster.api.group_links import pin_of
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
-from peer.errors import translate_tracker_error
+from cluster.node.data_folder import DataFolder
+from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, SUFFIX, remove_older, save_snapshot
+from cluster.node.recovery.saved_state import read_snapshot, snapshot_summary
 from peer.home.account import tracker_client
+from state_machine.commands.users import QuotaValue, Registration
 from state_machine.limits import Quota
-from trimaran.errors import Exit, usage_error
+from state_machine.timestamps import rfc3339
+from trimaran.errors import ConflictError, Exit, UnavailableError, UnfinishedError, usage_error
+from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
-from trimaran_cli.commands.arguments import (
-    InvitationSeconds,
-    NodeHttp,
-    NodeRaft,
-    OperatorFolder,
-    PasswordFromStdin,
-    UserName,
-    Yes,
-)
-from trimaran_cli.commands.passwords import new_password
+from trimaran_cli.commands.arguments import InvitationSeconds, OperatorFolder, Yes
 from trimaran_cli.commands.questions import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import operator_client, with_noted_cluster
+from trimaran_cli.operator_access import operator_client, operator_folder, with_cluster_of, with_noted_cluster
 from trimaran_cli.output import Output
 
-from . import ca
+from . import cluster_operator, cluster_user
 from .cluster_status import fetch_status, print_status, status_document
-from .operators import cluster_app, show_log
-from .recovery import snapshots
-from .users import app as users_app
 
 app = App(name="cluster", help="Show the state of the cluster, and manage it as an operator.")
-app.command(snapshots.app)
-app.command(cluster_app)
-app.command(show_log, name="log")
-app.command(users_app)
-app.command(ca.app)
+app.command(cluster_user.app)
+app.command(cluster_operator.app)
 
-NodeId = Annotated[str, Parameter(help="The node's id, like n1.")]
+WATCH_INTERVAL_SECONDS = 0.5
 
 
 @app.command
-async def status(*, common: CommonOptions = DEFAULTS) -> int:
-    """Show the quorum, the leader and all nodes, and whether one more node may fail. You need not be signed in.
-
-    Without a quorum the exit code is 6.
-    """
-    async with tracker_client(with_noted_cluster(common)) as client:
-        try:
-            status = await fetch_status(client, node_seconds_max=2.0)
-        except Unavailable as error:
-            shown = translate_tracker_error(error)
-            if error.code == "cluster-unavailable":  # the usual hint is to run this command
-                shown.hint = (
-                    "The trackers' computers may be off, or in another network. If they have moved, ask for a new link "
-                    f"to a group, and use it with `{command_line('join')}`. If you run a tracker yourself, start it: "
-                    f"{command_line('tracker run', data_dir='DIR')}"
-                )
-            raise shown from error
-    out = Output.of(common)
-    out.answer(status_document(status), lambda: print_status(out, status))
-    return Exit.DONE if status.has_quorum else Exit.CLUSTER_UNAVAILABLE
-
-
-@app.command
-async def watch(
+async def status(
     *,
-    interval_seconds: Annotated[float, Parameter(help="The time between two looks at the cluster.")] = 0.5,
-    count: Annotated[int, Parameter(help="End after this many changes; 0 watches until Ctrl-C.")] = 0,
+    watch: Annotated[
+        bool, Parameter(help="Print it again whenever the leader, the quorum or a node changes.")
+    ] = False,
+    count: Annotated[int, Parameter(help="With --watch, exit after printing it this many times.")] = 0,
     common: CommonOptions = DEFAULTS,
-) -> None:
-    """Print the state of the cluster, and print it again whenever the leader, the term, the quorum or a node changes."""
-    if interval_seconds <= 0:
-        raise usage_error("--interval-seconds must be positive.")
+) -> int:
+    """Show the quorum, the leader and every node, and whether the cluster tolerates another failure.
+
+    You need not be logged in. The exit code is 6 if there is no quorum.
+
+    Examples:
+
+        trimaran cluster status
+        trimaran cluster status --watch
+    """
     out = Output.of(common)
-    last: object = None
+    last_seen: object = None
     printed = 0
     async with tracker_client(with_noted_cluster(common)) as client:
         while True:
             try:
-                status = await fetch_status(client, node_seconds_max=1.0)
+                current = await fetch_status(client, node_seconds_max=1.0 if watch else 2.0)
             except TrackerError as error:
-                if last is None:
-                    raise
-                if last != error.code:
-                    out.note(f"No node answers: {error.message}")
-                last = error.code
+                if not printed:
+                    raise _explain_outage(error) from None
+                if last_seen != error.code:
+                    out.note(f"No node is reachable: {error.message}")
+                last_seen = error.code
             else:
-                nodes = tuple((node.view.id, node.role, node.unready_reason) for node in status.nodes)
-                current = status.has_quorum, status.leader, status.latest.term, nodes
-                if current != last:
-                    out.answer(status_document(status), lambda status=status: print_status(out, status))  # type: ignore[misc]
+                nodes = [(node.view.id, node.role, node.unready_reason) for node in current.nodes]
+                seen = current.has_quorum, current.leader, current.latest.term, nodes
+                if seen != last_seen:
+                    out.answer(status_document(current), functools.partial(print_status, out, current))
                     printed += 1
-                last = current
-            if count and printed >= count:
-                return
-            await asyncio.sleep(interval_seconds)
+                last_seen = seen
+                if not watch or printed == count:
+                    return Exit.DONE if current.has_quorum else Exit.CLUSTER_UNAVAILABLE
+            await asyncio.sleep(WATCH_INTERVAL_SECONDS)
+
+
+def _explain_outage(error: TrackerError) -> Exception:
+    """Rewrite an outage with one line for each node, and without the usual hint to run `cluster status`."""
+    if not isinstance(error, Unavailable) or error.code != "cluster-unavailable":
+        return error
+    # A local node is known both by the address that the user gave and by the one that it advertises.
+    reasons = {url.replace("//localhost:", "//127.0.0.1:"): reason for url, reason in error.reasons.items()}
+    return UnavailableError(
+        "No tracker is reachable.",
+        code=error.code,
+        details=tuple(f"{url}: {reason}" for url, reason in reasons.items()),
+        hint="The trackers may be offline or on another network. If they have moved, ask for a new invite and use it "
+        f"with `{command_line('join')}`. If you run a tracker, start it: {command_line('tracker run', data_dir='DIR')}",
+    )
 
 
 @app.command
-async def add(
-    node_id: NodeId,
+async def config(
+    key: Annotated[
+        Literal["registration", Quota] | None,
+        Parameter(help="The setting to show or change. By default, show all."),
+    ] = None,
+    value: Annotated[str | None, Parameter(help="The new value.")] = None,
     /,
     *,
-    http: NodeHttp,
-    raft: NodeRaft,
-    key_fingerprint: Annotated[str, Parameter(metavar="HEX", help="SHA-256 of the node's public key.")],
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Add a node whose key exists already. Usually `tracker invite` and `tracker init --join` are simpler."""
-    body = AddNodeBody(id=node_id, raft=raft, http=http, key_fingerprint=key_fingerprint)
+    """Show or change the cluster's settings.
+
+    `registration` is `open` to anyone, or by `invitation` only. The other settings are quotas. Lowering a quota removes
+    nothing that exists.
+
+    Examples:
+
+        trimaran cluster config
+        trimaran cluster config registration invitation
+        trimaran cluster config groups_per_user 10
+    """
     async with operator_client(common, operator) as client:
-        done = await client.add_node(body)
-    Output.of(common).answer({"revision": done.revision}, f"{node_id} is a node of the cluster.")
+        if key is not None and value is not None:
+            await _change_setting(client, key, value)
+        shown = await client.show_quotas()
+    settings = {"registration": shown.registration, **shown.quotas}
+    if key is not None:
+        settings = {key: settings[key]}
+    Output.of(common).answer_table(settings, ("SETTING", "VALUE"), settings.items(), empty="")
+
+
+async def _change_setting(client: TrackerClient, key: Literal["registration", Quota], value: str) -> None:
+    try:
+        if key == "registration":
+            await client.set_policy(msgspec.convert(value, Registration))
+        else:
+            await client.set_quota(key, msgspec.convert(value, QuotaValue, strict=False))
+    except msgspec.ValidationError:
+        raise usage_error(
+            f"{value!r} is not a valid value for {key}. Nothing was changed.",
+            f"The settings are described in: {command_line('cluster config', help=True)}",
+        ) from None
+
+
+@app.command
+async def log(
+    *,
+    limit: Annotated[int, Parameter(help="Show at most this many entries (100).")] = 100,
+    operator: OperatorFolder = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Show the audit log of the operators, newest entry first.
+
+    The cluster keeps 10,000 entries. An outcome is unknown if the node failed during the operation.
+
+    Examples:
+
+        trimaran cluster log --limit 20
+    """
+    async with operator_client(common, operator) as client:
+        entries = (await client.operators_log(limit=max(1, limit))).acts
+    Output.of(common).answer_table(
+        {"acts": entries},
+        ("TIME", "OPERATOR", "ADDRESS", "ACTION", "DETAILS", "OUTCOME"),
+        [
+            (
+                format_time(rfc3339(entry.at_ms)),
+                entry.who,
+                entry.address,
+                entry.action.replace("_", " "),
+                format_parameters(entry.parameters),
+                entry.outcome or "unknown",
+            )
+            for entry in entries
+        ],
+        empty="The log is empty.",
+    )
 
 
 @app.command
 async def remove(
-    node_id: NodeId, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
+    node_id: Annotated[str, Parameter(help="The node's id, like n1.")],
+    /,
+    *,
+    operator: OperatorFolder = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Remove a node for good. It stops, and cannot join again with the same data folder.
+    """Permanently remove a node. It stops, and cannot rejoin with the same data directory.
 
-    Operators whose certificates are in that folder are revoked, except the one who runs this command.
+    Operators whose certificates are in that directory are revoked, except the one who runs this command.
+
+    Examples:
+
+        trimaran cluster remove n3
     """
-    confirm(f"Remove the node {node_id} for good?", yes=yes)
+    confirm(f"Permanently remove the node {node_id}?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.remove_node(node_id)
     out = Output.of(common)
     out.answer(
         {"revision": done.revision, "revoked_operators": done.revoked_operators},
-        f"{node_id} is no longer a node of the cluster.",
+        f"Removed {node_id} from the cluster.",
     )
     if done.revoked_operators:
-        out.note(f"Revoked, because their keys were on {node_id}: {', '.join(done.revoked_operators)}")
+        out.note(f"Revoked the operators whose keys were on {node_id}: {', '.join(done.revoked_operators)}")
     if not common.insecure:
         out.note(
-            f"Its disk has the CA's key. If others may read that disk, run: {command_line('cluster ca rotate')}"
+            f"Its disk has the CA key. If others can read that disk, run: {command_line('cluster rotate-ca')}"
         )
 
 
 @app.command
-async def transfer(
-    node_id: Annotated[str, Parameter(help="The new leader; else the node with the longest log.")] = "",
+async def move_leader(
+    node_id: Annotated[
+        str, Parameter(help="The new leader. By default, the node with the longest log.")
+    ] = "",
     /,
     *,
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Make another node the leader, without an election."""
+    """Transfer the Raft leadership to another node.
+
+    Examples:
+
+        trimaran cluster move-leader n2
+    """
     async with operator_client(common, operator) as client:
         done = await client.transfer_leadership(node_id or None)
     Output.of(common).answer({"revision": done.revision}, f"The leader is {done.leader or node_id}.")
 
 
 @app.command
-async def policy(
-    registration: Annotated[Literal["open", "invitation"], Parameter(help="Who may register.")],
+async def snapshot(
+    file: Annotated[
+        str, Parameter(help="The new file, or a directory (DIR/) in which to save it under a timestamp.")
+    ],
     /,
     *,
+    with_keys: Annotated[
+        bool, Parameter(help=f"Include the CA key, encrypted with the passphrase in {PASSPHRASE_VARIABLE}.")
+    ] = False,
+    keep: Annotated[
+        int,
+        Parameter(metavar="COUNT", help="Then delete all but this many of the cluster's snapshots there."),
+    ] = 0,
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Choose who may register: anybody (open), or only people with an invitation or a link. Links stay valid."""
+    """Back up the cluster's state to a file, while the cluster keeps serving.
+
+    The snapshot has every committed change, but neither the shared files nor the nodes' keys. The file appears only when
+    it is complete. Verify it with `trimaran tracker doctor FILE`, and restore it with `trimaran tracker restore FILE`.
+
+    Examples:
+
+        trimaran cluster snapshot backups/ --with-keys --keep 30
+    """
+    out = Output.of(common)
+    folder = operator_folder(common, operator)
+    ca_key = DataFolder(folder).ca_key if with_keys else None
+    passphrase = os.environ.get(PASSPHRASE_VARIABLE, "")
+    if ca_key is not None and not passphrase:
+        raise usage_error(
+            f"There is no passphrase in {PASSPHRASE_VARIABLE}.",
+            "Set it, and store it apart from the snapshots.",
+        )
+    if ca_key is not None and not ca_key.exists():
+        raise usage_error(
+            f"There is no CA key in {folder}.", "Run this on a machine with a node's data directory."
+        )
+    ca = with_cluster_of(common, folder).ca_file
+    target = Path(file).expanduser()
+    if not target.exists() and (file.endswith("/") or (keep > 0 and target.suffix != SUFFIX)):
+        target.mkdir(mode=0o700, parents=True)
     async with operator_client(common, operator) as client:
-        done = await client.set_policy(registration)
-    Output.of(common).answer({"revision": done.revision}, f"Registration: {registration}.")
+        path, about = await save_snapshot(client, target, ca=ca, ca_key=ca_key, passphrase=passphrase)
+        about, state = read_snapshot(
+            path
+        )  # Only a snapshot that loads counts as a backup and replaces older ones.
+        try:
+            await client.confirm_snapshot()
+        except TrackerError as error:
+            out.note(f"The cluster has not recorded this snapshot: {error.message}")
+    removed = remove_older(path, about.cluster_id, keep) if keep > 0 else []
+    out.answer(
+        snapshot_summary(path, about, state) | {"removed": [str(older) for older in removed]},
+        f"Saved revision {about.revision} in {path}.",
+    )
+    if about.ca_pem and not with_keys:
+        out.note("A restore also needs the CA key. Keep a copy of a node's ca/ca.key, or use --with-keys.")
 
 
 @app.command
-async def quotas(
-    name: Annotated[Quota | None, Parameter(help="The quota to change.")] = None,
-    value: Annotated[int | None, Parameter(help="Its new value.")] = None,
-    /,
-    *,
-    operator: OperatorFolder = "",
-    common: CommonOptions = DEFAULTS,
+async def rotate_ca(
+    *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
-    """Show the quotas, or change one. They are equal on all nodes. A lower quota removes nothing that exists."""
+    """Replace the cluster's CA, so that a leaked key cannot be used to impersonate a tracker.
+
+    All nodes must be running, and keep serving. After an interruption, run the command again. Online peers switch to the
+    new CA within minutes, and the others when they next start. Unused invites stop working.
+
+    Examples:
+
+        trimaran cluster rotate-ca
+    """
+    confirm("Replace the cluster's CA, and revoke all unused invites?", yes=yes)
+    out = Output.of(common)
     async with operator_client(common, operator) as client:
-        if name is not None and value is not None:
-            await client.set_quota(name, value)
-        found = (await client.show_quotas()).quotas
-    Output.of(common).answer_table(found, ("QUOTA", "VALUE"), list(found.items()), empty="")
+        nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
+        try:
+            versions = {node.id: (await client.status(at=node.address)).version for node in nodes}
+            if len(set(versions.values())) > 1:
+                raise ConflictError(
+                    f"The nodes run different versions: {format_parameters(versions)}. Nothing was done.",
+                    code="conflict",
+                    hint="Finish the upgrade first.",
+                )
+            key_pem = (await client.next_ca(nodes[0].address)).key_pem
+            for node in nodes:
+                await client.use_ca(node.address, key_pem, publish=False)
+                out.note(f"{node.id} has certificates from the new CA.")
+            for node in nodes:
+                await client.use_ca(node.address, key_pem, publish=True)
+        except Unavailable as error:
+            raise UnfinishedError(
+                f"The rotation is incomplete, and the cluster serves as before: {error.message.rstrip('.')}.",
+                code="rotation-unfinished",
+                hint="Start that node. If it is lost or missed an earlier rotation, remove it with "
+                f"`{command_line('cluster remove', 'NODE')}`. Then run this command again.",
+            ) from error
+        await client.status()  # This updates the operator's copy of the CA certificate.
+    out.answer(
+        {"pin": pin_of(key_pem), "nodes": [node.id for node in nodes]},
+        f"The cluster has a new CA. Older snapshots have the old one, so save a new one: {command_line('cluster snapshot', 'FILE')}",
+    )
 
 
 @app.command
@@ -208,27 +354,4 @@ async def invitation(
         answer = await client.create_invitation(valid_seconds=valid_seconds)
     Output.of(common).answer(
         {"invitation": answer.invitation, "revision": answer.revision}, answer.invitation
-    )
-
-
-@app.command
-async def reset_password(
-    user: UserName,
-    /,
-    *,
-    password_stdin: PasswordFromStdin = False,
-    operator: OperatorFolder = "",
-    yes: Yes = False,
-    common: CommonOptions = DEFAULTS,
-) -> None:
-    """Set a new password for a user who lost theirs. All sessions of the account end.
-
-    You type the new password, or set TRIMARAN_NEW_PASSWORD, or use --password-stdin.
-    """
-    confirm(f"Replace the password of {user}, and end all sessions of the account?", yes=yes)
-    password = new_password(password_stdin)
-    async with operator_client(common, operator) as client:
-        done = await client.reset_password(user, password)
-    Output.of(common).answer(
-        {"revision": done.revision}, f"{user} has a new password, and must sign in again with it."
     )

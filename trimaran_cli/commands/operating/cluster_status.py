@@ -83,7 +83,7 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
         if answer.cluster_id == cluster_id:
             answers[node.id] = answer
         else:
-            failures[node.id] = "belongs to another cluster now"  # after `tracker recover`
+            failures[node.id] = "belongs to another cluster now"  # after `tracker restore`
 
     # A node that was cut off may know an old list of members, so the members of a newer list are asked, too.
     while unasked := [node for node in latest.nodes if node.id not in answers and node.id not in failures]:
@@ -190,7 +190,7 @@ def _advice(status: ClusterStatus) -> str:
     if not status.has_quorum:
         return (
             " Start the other nodes. Only if most of them are lost for good, and not just off or asleep, read: "
-            f"{command_line('tracker recover', help=True)}"
+            f"{command_line('tracker restore', help=True)}"
         )
     if len({node.version for node in status.nodes if node.is_reachable}) > 1:
         return " The nodes run different versions. Upgrade the older ones."

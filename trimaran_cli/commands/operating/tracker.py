@@ -1,7 +1,4 @@
-"""Tracker nodes: a whole cluster on this machine, or one node on each of several machines.
-
-`cli/main.py` calls the function of the command that the user gave.
-"""
+"""The `tracker` commands."""
 
 from __future__ import annotations
 
@@ -30,9 +27,8 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags, noted_folder, operator_client
 from trimaran_cli.output import Output
 
-from .doctor import doctor
-from .operators import tracker_app
-from .recovery import nodes as recovery
+from .tracker_doctor import doctor
+from .tracker_restore import restore
 
 app = App(name="tracker", help="Create a cluster of trackers, and run its nodes.")
 
@@ -60,9 +56,13 @@ async def local(
     ] = 7000,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Run a whole cluster on this computer until Ctrl-C, with a process for each node.
+    """Run a whole cluster on this machine until Ctrl-C, with one process for each node.
 
-    A node that dies is not started again, so that you can see how the others continue without it.
+    A node that dies is not restarted, so you can watch the others fail over.
+
+    Examples:
+
+        trimaran tracker local --data-dir cluster
     """
     out = Output.of(common)
     folder = Path(data_dir).expanduser().absolute()
@@ -114,10 +114,13 @@ async def init(
     ] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Create the data folder of a node: the first node of a new cluster, or with --join a further node.
+    """Create a node's data directory, for the first node of a new cluster or, with --join, for an additional node.
 
-    The first node's folder holds the keys of the cluster's CA and of the operator, so keep it safe. To start the node,
-    run `trimaran tracker run`.
+    The directory holds the cluster's CA key, so protect it. Start the node with `trimaran tracker run`.
+
+    Examples:
+
+        trimaran tracker init --data-dir /var/lib/trimaran --node-id n1 --http host1:7000 --raft host1:7100
     """
     flags = given_flags(
         node_id=node_id,
@@ -171,7 +174,11 @@ def run(
 ) -> None:
     """Run a node until Ctrl-C or SIGTERM. It prints one line when it is ready.
 
-    A leader makes another node the leader before it stops.
+    A leader transfers its leadership before it stops.
+
+    Examples:
+
+        trimaran tracker run --data-dir /var/lib/trimaran
     """
     flags = given_flags(
         http=http,
@@ -225,10 +232,7 @@ async def invite(
 
 
 app.command(doctor)
-app.command(tracker_app)
-app.command(recovery.inspect)
-app.command(recovery.recover)
-app.command(recovery.restore)
+app.command(restore)
 
 
 def _print_cluster(out: Output, cluster: LocalCluster) -> None:

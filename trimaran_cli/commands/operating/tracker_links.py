@@ -116,5 +116,5 @@ async def revoke_tracker_link(common: CommonOptions, operator: str, link_id: str
         if link.used_by is not None and link_id in ("all", link.link_id):
             out.note(
                 f"{link.used_by} had used its link, and has the CA's key. "
-                f"Replace that key: {command_line('cluster ca rotate')}"
+                f"Replace that key: {command_line('cluster rotate-ca')}"
             )

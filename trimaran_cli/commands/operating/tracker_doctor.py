@@ -1,4 +1,4 @@
-"""`trimaran tracker doctor`: what is broken or will be soon, for a node and its cluster, and what to do about it."""
+"""The `tracker doctor` command."""
 
 from __future__ import annotations
 
@@ -6,17 +6,25 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
+
+from cyclopts import Parameter
 
 from cluster.api.tracker_health import FORMER_CA
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, host_port, load_config
+from cluster.node.data_folder import ClusterIdentity, DataFolder
+from cluster.node.errors import NodeConflictError, NodeError
 from cluster.node.folder_checks import OPERATOR_DAYS, Finding, State, certificate_finding, check_folder
+from cluster.node.recovery.saved_snapshots import find_snapshot
+from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
 from peer.home.account import tracker_client
-from trimaran.formatting import format_count
+from state_machine.levels import LEVEL
+from state_machine.queries import counts
+from state_machine.timestamps import rfc3339
+from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
-from trimaran_cli.commands.arguments import DataDir
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import noted_folder, with_cluster_of
 from trimaran_cli.output import Output
@@ -29,35 +37,98 @@ _CLOCK_MS: Final = 5_000
 _CONNECT_SECONDS: Final = 3.0
 
 
-async def doctor(*, data_dir: DataDir = "", common: CommonOptions = DEFAULTS) -> int:
-    """Check a node and its cluster: clocks, certificates, keys, addresses, disk, equal data and the last snapshot.
+async def doctor(
+    path: Annotated[
+        str,
+        Parameter(
+            name="DIR|SNAPSHOT",
+            env_var="TRIMARAN_DATA_DIR",
+            help="A node's data directory (by default the one created on this device), a snapshot, or a directory of snapshots.",
+        ),
+    ] = "",
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Check a node and its cluster, or verify a snapshot. Nothing is changed.
 
-    Each line is fine, soon (it works, but not for long) or broken, and says what to do. Run it on the node's computer, as the
-    node's user. It changes nothing. The exit code is that of the worst line: 0 fine, 1 soon, 2 broken.
+    For a node, it checks the clocks, certificates, keys, addresses, disk, state consistency and last snapshot. Run it on
+    the node's machine, as the node's user. If the node is stopped, it also verifies the Raft log and shows how far it
+    goes. Given a directory of snapshots, it verifies the newest one.
+
+    Each check is fine, soon (it will break soon) or broken. The exit code is that of the worst: 0, 1 or 2.
+
+    Examples:
+
+        trimaran tracker doctor /var/lib/trimaran
+        trimaran tracker doctor /var/lib/trimaran-snapshots
     """
-    config = load_config(
-        Path(data_dir).expanduser().absolute() if data_dir else noted_folder(common), environment={}
+    target = Path(path).expanduser().absolute() if path else noted_folder(common)
+    if path and target is not None and not DataFolder(target).settings.exists():
+        findings, saved = _check_snapshot(find_snapshot(target))
+    else:
+        findings, saved = await _check_node(common, load_config(target, environment={}))
+    Output.of(common).answer_table(
+        {"checks": findings} | saved,
+        ("CHECK", "STATE", "FOUND"),
+        [
+            (
+                finding.name,
+                finding.state if finding.state is State.FINE else finding.state.upper(),
+                f"{finding.detail.removesuffix('.')}. {finding.hint}" if finding.hint else finding.detail,
+            )
+            for finding in findings
+        ],
+        empty="",
     )
-    folder = config.data_dir
+    return max(list(State).index(finding.state) for finding in findings)
+
+
+def _check_snapshot(path: Path) -> tuple[list[Finding], dict[str, object]]:
+    """Load a whole snapshot, and return the findings and its JSON summary. Raises `SnapshotError` if it is damaged."""
+    about, state = read_snapshot(path)
+    saved = f"{path}, saved {format_time(rfc3339(about.created_at_ms))} by node {about.node}, version {about.version}"
+    findings = [
+        Finding("snapshot", State.FINE, saved),
+        Finding("CA key", State.FINE, "included, encrypted" if about.sealed_ca_key else "not included"),
+        _check_state(state),
+    ]
+    return findings, snapshot_summary(path, about, state)
+
+
+async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[Finding], dict[str, object]]:
+    """Return the findings for a node and its cluster and, if the node is stopped, the JSON summary of its state."""
+    ClusterIdentity.load(
+        config.folder
+    )  # This rejects data of an incompatible version before anything is written.
     now = datetime.now(UTC)
     findings = await asyncio.to_thread(
         lambda: list(check_folder(config.folder, now, insecure=config.insecure))
     )
-    findings += [finding async for finding in _check_cluster(with_cluster_of(common, folder), config, now)]
-    Output.of(common).answer_table(
-        {"checks": findings},
-        ("CHECK", "STATE", "FOUND"),
-        [
-            (
-                each.name,
-                each.state if each.state is State.FINE else each.state.upper(),
-                f"{each.detail.removesuffix('.')}. {each.hint}" if each.hint else each.detail,
-            )
-            for each in findings
-        ],
-        empty="",
-    )
-    return max(list(State).index(each.state) for each in findings)
+    findings += [
+        finding async for finding in _check_cluster(with_cluster_of(common, config.data_dir), config, now)
+    ]
+    try:
+        state = await asyncio.to_thread(read_node, config.data_dir)
+    except NodeConflictError:  # The node is running, and verified its log when it started.
+        return findings, {}
+    except NodeError as error:
+        return [*findings, Finding("log", State.BROKEN, str(error), REPLACE)], {}
+    log = f"up to entry {state.last_index} of term {state.last_term}"
+    if state.changed_at_ms:
+        log += f", last changed {format_time(rfc3339(state.changed_at_ms))}"
+    if state.damage:
+        findings.append(Finding("log", State.BROKEN, f"{log}. {state.damage}", REPLACE))
+    else:
+        findings.append(Finding("log", State.FINE, log))
+    return [*findings, _check_state(state)], state.summary()
+
+
+def _check_state(state: SavedState) -> Finding:
+    rows = counts(state.machine.state)
+    content = ", ".join(format_count(rows[f"{noun}s"], noun) for noun in ("user", "group", "file"))
+    cluster = f"cluster {state.cluster_id} at version {state.machine.log_level} (this build supports {LEVEL})"
+    return Finding("state", State.FINE, f"revision {state.machine.revision} of {cluster}: {content}")
 
 
 async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> AsyncIterator[Finding]:
@@ -155,7 +226,7 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
             datetime.fromtimestamp(each.expires_at_ms / 1000, UTC),
             now,
             OPERATOR_DAYS,
-            f"It is renewed when it is used: {command_line('cluster operators', operator='DIR')}",
+            f"It is renewed when it is used: {command_line('cluster operator list', operator='DIR')}",
         )
         for each in (await client.list_operators()).operators
         if not each.revoked_at_ms and each.expires_at_ms > now_ms
@@ -166,7 +237,7 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
                 "operators",
                 State.SOON,
                 "there is none",
-                f"Make one: {command_line('tracker operator new', data_dir='DIR')}",
+                f"Make one: {command_line('cluster operator add', data_dir='DIR')}",
             )
         )
     acts = (await client.operators_log()).acts
@@ -178,7 +249,7 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
             "last snapshot",
             State.FINE if is_fine else State.SOON,
             "none was saved" if days is None else f"{format_count(round(days), 'day')} ago",
-            "" if is_fine else f"Save one every night: {command_line('cluster snapshot save', 'FILE')}",
+            "" if is_fine else f"Save one every night: {command_line('cluster snapshot', 'FILE')}",
         )
     )
     return findings

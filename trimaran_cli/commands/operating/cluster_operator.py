@@ -1,0 +1,122 @@
+"""The `cluster operator` commands."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from cluster.api.types import OperatorView
+from peer.background.tracker import note_folder
+from state_machine.timestamps import rfc3339
+from trimaran.errors import usage_error
+from trimaran.formatting import format_time
+from trimaran.hints import command_line
+from trimaran_cli.commands.arguments import DataDir, OperatorFolder, Yes
+from trimaran_cli.commands.questions import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
+from trimaran_cli.operator_access import WARNING, given_or_own_node_folder, make_operator, operator_client
+from trimaran_cli.output import Output
+
+app = App(name="operator", help="Add, list and revoke the operators of the cluster.")
+
+
+@app.command
+async def add(
+    *,
+    data_dir: DataDir = "",
+    name: Annotated[str, Parameter(help="The operator's name in lists and logs (your login name).")] = "",
+    output: Annotated[
+        str,
+        Parameter(
+            name=["--output", "-o"], metavar="DIR", help="A new directory for the certificate and key."
+        ),
+    ] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Issue an operator certificate, authorized by any node's data directory. The cluster needs a quorum.
+
+    The default node is this home's tracker. Without `--output`, the certificate is stored in the node's directory, and
+    removing the node revokes it. Otherwise copy the output to the operator's machine, and use it with `--operator DIR`.
+
+    Examples:
+
+        trimaran cluster operator add --data-dir /var/lib/trimaran --name ben -o ben
+    """
+    name = name or login_name()
+    node_folder = given_or_own_node_folder(common, data_dir)
+    output_folder = Path(output).expanduser().absolute() if output else None
+    issued = await make_operator(common, node_folder, name, output_folder)
+    if output_folder is None:
+        note_folder(common.home_folder, node_folder)
+    folder = output_folder or node_folder
+    Output.of(common).answer(
+        {"name": name, "key": issued.key, "folder": str(folder), "expires_at_ms": issued.expires_at_ms},
+        f"{name} is an operator until {format_time(rfc3339(issued.expires_at_ms))}. The certificate is in {folder}.",
+    )
+
+
+@app.command(name="list")
+async def list_operators(*, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
+    """List the operators, including revoked ones.
+
+    Examples:
+
+        trimaran cluster operator list
+    """
+    async with operator_client(common, operator) as client:
+        operators = (await client.list_operators()).operators
+    Output.of(common).answer_table(
+        {"operators": operators},
+        ("OPERATOR", "KEY", "STATE", "EXPIRES", "STORED ON"),
+        [
+            (row.name, row.key[:12], _state(row), format_time(rfc3339(row.expires_at_ms)), row.node_id or "-")
+            for row in operators
+        ],
+        empty="There are no operators yet.",
+    )
+
+
+def _state(operator: OperatorView) -> str:
+    if operator.revoked_at_ms:
+        return f"revoked {format_time(rfc3339(operator.revoked_at_ms))}"
+    seconds_left = operator.expires_at_ms / 1000 - time.time()
+    if seconds_left < 0:
+        return "expired"
+    return "expires soon" if seconds_left < WARNING.total_seconds() else "active"
+
+
+@app.command
+async def revoke(
+    name: Annotated[str, Parameter(help="The operator's name, or a prefix of the key.")],
+    /,
+    *,
+    operator: OperatorFolder = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Permanently revoke an operator's certificate, and the unused invites that operators created.
+
+    Examples:
+
+        trimaran cluster operator revoke ben
+    """
+    confirm(f"Permanently revoke the operator {name}?", yes=yes)
+    async with operator_client(common, operator) as client:
+        found = [
+            row
+            for row in (await client.list_operators()).operators
+            if not row.revoked_at_ms and (row.name == name or row.key.startswith(name))
+        ]
+        if len(found) != 1:
+            problem = "Several operators have" if found else "No operator has"
+            raise usage_error(
+                f"{problem} the name or key {name!r}.",
+                f"To list the keys: {command_line('cluster operator list')}",
+            )
+        done = await client.revoke_operator(found[0].key)
+    Output.of(common).answer(
+        {"revision": done.revision, "key": found[0].key}, f"{found[0].name} is no longer an operator."
+    )

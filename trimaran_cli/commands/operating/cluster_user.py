@@ -1,0 +1,162 @@
+"""The `cluster user` commands."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
+from cluster.api.types import RecoveryBody
+from cluster.client.link_addresses import addresses_for_link
+from peer.home.device_links import check_device_link_seconds
+from trimaran.formatting import format_names, format_time
+from trimaran.hints import command_line
+from trimaran.values import parse_time
+from trimaran_cli.commands.arguments import OperatorFolder, PasswordFromStdin, UserName, Yes
+from trimaran_cli.commands.passwords import new_password
+from trimaran_cli.commands.questions import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.operator_access import operator_client
+from trimaran_cli.output import Output
+
+app = App(name="user", help="List, disable and delete the users of the cluster, and reset their credentials.")
+
+
+@app.command(name="list")
+async def list_users(
+    name: UserName | None = None, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+) -> None:
+    """List all users, or one.
+
+    With a name, `--json` exports the user's groups, devices, addresses, shared files and audit log entries. The export
+    has no password hash, and nothing from groups that the user has left.
+
+    Examples:
+
+        trimaran cluster user list
+        trimaran cluster user list ben --json
+    """
+    async with operator_client(common, operator) as client:
+        exported = await client.export_user(name) if name else None
+        users = [exported.user] if exported else (await client.list_users()).users
+    rows = [
+        (
+            user.user,
+            format_time(user.registered_at),
+            "DISABLED" if user.disabled else "enabled",
+            f"{sum(user.peers.values())} of {len(user.peers)}",
+            format_names([f"{group} ({role})" for group, role in user.groups.items()]) or "-",
+        )
+        for user in users
+    ]
+    heads = ("USER", "REGISTERED", "STATE", "DEVICES ONLINE", "GROUPS")
+    Output.of(common).answer_table(exported or users, heads, rows, empty="The cluster has no users.")
+
+
+@app.command
+async def disable(
+    user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+) -> None:
+    """Block a user from logging in, and stop all of the user's sessions and transfers. The user stays in all groups.
+
+    Examples:
+
+        trimaran cluster user disable ben
+    """
+    async with operator_client(common, operator) as client:
+        done = await client.disable_user(user)
+    Output.of(common).answer(
+        {"revision": done.revision}, f"Disabled {user}, and stopped all sessions and transfers."
+    )
+
+
+@app.command
+async def enable(
+    user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
+) -> None:
+    """Let a disabled user log in again.
+
+    Examples:
+
+        trimaran cluster user enable ben
+    """
+    async with operator_client(common, operator) as client:
+        done = await client.enable_user(user)
+    Output.of(common).answer({"revision": done.revision}, f"{user} can log in again.")
+
+
+@app.command
+async def delete(
+    user: UserName, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """Permanently delete a user, and stop all of the user's sessions and transfers.
+
+    A group that the user owns passes to its longest-serving admin, or else member, and is deleted if it has no other
+    members. The user's files stay in their groups. The name can never be registered again.
+
+    Examples:
+
+        trimaran cluster user delete ben
+    """
+    confirm(f"Permanently delete the user {user}?", yes=yes)
+    async with operator_client(common, operator) as client:
+        done = await client.delete_user(user)
+    Output.of(common).answer(
+        {"revision": done.revision},
+        f"{user} is deleted. The name stays reserved, and still appears on shared files, in audit logs and in snapshots.",
+    )
+
+
+@app.command
+async def reset(
+    user: UserName,
+    /,
+    *,
+    expires: Annotated[
+        str, Parameter(metavar="TIME", help="The invite's lifetime; at most a day (1d).")
+    ] = "1d",
+    set_password: Annotated[
+        bool, Parameter(help="Set a new password instead of creating an invite.")
+    ] = False,
+    password_stdin: PasswordFromStdin = False,
+    operator: OperatorFolder = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Restore the access of a user who lost their password or their only device. Groups and files are unaffected.
+
+    The user's password and sessions are revoked, which locks out all of their devices. The command prints a device invite
+    with which the user logs in again. With `--set-password`, it instead prompts for a new password, or reads it from
+    TRIMARAN_NEW_PASSWORD. `--password-stdin` implies `--set-password`.
+
+    Examples:
+
+        trimaran cluster user reset ben
+        trimaran cluster user reset ben --set-password
+    """
+    out = Output.of(common)
+    seconds = parse_time(expires, "--expires")
+    check_device_link_seconds(seconds)
+    confirm(f"Revoke the password of {user}, and lock out all of their devices?", yes=yes)
+    password = new_password(password_stdin) if set_password or password_stdin else None
+    async with operator_client(common, operator) as client:
+        if password is not None:
+            done = await client.reset_password(user, password)
+            out.answer({"revision": done.revision}, f"{user} must log in again with the new password.")
+            return
+        tracker, *others = await addresses_for_link(client)
+        link = DeviceLink(tracker, user, new_secret(), pin_of(await client.show_ca()), tuple(others))
+        body = RecoveryBody(secret_hash=hash_of(link.secret), valid_seconds=seconds)
+        expires_at = (await client.recover_user(user, body)).expires_at
+    out.answer(
+        {"link": str(link), "user": user, "expires_at": expires_at},
+        lambda: out.lines(
+            f"All devices of {user} are locked out. This invite works once, until {format_time(expires_at)}:",
+            "",
+            f"  {link}",
+            "",
+            f"Anyone who uses it is logged in as {user}, so verify who asked for it.",
+            f"On the new device, {user} runs: {command_line('join')}",
+        ),
+    )

@@ -1,1 +1,0 @@
-"""The commands that save the cluster's state, and begin a new cluster with it. `tracker.py` and `cluster.py` register them."""

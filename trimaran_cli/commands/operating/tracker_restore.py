@@ -1,0 +1,131 @@
+"""The `tracker restore` command."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from cluster.node.data_folder import DataFolder
+from cluster.node.recovery import new_cluster
+from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
+from peer.background.tracker import note_folder
+from state_machine.timestamps import rfc3339
+from trimaran.connection import has_background_peer
+from trimaran.errors import ConflictError, usage_error
+from trimaran.formatting import format_time
+from trimaran.hints import command_line
+from trimaran.home import has_tracker, tracker_folder
+from trimaran_cli.commands.arguments import DataDir, NodeHttp, NodeRaft, Yes
+from trimaran_cli.commands.questions import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.operator_access import given_flags
+from trimaran_cli.output import Output
+
+
+async def restore(
+    source: Annotated[
+        str,
+        Parameter(
+            name="DIR|SNAPSHOT",
+            help="A stopped node's data directory (by default this home's tracker), a snapshot, or a directory of snapshots.",
+        ),
+    ] = "",
+    /,
+    *,
+    data_dir: DataDir = "",
+    node_id: Annotated[str, Parameter(help="For a snapshot: the id of the new node (n1).")] = "",
+    http: NodeHttp = "",
+    raft: NodeRaft = "",
+    ca_key: Annotated[
+        str,
+        Parameter(metavar="FILE", help="For a snapshot without keys: a copy of the old cluster's ca/ca.key."),
+    ] = "",
+    new_ca: Annotated[
+        bool, Parameter(help="For a snapshot: create a new CA, because the old key is lost.")
+    ] = False,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Create a new single-node cluster from a surviving node or a snapshot, after a majority of the nodes is lost.
+
+    Never use it while the other nodes are only offline: when they return there are two clusters. Users, groups and
+    sessions are preserved, and the old nodes cannot rejoin. The command can be repeated after an interruption.
+
+    A node's data directory is restored in place, unless a majority of its cluster still works. If several nodes
+    survive, compare them with `trimaran tracker doctor DIR`, and pick the highest term, then the highest entry.
+
+    A snapshot is restored into the new directory `--data-dir`. Given a directory of snapshots, the newest is used. The CA
+    key comes from `--ca-key`, or from the snapshot, decrypted with TRIMARAN_SNAPSHOT_PASSPHRASE.
+
+    Examples:
+
+        trimaran tracker restore /var/lib/trimaran
+        trimaran tracker restore backups --data-dir /var/lib/trimaran --http host1:7000 --raft host1:7100
+    """
+    home = common.home_folder
+    if not source and (data_dir or not has_tracker(home)):
+        raise usage_error("Name a stopped node's data directory, or a snapshot.", "Nothing was done.")
+    path = Path(source or tracker_folder(home)).expanduser().absolute()
+    target = Path(data_dir).expanduser().absolute() if data_dir else path
+    is_home_tracker = target.resolve() == tracker_folder(home).resolve()
+    flags = given_flags(http=http, raft=raft)
+    if DataFolder(path).cluster.exists():
+        if node_id or ca_key or new_ca or target.resolve() != path.resolve():
+            raise usage_error(
+                f"{path} is a node's data directory, which is restored in place. Nothing was done.",
+                "--data-dir, --node-id, --ca-key and --new-ca apply only to a snapshot.",
+            )
+        if is_home_tracker and has_background_peer(home):
+            raise ConflictError(
+                "This home's tracker is running. Nothing was done.",
+                code="conflict",
+                hint=f"Stop it first: {command_line('stop')}",
+            )
+        confirm("The other nodes will never be able to rejoin. Create a new cluster from this one?", yes=yes)
+        cluster = await new_cluster.recover(path, flags, os.environ)
+    elif data_dir:
+        cluster = await new_cluster.restore(
+            find_snapshot(path),
+            target,
+            flags | {"node_id": node_id or "n1"},
+            os.environ,
+            ca_key=Path(ca_key).expanduser() if ca_key else None,
+            passphrase=os.environ.get(PASSPHRASE_VARIABLE, ""),
+            new_ca=new_ca,
+        )
+    else:
+        raise usage_error(
+            f"{path} is not a node's data directory.",
+            "To restore a snapshot, name a new directory with --data-dir.",
+        )
+
+    config, state = cluster.config, cluster.state
+    note_folder(home, config.data_dir)
+    lost_since = rfc3339(state.changed_at_ms) if state.changed_at_ms else None
+    out = Output.of(common)
+    out.answer(
+        state.summary()
+        | {
+            "id": config.node_id,
+            "data_dir": str(config.data_dir),
+            "cluster_id": cluster.cluster_id,
+            "old_cluster_id": state.cluster_id,
+            "lost_since": lost_since,
+        },
+        f"The node {config.node_id} in {config.data_dir} is now a new cluster.",
+    )
+    out.note(
+        f"Changes made after {format_time(lost_since) if lost_since else 'this node last ran'} are lost."
+    )
+    if state.damage:
+        out.note(f"Entries that could not be read or applied are lost too. {state.damage}")
+    if new_ca:
+        out.note(f"Each user must copy {config.folder.ca} into their home, and restart their daemon.")
+    start = (
+        command_line("start") if is_home_tracker else command_line("tracker run", data_dir=config.data_dir)
+    )
+    out.note(f"To start the node: {start}")
+    out.note(f"Then add more nodes: {command_line('invite', tracker=True)}")
