@@ -19,6 +19,16 @@ class InRequest(NamedTuple):
     type: Any
 
 
+def matching(pattern: str, description: str | None = None) -> Meta:
+    """Return the constraint that a whole string matches `pattern`, which must have no `|` outside parentheses.
+
+    Python's `$` also matches before a trailing newline, and JSON Schema has no `\\Z`, so each gets its own anchor.
+    """
+    return Meta(
+        pattern=rf"^{pattern}\Z", description=description, extra_json_schema={"pattern": f"^{pattern}$"}
+    )
+
+
 UserName = Annotated[
     str, Meta(min_length=1, max_length=limits.USER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
 ]
@@ -30,17 +40,17 @@ FileName = Annotated[
 ]
 PASSWORD_CHARS_MIN = 8
 Password = Annotated[str, Meta(min_length=PASSWORD_CHARS_MIN, max_length=1024)]
-PeerId = Annotated[str, Meta(pattern=r"^[a-z2-7]{52}$")]
-MachineId = Annotated[str, Meta(pattern=r"^([0-9a-f]{32})?$")]
-ManifestId = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
-NodeId = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,62}$")]
+PeerId = Annotated[str, matching("[a-z2-7]{52}")]
+MachineId = Annotated[str, matching("([0-9a-f]{32})?")]
+ManifestId = Annotated[str, matching("[0-9a-f]{64}")]
+NodeId = Annotated[str, matching("[a-z0-9][a-z0-9-]{0,62}")]
 Address = Annotated[str, Meta(min_length=1, max_length=limits.ADDRESS_CHARS_MAX)]
 ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
 VERSION_MAX = 10**18 - 1
 Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
 Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-Sha256 = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
+Sha256 = Annotated[str, matching("[0-9a-f]{64}")]
 ComputerName = Annotated[
     str, Meta(min_length=1, max_length=limits.COMPUTER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
 ]

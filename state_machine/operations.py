@@ -45,7 +45,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import FieldInfo
 
-from .fields import InRequest, Number
+from .fields import InRequest, Number, matching
 
 BODY_BYTES_MAX: Final = 32 << 10  # unless a route allows more
 SUPPLIED_FIELDS: Final = frozenset({"actor", "at_ms", "token_expiry_ms", "silence_ms"})
@@ -72,7 +72,7 @@ class ReadQuery(Query, frozen=True, kw_only=True):
 
 
 _Cursor = Annotated[
-    str, Meta(pattern=r"^(-?[0-9]{1,18}\.|$)", description="The field `next` of the previous page")
+    str, matching(r"(-?[0-9]{1,18}\..*)?", description="The field `next` of the previous page")
 ]
 
 

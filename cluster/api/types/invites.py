@@ -17,6 +17,7 @@ from state_machine.fields import (
     Sha256,
     UserName,
     ValidSeconds,
+    matching,
 )
 from state_machine.names import ACCESS_KEY_NAME_PATTERN
 from state_machine.operations import Access, Answer, Body, Done, Operation, Route
@@ -57,7 +58,7 @@ class InviteNode(Operation[InviteAnswer]):
 
 
 class TrackerLinkBody(Body, frozen=True, kw_only=True):
-    secret_hash: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]  # hex SHA-256 of the link's secret
+    secret_hash: Annotated[str, matching("[0-9a-f]{64}")]  # hex SHA-256 of the link's secret
     valid_seconds: InviteSeconds = INVITE_SECONDS
 
 
@@ -135,7 +136,7 @@ class JoinNode(Operation[JoinAnswer]):
 class GroupLinkBody(Body, frozen=True, kw_only=True, omit_defaults=True):
     """With `ask`, the link's users only ask to join. With `read_only`, they become readers."""
 
-    secret_hash: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]  # hex SHA-256 of the link's secret
+    secret_hash: Annotated[str, matching("[0-9a-f]{64}")]  # hex SHA-256 of the link's secret
     uses: Annotated[int, Meta(ge=1, le=limits.GROUP_LINK_USES_MAX)] = 1
     valid_seconds: ValidSeconds = 7 * 86_400
     ask: bool = False
@@ -285,7 +286,7 @@ class UseDeviceLink(Operation[Done]):
 class AccessKeyBody(Body, frozen=True, kw_only=True):
     """Without `write`, the key's computers are readers. Without `valid_seconds`, it does not expire."""
 
-    name: Annotated[str, Meta(pattern=f"^{ACCESS_KEY_NAME_PATTERN}$")]
+    name: Annotated[str, matching(ACCESS_KEY_NAME_PATTERN)]
     secret_hash: Sha256
     write: bool = False
     valid_seconds: Annotated[int, Meta(ge=1, le=3650 * 86_400)] | None = None

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import orjson
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -396,3 +398,18 @@ def test_any_json_is_a_body_or_names_its_fault(body: type, raw: Any, names: st.D
         assert problem.field
     else:
         assert isinstance(converted, body)
+
+
+async def test_a_trailing_newline_does_not_match_a_pattern(trackers: Trackers) -> None:
+    path = f"/v1/peers/{peer_id('laptop')}%0A"
+    peer = await trackers.call("PUT", path, body={"csr_pem": ""}, session=trackers.anna)
+    page = await trackers.call("GET", f"{GROUPS}?cursor=%0A", session=trackers.anna)
+    assert (peer.code, page.code) == ("invalid", "invalid")
+
+
+def test_no_pattern_of_the_api_has_a_dollar_sign() -> None:
+    """In Python, `$` also matches before a trailing newline. `fields.matching` avoids it."""
+    types = [each for route in ROUTES for each in (route.path_type, route.query_type, route.body) if each]
+    patterns = re.findall(r"pattern='([^']*)'", repr(msgspec.inspect.multi_type_info(types)))
+    assert patterns
+    assert {pattern for pattern in patterns if "$" in pattern} == set()
