@@ -83,7 +83,7 @@ async def use_device_link(service: Service, request: Request, args: t.UseDeviceL
     )
     request_hash = request.request_hash({"secret": hashed})
     outcome = await service.write(
-        request, command, caller=registration_caller(body.user), request_hash=request_hash
+        request, command, caller=registration_caller(body.user, hashed), request_hash=request_hash
     )
     return t.Done(revision=outcome.revision)
 

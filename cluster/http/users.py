@@ -45,18 +45,21 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
     secret_fields = {"password": password_hash, "invitation": command.invitation_hash}
     request_hash = request.request_hash(secret_fields)
     outcome = await service.write(
-        request, command, caller=registration_caller(args.user), request_hash=request_hash
+        request,
+        command,
+        caller=registration_caller(args.user, command.invitation_hash),
+        request_hash=request_hash,
     )
     return t.RegisterAnswer(user=args.user, revision=outcome.revision)
 
 
-def registration_caller(user: str) -> str:
-    """Return the caller under which the state remembers a registration's request id: the user's name after a "/".
+def registration_caller(user: str, secret_hash: str) -> str:
+    """Return the caller under which the state remembers the id of a request that has no session.
 
-    Everyone can send registrations for any name. With the plain name, they could make the request ids of an existing
-    user too old (`state_machine/state/answered_requests.py`). No user name contains a "/".
+    Whoever can send requests as a caller can make its request ids too old (`state_machine/state/answered_requests.py`).
+    Anyone can claim a user's name, so the caller also depends on the invite's secret. No user name contains a "/".
     """
-    return f"/{user}"[: limits.USER_NAME_CHARS_MAX]
+    return f"/{hash_of(f'{secret_hash}/{user}')}"[: limits.USER_NAME_CHARS_MAX]
 
 
 @handler

@@ -8,9 +8,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from cluster.api.routes import BY_NAME
 from cluster.client.idempotency import new_key
 from cluster.http.operating import operators
-from testkit.trackers.in_memory import peer_id, running
+from state_machine import limits
+from testkit.trackers.in_memory import PASSWORD, peer_id, running
 
 
 @pytest.mark.parametrize(
@@ -41,3 +43,36 @@ async def test_a_repeated_request_reports_the_stored_expiry(
         ahead_ms = 30_000
         second = await trackers.call("POST", path, body=body, session=ana, key=key)
         assert second.json == first.json
+
+
+@pytest.mark.parametrize("kind", ["account", "group", "device"])
+async def test_a_stranger_without_the_secret_cannot_make_a_redemption_too_old(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """The stranger's request names the same user, is dated ahead, and is then evicted from the idempotency cache."""
+    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 1)
+    async with running(tmp_path) as trackers:
+
+        async def redeem(secret: str, ahead_ms: int) -> str:
+            account = {"user": "ana", "password": PASSWORD}
+            device = {
+                "user": "ana",
+                "peer_id": peer_id("new"),
+                "csr_pem": "",
+                "name": "new",
+                "password_hash": "0" * 64,
+            }
+            route, body = {
+                "account": ("register", account | {"invitation": secret}),
+                "group": ("register_by_link", account | {"secret": secret}),
+                "device": ("use_device_link", device | {"secret": secret}),
+            }[kind]
+            minted = f"{time.time_ns() // 1_000_000 + ahead_ms:012x}"
+            key = f"{minted[:8]}-{minted[8:]}{new_key()[13:]}"
+            path = BY_NAME[route].path.format(group="boats")
+            return (await trackers.call("POST", path, body=body, key=key)).code
+
+        assert await redeem("a guess", ahead_ms=500_000) != "invalid"
+        await trackers.user("mal")
+        assert await redeem("a guess", ahead_ms=0) == "request-too-old"
+        assert await redeem("the secret", ahead_ms=0) != "request-too-old"
