@@ -63,14 +63,13 @@ class Error(StrEnum):
     PASSWORD_CHANGED = auto()
 
     # Invites
-    INVITATION_REQUIRED = auto()
+    INVITE_REQUIRED = auto()
     INVITE_EXISTS = auto()
     INVITE_INVALID = auto()
     INVITE_NEEDS_ACCOUNT = auto()
     INVITE_FOR_OTHER_NODE = auto()
-    DEVICE_INVITE_INVALID = auto()
     INVITE_NOT_FOUND = auto()
-    TOO_MANY_GROUP_INVITES = auto()
+    INVITE_LIFETIME_TOO_LONG = auto()
     TOO_MANY_INVITES = auto()
 
     # Permissions
@@ -105,9 +104,7 @@ class Error(StrEnum):
     # Access keys
     INVALID_KEY_NAME = auto()
     KEY_EXISTS = auto()
-    KEY_NOT_FOUND = auto()
     KEY_REVOKED = auto()
-    TOO_MANY_KEYS = auto()
     TOO_MANY_CREDENTIALS = auto()
     TOO_MANY_REVOKED_KEYS = auto()
     TOO_MANY_KEY_PEERS = auto()
@@ -250,8 +247,14 @@ def _rejected_message(p: Any) -> str:
     return f"an admin of {quoted(p.group)} has rejected {quoted(p.user)}, who may ask again {when}"
 
 
-def _see_keys(p: Any) -> str:
-    return f"See its keys: {command_line('key list', p.group)}"
+def _invite_noun(p: Any) -> str:
+    return "access key" if p.type == "key" else f"{p.type} invite"
+
+
+def _see_invites(p: Any) -> str:
+    if p.type in ("group", "key"):
+        return f"List them: {command_line('key list' if p.type == 'key' else 'invite list', p.subject)}"
+    return f"List them: {command_line('invite list', **{p.type: True})}"
 
 
 def _see_replicas(p: Any) -> str:
@@ -264,7 +267,6 @@ def _see_versions(p: Any) -> str:
 
 _ASK_ADMIN: Final = "Ask an admin of the group."
 _ASK_OWNER: Final = "Ask the owner of the group."
-_ASK_SENDER: Final = "Ask the person who sent it for a new one."
 _OTHER_NAME: Final = "Choose another name."
 _SEE_GROUPS: Final = f"See all groups and your role in them: {command_line('group list')}"
 _SEE_MEMBERS: Final = f"See its members and their roles: {command_line('member list', 'GROUP')}"
@@ -341,47 +343,42 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         "password",
         f"Sign in with the new password: {command_line('login', 'USER')}",
     ),
-    Error.INVITATION_REQUIRED: _Template(
+    Error.INVITE_REQUIRED: _Template(
         Code.DENIED,
-        "registration needs an invitation, and this one is missing, used or expired",
-        "invitation",
-        "Ask an operator of the cluster for a new invitation.",
+        "registration needs an invite, and this one is missing, used or expired",
+        "invite",
+        "Ask an operator of the cluster for a new invite.",
     ),
     Error.INVITE_EXISTS: _Template(Code.CONFLICT, "an invite with this secret exists already", "secret_hash"),
     Error.INVITE_INVALID: _Template(
-        Code.DENIED, "that link has expired, was revoked or was already used", "secret", _ASK_SENDER
+        Code.DENIED,
+        "that invite has expired, was revoked or was already used",
+        "secret",
+        "Get a new invite from the person or device that created it.",
     ),
     Error.INVITE_NEEDS_ACCOUNT: _Template(
         Code.DENIED,
-        "that link works only for people who have an account at its tracker",
+        "that invite works only for people who have an account at its tracker",
         "secret",
-        "Ask the tracker's owner for a link to one of their groups. After that, use this link again.",
+        "Ask the tracker's owner for an invite to one of their groups. After that, use this invite again.",
     ),
     Error.INVITE_FOR_OTHER_NODE: _Template(
         Code.DENIED, lambda p: f"this invite is for {p.node} at {p.address}", "id"
     ),
-    Error.DEVICE_INVITE_INVALID: _Template(
-        Code.DENIED,
-        "that link has expired, was revoked or was already used",
-        "secret",
-        f"Make a new one on your other device: {command_line('invite', device=True)}",
-    ),
     Error.INVITE_NOT_FOUND: _Template(
-        Code.NOT_FOUND,
-        "{group} has no link {link_id} that can still be used",
-        "link_id",
-        f"See the links: {command_line('invite', 'GROUP', list=True)}",
+        Code.NOT_FOUND, lambda p: f"there is no {_invite_noun(p)} {quoted(p.id)}", "invite_id", _see_invites
     ),
-    Error.TOO_MANY_GROUP_INVITES: _Template(
+    Error.INVITE_LIFETIME_TOO_LONG: _Template(
         Code.OVER_LIMIT,
-        "{group} has {limit} links already",
-        "group",
-        f"Revoke some: {command_line('invite', 'GROUP', revoke='ID')}",
+        lambda p: f"{_invite_noun(p)}s are valid for at most {p.days}d",
+        "valid_seconds",
+        "Choose a shorter time.",
     ),
     Error.TOO_MANY_INVITES: _Template(
         Code.OVER_LIMIT,
-        "there are {limit} unused invites of this type already",
-        hint="Revoke some, or wait until they have expired.",
+        lambda p: f"there are {p.limit} {_invite_noun(p)}s already",
+        "grant",
+        lambda p: f"Revoke some. {_see_invites(p)}",
     ),
     Error.NOT_A_MEMBER: _Template(
         Code.DENIED,
@@ -442,7 +439,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         ),
     ),
     Error.JOIN_REQUEST_REJECTED: _Template(
-        Code.DENIED, _rejected_message, "group", "Or ask an admin for a link to the group."
+        Code.DENIED, _rejected_message, "group", "Or ask an admin for an invite to the group."
     ),
     Error.CANNOT_KICK_SELF: _Template(
         Code.CONFLICT, "you cannot remove yourself from the group", "user", "Leave the group instead."
@@ -485,12 +482,8 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
             f"Choose another name, or revoke that key first: {command_line('key revoke', p.group, p.name)}"
         ),
     ),
-    Error.KEY_NOT_FOUND: _Template(Code.NOT_FOUND, "{group} has no key {name}", "name", _see_keys),
     Error.KEY_REVOKED: _Template(
         Code.DENIED, "this access key was revoked or has expired", hint="Ask an admin for a new key."
-    ),
-    Error.TOO_MANY_KEYS: _Template(
-        Code.OVER_LIMIT, "{group} has {limit} keys already", "group", lambda p: f"Revoke some. {_see_keys(p)}"
     ),
     Error.TOO_MANY_CREDENTIALS: _Template(
         Code.OVER_LIMIT,

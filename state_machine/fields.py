@@ -54,7 +54,8 @@ Sha256 = Annotated[str, matching("[0-9a-f]{64}")]
 ComputerName = Annotated[
     str, Meta(min_length=1, max_length=limits.COMPUTER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
 ]
-LinkSecret = Annotated[str, Meta(min_length=1, max_length=128)]
+InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
+InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]
 EDITORS = Literal["all", "sharers"]
 ROLE = Literal["owner", "admin", "member", "reader"]
 KIND = Literal["file", "folder"]

@@ -1,34 +1,179 @@
-"""An invite for a node, as commands carry it and the state keeps it. `rules/node_invites.py` has the rules.
+"""Invites: secrets that grant access to whoever presents them.
 
-Logs and snapshots hold both types as arrays, so new fields are appended with a default.
+Every invite has a creator, an expiry and a typed grant, which says what redeeming it gives. The trackers store only the
+SHA-256 of the secret. Logs and snapshots contain these types, so new fields are appended with a default.
 """
 
 from __future__ import annotations
 
-import msgspec
+from typing import Annotated, ClassVar, Final, Generic, Literal, TypeVar
 
-from .limits import NODE_START_MS_MAX
-from .timestamps import Milliseconds
+from msgspec import Meta, Struct
+
+from . import limits
+from .names import ACCESS_KEY_NAME_PATTERN, key_user
+
+InviteType = Literal["group", "key", "device", "account", "tracker"]
+UserInviteType = Literal["group", "key", "device"]  # Operators manage the other types.
+
+ALL: Final = "all"  # in place of an id: every invite of one type and subject, except for access keys
+NEVER_MS: Final = 1 << 62  # the expiry of an invite that does not expire
+_DAY_SECONDS: Final = 86_400
 
 
-class InvitedNode(msgspec.Struct, frozen=True, array_like=True):
+def invite_id(secret_hash: str) -> str:
+    """Return the short public id of an invite. It reveals nothing about the secret."""
+    return secret_hash[:8]
+
+
+class Grant(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
+    """Base of all grants. Invites are stored and counted by scope: the type of their grant, and its subject."""
+
+    type: ClassVar[InviteType]
+    default_seconds: ClassVar[int | None]  # the lifetime unless the creator chooses one; None: unlimited
+    seconds_max: ClassVar[int]  # the longest lifetime that a creator can choose
+
+    @property
+    def subject(self) -> str:
+        """The group or user to which the grant gives access; "" for the whole cluster."""
+        return ""
+
+    @classmethod
+    def scope(cls, subject: str = "") -> str:
+        return f"{cls.type}/{subject}"
+
+
+class GroupGrant(Grant, frozen=True, gc=False, tag="group"):
+    """Lets `uses` people join a group. With `ask`, they only request to join. With `read_only`, they become readers."""
+
+    type = "group"
+    default_seconds = 7 * _DAY_SECONDS
+    seconds_max = 365 * _DAY_SECONDS
+
+    group: str
+    uses: Annotated[int, Meta(extra_json_schema={"minimum": 1, "maximum": limits.GROUP_INVITE_USES_MAX})] = 1
+    ask: bool = False
+    read_only: bool = False
+
+    @property
+    def subject(self) -> str:
+        return self.group
+
+
+class KeyGrant(Grant, frozen=True, gc=False, tag="key"):
+    """An access key, with which any number of devices sign in to a group. Without `write`, they are readers."""
+
+    type = "key"
+    default_seconds = None
+    seconds_max = 3650 * _DAY_SECONDS
+
+    group: str
+    name: Annotated[str, Meta(extra_json_schema={"pattern": f"^{ACCESS_KEY_NAME_PATTERN}$"})]
+    write: bool = False
+
+    @property
+    def subject(self) -> str:
+        return self.group
+
+
+class DeviceGrant(Grant, frozen=True, gc=False, tag="device"):
+    """Lets one more device sign in as a user."""
+
+    type = "device"
+    default_seconds = 900
+    seconds_max = _DAY_SECONDS
+
+    user: str
+    # These three fields are copied to the new device's `Peer` row.
+    added_by: str = ""
+    added_through: str = ""
+    copy_of: str = ""
+    # The invite shares its secret with a tracker invite, and is valid only while that invite is unused.
+    needs_tracker_invite: bool = False
+
+    @property
+    def subject(self) -> str:
+        return self.user
+
+
+class AccountGrant(Grant, frozen=True, gc=False, tag="account"):
+    """Lets one person register while registration needs an invite."""
+
+    type = "account"
+    default_seconds = 7 * _DAY_SECONDS
+    seconds_max = 365 * _DAY_SECONDS
+
+
+class InvitedNode(Struct, frozen=True, array_like=True, gc=False):
     node_id: str
     raft: str
     http: str
     key_fingerprint: str
 
 
-class NodeInvite(msgspec.Struct, frozen=True, array_like=True):
-    """An invite or a tracker link, until its machine is a member. The row's key is the SHA-256 of its secret."""
+class TrackerGrant(Grant, frozen=True, gc=False, tag="tracker"):
+    """Lets one node join the cluster, and so yields the key of the cluster's CA."""
 
-    made_by: str  # for people
-    maker_key: str | None  # if an operator made it
-    maker_node: str | None  # if a node made it
+    type = "tracker"
+    default_seconds = 3600
+    seconds_max = 30 * _DAY_SECONDS
+
     ca_pin: str  # of the only CA whose key it yields
-    expires_ms: Milliseconds
-    only_for: tuple[str, str] | None  # node id and Raft address; None for a tracker link
-    used_by: InvitedNode | None = None
+    only_for: tuple[str, str] | None = None  # the only node id and Raft address that it admits
+    used_by: InvitedNode | None = None  # has the CA's key, and is not a member yet
+
+
+AnyGrant = GroupGrant | KeyGrant | DeviceGrant | AccountGrant | TrackerGrant
+GrantT_co = TypeVar("GrantT_co", bound=AnyGrant, covariant=True)
+GRANTS: Final[dict[str, type[AnyGrant]]] = {
+    grant.type: grant for grant in (GroupGrant, KeyGrant, DeviceGrant, AccountGrant, TrackerGrant)
+}
+
+
+def subject_of(invite_type: InviteType, group: str, user: str) -> str:
+    """Return the subject of the invites that a user's request to list or revoke them refers to."""
+    return {"group": group, "key": group, "device": user}.get(invite_type, "")
+
+
+class Issuer(Struct, frozen=True, array_like=True, gc=False):
+    """The operator or member node that creates an account invite or a tracker invite."""
+
+    name: str
+    operator_key: str | None = None
+    node_id: str | None = None
+
+
+class Invite(Struct, Generic[GrantT_co], frozen=True, array_like=True, gc=False):
+    """A row of `State.invites`. An access key and a used tracker invite stay; other invites go with their last use."""
+
+    secret_hash: str  # hex SHA-256
+    grant: GrantT_co
+    made_by: str  # a user, or the name of the issuer
+    made_ms: int
+    expires_ms: int
+    revision: int  # at which it was created
+    issuer: Issuer | None = None
+    used: int = 0
+
+    @property
+    def id(self) -> str:
+        """The name by which the invite is listed and revoked."""
+        return self.grant.name if isinstance(self.grant, KeyGrant) else invite_id(self.secret_hash)
+
+    @property
+    def scope(self) -> str:
+        return self.grant.scope(self.grant.subject)
+
+    @property
+    def key_user(self) -> str:
+        """The name under which an access key acts as a member of its group."""
+        return key_user(self.id, self.revision)
 
     @property
     def kept_until_ms(self) -> int:
-        return self.expires_ms + (NODE_START_MS_MAX if self.used_by else 0)
+        """When the row may be pruned. A node that has redeemed its invite gets more time to start."""
+        is_starting = isinstance(self.grant, TrackerGrant) and self.grant.used_by is not None
+        return self.expires_ms + (limits.NODE_START_MS_MAX if is_starting else 0)
+
+    def has_expired(self, now_ms: int) -> bool:
+        return self.expires_ms <= now_ms

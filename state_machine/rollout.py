@@ -16,6 +16,7 @@ from typing import Final, Literal
 from . import limits
 from .copies import Census
 from .follower_reports import FollowerReport, Standing
+from .invites import KeyGrant
 from .rules.access_keys import rivals_of, spare_peers
 from .rules.files import find_file
 from .state.rows import File, swarm_key
@@ -45,7 +46,7 @@ def summarize(
     still trying, so it never counts as long offline.
     """
     counts, rows = Counter[str](), []
-    expired = {user for user, key in state.access_keys.rows(group).items() if key.has_expired(now_ms)}
+    expired = {row.key_user for row in state.invites_of(KeyGrant, group).values() if row.has_expired(now_ms)}
     for peer_id, standing, why in standings(state, group, name, version, key):
         if standing != "unwanted" and census.peer(peer_id).user in expired:
             standing, why = "failed", _KEY_EXPIRED
@@ -82,8 +83,12 @@ def is_list_full(state: State, group: str, key: str = "") -> bool:
     With `key`, the other access keys do not matter.
     """
     seen: list[Collection[str]] = []  # the keys of one maker have the same rivals
-    for user, row in state.access_keys.rows(group).items():
-        if key in ("", row.name) and (rivals := rivals_of(state, user)) is not None and rivals not in seen:
+    for row in state.invites_of(KeyGrant, group).values():
+        if (
+            key in ("", row.id)
+            and (rivals := rivals_of(state, row.key_user)) is not None
+            and rivals not in seen
+        ):
             if not any(spare_peers(state, rivals)):
                 return True
             seen.append(rivals)
@@ -98,7 +103,7 @@ def standings(
     revisions = [max(each.revision, each.renamed_revision or 0) for each in versions]
     members: Collection[str] = state.members.rows(group).keys()
     if key:
-        members = [user for user, each in state.access_keys.rows(group).items() if each.name == key]
+        members = [row.key_user for row in state.invites_of(KeyGrant, group).values() if row.id == key]
     for peer_id, follower in state.followers.rows(group).items():
         if (peer := state.peers.get(peer_id)) is None or peer.user not in members:
             continue  # it is not asked for, or its access key has ended

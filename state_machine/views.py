@@ -13,10 +13,10 @@ from state_machine.fields import (
 from state_machine.operations import Answer, Done
 
 
-class LinksEndedAnswer(Done, frozen=True, kw_only=True):
-    """`links_ended` counts the links to the group that could still be used, and cannot be used any more."""
+class InvitesRevokedAnswer(Done, frozen=True, kw_only=True):
+    """`invites_revoked` counts the invites that the request has revoked."""
 
-    links_ended: int = 0
+    invites_revoked: int = 0
 
 
 class CopyCount(Struct, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ FORK_SERVER.set_forkserver_preload(
         "trimaran_cli.commands.accounts",
         "trimaran_cli.commands.transfer",
         "trimaran_cli.commands.files",
-        "trimaran_cli.commands.first_steps.invite",
+        "trimaran_cli.commands.invites",
         "trimaran_cli.commands.first_steps.join",
         "trimaran_cli.commands.get",
         "trimaran_cli.commands.status",

@@ -23,10 +23,10 @@ from trimaran.open_file import OpenFile
 from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path, key_in_environment
 from trimaran.spool import NOTHING_KEPT, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
-from trimaran.verbs.account import Account, Peers
+from trimaran.verbs.account import Account
 from trimaran.verbs.devices import Devices
 from trimaran.verbs.files import Files, Links, Transfers, Trash
-from trimaran.verbs.groups import GroupLinks, Groups, Keys
+from trimaran.verbs.groups import Groups, Invites, Keys
 from trimaran.verbs.members import Members
 from trimaran.verbs.replicas import Replicas
 from trimaran.verbs.sync import Sync
@@ -50,11 +50,10 @@ class Client(Subject):
         self.account = Account(clusters)
         self.files = Files(clusters)
         self.groups = Groups(clusters)
-        self.group_links = GroupLinks(clusters)
+        self.invites = Invites(clusters)
         self.keys = Keys(clusters)
         self.members = Members(clusters)
         self.devices = Devices(clusters)
-        self.peers = Peers(clusters)
         self.links = Links(clusters)
         self.replicas = Replicas(clusters)
         self.sync = Sync(clusters)

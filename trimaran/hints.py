@@ -71,7 +71,7 @@ def _kind_of(char: str) -> str:
 
 
 NEXT_COMPUTER: Final = (
-    f"Make it on your other computer with `{command_line('invite', device=True)}`, or ask an operator for one if you "
+    f"Make it on your other computer with `{command_line('invite create', device=True)}`, or ask an operator for one if you "
     f"have lost that computer. Then type here: {command_line('join')}"
 )
 """The end of a hint that has said that a link signs this computer in."""

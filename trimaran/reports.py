@@ -381,8 +381,8 @@ class Done(Struct, frozen=True, kw_only=True):
     revision: int | None
 
 
-class LinksEnded(Done, frozen=True, kw_only=True):
-    links_ended: int  # links to the group that can no longer be used
+class InvitesRevoked(Done, frozen=True, kw_only=True):
+    invites_revoked: int
 
 
 class Group(Struct, frozen=True, kw_only=True):
@@ -411,7 +411,7 @@ class MemberList(Struct, frozen=True, kw_only=True):
 
 class Removal(Done, frozen=True, kw_only=True):
     was_member: bool  # False if only a join request was withdrawn or rejected.
-    links_ended: int = 0  # The number of invites to the group that were revoked.
+    invites_revoked: int = 0  # The number of invites to the group that were revoked.
 
 
 GroupSettings = dict[str, bool | int | str]
@@ -444,20 +444,25 @@ class LogEntry(Struct, frozen=True, kw_only=True):
     parameters: dict[str, str | int]
 
 
-class GroupLink(Struct, frozen=True, kw_only=True):
-    """A link with which people enter a group."""
+class Invite(Struct, frozen=True, kw_only=True):
+    """An invite to a group, or for a device, a tracker or an account."""
 
     id: str
-    link: str | None = None  # None in lists: the trackers know only the hash of its secret
-    group: str
-    uses: int
-    used: int = 0
-    ask: bool  # people who use it only ask to join
-    read_only: bool = False  # they become readers
+    type: str  # "group", "device", "tracker" or "account"
+    link: str | None = None  # the secret text; None in lists, because the trackers store only its hash
     made_by: str
-    expires_at: str
-    makes_accounts: bool | None = None  # False: only people with an account can use it. None in lists
-    warning: str | None = None  # if other computers cannot use it
+    expires_at: str | None
+    uses: int
+    used: int
+    group: str  # of a group invite
+    ask: bool  # Its users only request to join.
+    read_only: bool  # Its users become readers.
+    user: str  # as whom the invited device signs in
+    node: str  # has redeemed a tracker invite, and is not a member of the cluster yet
+    makes_accounts: bool | None = (
+        None  # whether people without an account can use a group invite; None in lists
+    )
+    warning: str | None = None  # if other devices cannot use it
 
 
 class AccessKey(Struct, frozen=True, kw_only=True):
@@ -704,14 +709,6 @@ class AfterRemoval(Struct, frozen=True, kw_only=True):
     trackers: dict[
         str, str
     ]  # the URLs of the trackers in your other homes, by id; it may have had one of them
-
-
-class DeviceLink(Struct, frozen=True, kw_only=True):
-    """A link with which one more computer signs in as `user`."""
-
-    link: str
-    user: str
-    expires_at: str
 
 
 class Tracker(Struct, frozen=True, kw_only=True):

@@ -26,11 +26,11 @@ from typing import Any, NamedTuple
 from benchmarks import results
 from benchmarks.fleet.computer import GROUP, patiently
 from benchmarks.fleet.crowd import Crowd, Part
-from cluster.api import types as t
-from cluster.api.group_links import AccessKey, hash_of, new_secret, pin_of
+from cluster.api.invite_links import InviteLink, hash_of, new_secret, pin_of
 from cluster.client.client import TrackerClient
 from peer.home.records import ShareKey
 from state_machine.commands import PublishVersion
+from state_machine.invites import KeyGrant
 from testkit.trackers.processes import Trackers
 
 PASSWORD = "a long enough password"
@@ -79,9 +79,8 @@ class Fleet:
 
     async def create_key(self) -> None:
         first, *others = self.trackers.urls
-        key = AccessKey(first, GROUP, new_secret(), pin_of(await self.owner.show_ca()), tuple(others))
-        body = t.AccessKeyBody(name="fleet", secret_hash=hash_of(key.secret))
-        await self.owner.create_access_key(GROUP, body)
+        key = InviteLink("key", GROUP, first, new_secret(), pin_of(await self.owner.show_ca()), tuple(others))
+        await self.owner.create_invite(KeyGrant(GROUP, "fleet"), hash_of(key.secret))
         self._access_key = str(key)
 
     async def start(self, crowd: Crowd, download_seconds_max: float | None = None) -> None:

@@ -19,6 +19,7 @@ from cluster.node.config import NodeConfig, parse_config
 from cluster.node.init import create_cluster, init_join
 from cluster.node.recovery.new_cluster import restore
 from cluster.node.recovery.saved_snapshots import save_snapshot
+from testkit.invites import new_tracker_invite
 from testkit.peers.processes import PASSWORD, PROGRAM, Peer
 from testkit.ports import free_ports
 from testkit.trackers.processes import Tracker
@@ -173,7 +174,7 @@ class Site:
     async def _add_tracker(self, seat: int) -> None:
         flags = self._tracker_flags(seat)
         async with self._operator() as operator:
-            invite = (await operator.invite_node(flags["node_id"], flags["raft"])).invite
+            invite = await new_tracker_invite(operator, flags["node_id"], flags["raft"])
         self._start_tracker(seat, await init_join(invite, self.folder / flags["node_id"], flags, {}))
         await self._until_voting()
 

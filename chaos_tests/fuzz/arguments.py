@@ -16,9 +16,10 @@ import msgspec
 from msgspec import inspect
 
 from state_machine import limits
+from state_machine.invites import AccountGrant, DeviceGrant, GroupGrant, KeyGrant, TrackerGrant
 from state_machine.levels import LEVEL
 from state_machine.operations import SUPPLIED_FIELDS
-from state_machine.state.rows import File, group_link_id, swarm_key
+from state_machine.state.rows import File, swarm_key
 from state_machine.state.state import State
 from state_machine.state.tables import NestedTable, Table
 
@@ -33,7 +34,7 @@ _MANIFESTS: Final = tuple(digit * 64 for digit in "01234")
 _HASHES: Final = (
     *(digit * 64 for digit in "abcde"),
     "a" * 63 + "b",
-)  # The last shares its link id with the first.
+)  # The last shares its invite id with the first.
 _NODES: Final = ("n1", "n2", "n3")
 _ADDRESSES: Final = ("a:1", "b:2")
 
@@ -96,8 +97,9 @@ class Arguments:
         if members := state.members.rows(group):
             return str(self.pick(members, members, state.join_requests.rows(group), state.users, _USERS))
         group = self.group()
-        members, keys = state.members.rows(group), state.access_keys.rows(group)
-        return str(self.pick(members, members, keys, state.users, state.device_links, _USERS))
+        members, keys = state.members.rows(group), self.key_users(group)
+        invited = [invite.grant.subject for invite in state.all_invites("device")]
+        return str(self.pick(members, members, keys, state.users, invited, _USERS))
 
     def new_user(self) -> str:
         """Return a name to register. The names of deleted users stay taken, so each deletion adds a new name."""
@@ -168,9 +170,31 @@ class Arguments:
 
     def secret_hash(self) -> str:
         state = self.state
-        group_links = state.group_links.rows(self.earlier("group"))
-        device_links = state.device_links.rows(self.earlier("user"))
-        return str(self.pick(group_links, device_links, device_links, state.node_invites, _HASHES))
+        of_group = state.invites_of(GroupGrant, self.earlier("group"))
+        of_user = state.invites_of(DeviceGrant, self.earlier("user"))
+        return str(self.pick(of_group, of_user, of_user, state.invites_of(TrackerGrant), _HASHES))
+
+    def key_users(self, group: str) -> list[str]:
+        return [key.key_user for key in self.state.invites_of(KeyGrant, group).values()]
+
+    def own_peer_id(self) -> str:
+        return str(self.pick(self.state.peers_by_user.get(self.earlier("user")) or _PEERS))
+
+    def invite_id(self) -> str:
+        """Return the id of an invite of the drawn type, and remember the invite for the later fields."""
+        invite = self.drawn["invite"] = self.pick(self.state.all_invites(self.drawn["invite_type"]) or [None])
+        return str(self.pick([invite.id] if invite else [], ["all", _HASHES[0][:8]]))
+
+    def invite_manager(self) -> str:
+        """Return an actor who probably may create the drawn grant, or revoke the drawn invite."""
+        invite = self.drawn.get("invite")
+        grant = invite.grant if invite else self.drawn.get("grant")
+        if grant is None or self.rng.random() < 0.1:
+            return self.actor()
+        if isinstance(grant, GroupGrant | KeyGrant):
+            self.drawn["group"] = grant.group
+            return self.actor()
+        return str(grant.subject)
 
     def lease(self) -> tuple[str, int]:
         """Return a peer id and a renewal counter, which may be stale."""
@@ -212,9 +236,10 @@ _SOURCES: Final[dict[str, Source]] = {
     "peers": Arguments.lease,
     "claims": Arguments.claim,
     "at_ms before_ms": lambda a: a.now_ms - a.rng.choice((0, 0, 0, 60_000)),
-    "invitation_hash": lambda a: a.pick(a.state.invitations, _HASHES),
-    "key maker_key": lambda a: a.pick(a.state.operators, _HASHES),
-    "link_id": lambda a: a.rng.choice(("", group_link_id(a.secret_hash()))),
+    "invite_hash": lambda a: a.pick(a.state.invites_of(AccountGrant), _HASHES),
+    "key operator_key": lambda a: a.pick(a.state.operators, _HASHES),
+    "invite_id": Arguments.invite_id,
+    "added_by copy_of": Arguments.own_peer_id,
     "keys": lambda a: a.pick(a.state.swarms_of(a.earlier("peer_id")), a.state.holdings, ["g/x/0"]),
     "removed": lambda a: (a.revision(), a.rng.random() < 0.7),
     "number": lambda a: a.state.next_act - a.rng.randrange(3),
@@ -223,12 +248,12 @@ _SOURCES: Final[dict[str, Source]] = {
     "password_hash key_fingerprint": _one_of(*_HASHES[:2]),
     "ca_pin": _one_of(_HASHES[0]),
     "session_id": _one_of(*(f"s{number}" for number in range(20))),
-    "node_id maker_node": _one_of(*_NODES),
+    "node_id": _one_of(*_NODES),
     "key_id": _one_of("k1", "k2", "k3"),
     "public_key": _one_of(b"a" * 32, b"b" * 32),
     "machine": _one_of("m1", "m2", "m3", "m4"),
     "address addresses raft http": _one_of(*_ADDRESSES),
-    "message why who made_by": _one_of("", "text"),
+    "message why who added_through": _one_of("", "text"),
     "action": _one_of("set_policy", "other"),
     "with_witnesses": _one_of(True, False),
     "level": _one_of(LEVEL),
@@ -241,12 +266,16 @@ _SOURCES: Final[dict[str, Source]] = {
     "piece_bytes": _one_of(limits.PIECE_BYTES_MIN),
     "pieces": _one_of(1, 2),
     # The general sources would rarely satisfy these fields, on which many other commands depend.
-    "RegisterUser.user RegisterByLink.user": Arguments.new_user,
+    "RegisterUser.user RegisterWithInvite.user": Arguments.new_user,
     "RequestJoin.actor EnterGroup.actor": lambda a: a.pick(a.state.users or _USERS),
-    "RegisterByLink.secret_hash EnterGroup.secret_hash": _key_in_group("group_links", _HASHES),
+    "RegisterWithInvite.secret_hash EnterGroup.secret_hash": lambda a: a.pick(
+        a.state.invites_of(GroupGrant, a.earlier("group")) or _HASHES
+    ),
+    "CreateInvite.actor RevokeInvite.actor": Arguments.invite_manager,
+    "RevokeInvite.group": lambda a: a.drawn["invite"].grant.subject if a.drawn["invite"] else a.group(),
     "AcceptRequest.user RejectRequest.user": _key_in_group("join_requests", _USERS),
     "PublishVersion.manifest_id": _one_of(*_MANIFESTS),
-    "PutKeyPeer.user": lambda a: a.pick(a.state.access_keys.rows(a.group()) or _USERS),
+    "PutKeyPeer.user": lambda a: a.pick(a.key_users(a.group()) or _USERS),
     "PutKeyPeer.peer_id": _one_of(*_PEERS),
     "Announcement.peer_id PutKeeper.peer_id": Arguments.peer_of_member,
     "Announcement.user PutKeeper.actor ChangeClaims.actor": Arguments.owner_of_peer,
@@ -321,7 +350,8 @@ _INVALID_INTEGERS: Final = (0, -1, 2**31, 2**62, 2**63 - 1, 2**64 - 1, -(2**62),
 def corrupt(rng: Random, value: Any) -> Any:
     """Return a value of the same type with one invalid, extreme or duplicated part."""
     if isinstance(value, msgspec.Struct):
-        return corrupt_field(rng, value, rng.choice(value.__struct_fields__))
+        fields = value.__struct_fields__
+        return corrupt_field(rng, value, rng.choice(fields)) if fields else value
     if isinstance(value, bool):
         return not value
     if isinstance(value, int):

@@ -22,6 +22,8 @@ from .arguments import DAY_MS, Arguments, corrupt, corrupt_field
 # Relative frequencies; the default is 1. Without them, deletions would keep the state nearly empty.
 _WEIGHTS: Final[dict[type[c.Command], float]] = {
     c.AnnouncePeers: 3,
+    c.CreateInvite: 5,  # one for each type of grant
+    c.RevokeInvite: 4,
     c.ReportPeer: 4,
     c.ChangeClaims: 2,
     c.RestoreFile: 2,
@@ -35,7 +37,7 @@ _WEIGHTS: Final[dict[type[c.Command], float]] = {
     c.DisableUser: 0.3,
     c.RecoverUser: 0.3,
     c.RemovePeer: 0.5,
-    c.EndLinksAndInvitations: 0.3,
+    c.RevokeAllInvites: 0.3,
 }
 
 # Most rules need a populated group. While a table has fewer rows than this, the command that fills it is preferred.
@@ -47,7 +49,7 @@ _POPULATION: Final[tuple[tuple[str, int, type[c.Command]], ...]] = (
     ("files", 2, c.PublishVersion),
     ("versions", 2, c.PublishVersion),
     ("peers", 6, c.PutPeer),
-    ("access_keys", 1, c.CreateAccessKey),
+    ("credential_counts", 1, c.CreateInvite),
     ("key_peers", 1, c.PutKeyPeer),
     ("holdings", 10, c.AnnouncePeers),
     ("keepers", 2, c.PutKeeper),

@@ -96,14 +96,13 @@ def _check_keys(state: State, tables: str, parent: str) -> None:
 
 def check_references(state: State) -> None:
     """Check that no row refers to a missing row, unless a pending sweep covers it."""
-    _check_keys(
-        state, "members join_requests invited_readers rejections group_links access_keys group_logs", "groups"
-    )
+    _check_keys(state, "members join_requests invited_readers rejections group_logs", "groups")
     _check_keys(state, "last_numbers keepers followers removed_files quarantines witnesses", "groups")
     _check_keys(state, "earlier_token_expiries", "groups")
-    _check_keys(state, "device_links session_floors invited_users", "users")
+    _check_keys(state, "session_floors invited_users", "users")
     _check_keys(state, "leases key_peers heard_epochs", "peers")
     _check_members(state)
+    _check_invites(state)
     _check_files(state)
     _check_peers(state)
 
@@ -114,16 +113,25 @@ def _check_members(state: State) -> None:
         assert owners == [group.owner], f"{name} belongs to {group.owner}, but its owners are {owners}"
         assert name not in state.deleted_groups, f"{name} exists while it is being swept"
     for name, user, _ in _rows(state.members):
-        assert user in state.users or state.access_keys.get(name, user), f"unknown member {user} of {name}"
+        assert user in state.users or state.key_of(user), f"unknown member {user} of {name}"
     for name, user, _ in _rows(state.join_requests):
         assert user in state.users and not state.members.get(name, user), f"stale request of {user} to {name}"
-    for name, user, key in _rows(state.access_keys):
-        assert state.members.get(name, user), f"the access key {user} is not a member of {name}"
-        assert state.members.get(name, key.made_by), (
-            f"the access key {user} outlived its creator's membership"
-        )
-    for name, _, link in _rows(state.group_links):
-        assert state.members.get(name, link.made_by), f"a link to {name} outlived its creator's membership"
+
+
+def _check_invites(state: State) -> None:
+    for scope, secret_hash, invite in _rows(state.invites):
+        grant = invite.grant
+        assert (scope, secret_hash) == (invite.scope, invite.secret_hash), f"a misplaced invite in {scope}"
+        if grant.type == "device":
+            assert grant.user in state.users, f"an invite of the missing user {grant.user}"
+        if grant.type in ("group", "key"):
+            assert grant.group in state.groups, f"an invite to the missing group {grant.group}"
+            creator = state.members.get(grant.group, invite.made_by)
+            assert creator and creator.is_admin, f"an invite in {scope} outlived its creator's role"
+        if grant.type == "key":
+            assert state.key_of(invite.key_user) == invite, (
+                f"the access key {invite.key_user} is not a member"
+            )
 
 
 def _check_files(state: State) -> None:

@@ -13,6 +13,7 @@ from state_machine import codec
 from state_machine import commands as c
 from state_machine.errors import Code, Error
 from state_machine.events import Change
+from state_machine.invites import GRANTS, Grant
 from state_machine.levels import NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Outcome, Refused
@@ -28,8 +29,8 @@ COMMANDS_PER_RUN: Final = 4_000
 
 # The rules of these commands ignore what they cannot use, so they reject nothing.
 _NEVER_REJECTED: Final = {
-    *(c.AnnouncePeers, c.ClaimTracker, c.EndAct, c.EndDeviceLinks, c.EndLinksAndInvitations),
-    *(c.EndNodeInvites, c.ExpirePeers, c.ForgetKeyPeers, c.ForgetNode, c.NoteHeard, c.Prune),
+    *(c.AnnouncePeers, c.ClaimTracker, c.EndAct, c.RevokeAllInvites),
+    *(c.ExpirePeers, c.ForgetKeyPeers, c.ForgetNode, c.NoteHeard, c.Prune),
     *(c.RaiseLevel, c.RenewPeers, c.SetPolicy, c.SweepFiles, c.SweepHoldings),
 }
 
@@ -46,6 +47,8 @@ class Coverage:
     changed: Counter[type[c.Command]] = field(default_factory=Counter)
     rejected: Counter[type[c.Command]] = field(default_factory=Counter)  # by the rule, not before it
     errors: Counter[Error] = field(default_factory=Counter)
+    # `CreateInvite` and `RevokeInvite` that changed the state, by the type of invite
+    invites: Counter[tuple[type[c.Command], str]] = field(default_factory=Counter)
 
     def gaps(self) -> list[str]:
         """Describe each command that never changed the state, or was never rejected although it can be."""
@@ -56,6 +59,12 @@ class Coverage:
         return [
             *(f"{command.__name__} never changed the state" for command in unchanged),
             *(f"{command.__name__} was never rejected" for command in accepted),
+            *(
+                f"{command.__name__} never changed the state with the type {invite_type}"
+                for command in (c.CreateInvite, c.RevokeInvite)
+                for invite_type in GRANTS
+                if not self.invites[command, invite_type]
+            ),
         ]
 
 
@@ -132,6 +141,9 @@ class _Run:
         before, self._fingerprint = self._fingerprint, fingerprint(self._primary.state)
         if isinstance(outcome, Applied) and outcome.revision > revision:
             self._coverage.changed[type(proposal.command)] += 1
+            match proposal.command:
+                case c.CreateInvite(grant=Grant(type=invite_type)) | c.RevokeInvite(invite_type=invite_type):
+                    self._coverage.invites[type(proposal.command), invite_type] += 1
             [change] = changes
             for event in change.events:
                 msgspec.json.encode(event)

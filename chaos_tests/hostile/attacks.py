@@ -23,7 +23,7 @@ from aiohttp import web
 from chaos_tests.hostile.device import Credentials, Device, Seeder, invented_version
 from cluster.api import certificates
 from cluster.api import types as t
-from cluster.api.group_links import hash_of as hash_of_secret
+from cluster.api.invite_links import hash_of as hash_of_secret
 from cluster.api.routes import BY_NAME
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
@@ -34,6 +34,7 @@ from peer.swarm import messages
 from peer.swarm.swarm import CONNECTIONS_PER_SWARM_MAX
 from state_machine import limits
 from state_machine.errors import Error
+from state_machine.invites import KeyGrant
 from testkit.peers.processes import PASSWORD
 from testkit.ports import free_ports
 
@@ -157,8 +158,8 @@ class LateRejection(Attack):
 
     async def prepare(self) -> None:
         device = await Device().register(await self.context.new_account("late"))
-        invite = t.DeviceLinkBody(secret_hash=hash_of_secret("secret"), valid_seconds=3600)
-        await insist(device.client.create_device_link, device.peer_id, invite)
+        grant = t.DeviceGrantBody(peer_id=device.peer_id)
+        await insist(device.client.create_invite, grant, hash_of_secret("secret"), 3600)
         self.body = t.NewComputerBody(
             user="late",
             secret="secret",
@@ -170,7 +171,7 @@ class LateRejection(Attack):
 
     async def strike(self) -> int:
         try:
-            await self.context.client.use_device_link(self.body)
+            await self.context.client.redeem_device_invite(self.body)
         except ApiProblem as error:
             if error.problem.reason != Error.INVALID_NAME:
                 raise
@@ -202,8 +203,7 @@ class DeleteGroupWithBan(Attack):
         )
         version = invented_version(group, "a")
         await insist(owner.publish_file, version)
-        key = t.AccessKeyBody(name="seeders", secret_hash=hash_of_secret(group))
-        await insist(owner.create_access_key, group, key)
+        await insist(owner.create_invite, KeyGrant(group, "seeders"), hash_of_secret(group))
 
         async def add_seeder() -> Device:
             seeder = await Device().sign_in_with_key(self.context.client, group, group)

@@ -20,7 +20,7 @@ import aiohttp
 
 import trimaran
 from chaos_tests.hostile.device import Credentials, Device, Seeder
-from cluster.api.group_links import parse_access_key
+from cluster.api.invite_links import parse_access_key
 from state_machine.limits import HISTORY_PER_FILE_AND_MEMBER_MAX
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers

@@ -14,6 +14,7 @@ from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_key
 from cluster.node.init import init_join
 from cluster.service.authority import AuthorityError
+from testkit.invites import new_tracker_invite
 
 SECONDS = 10.0
 JOIN_ATTEMPTS = 10
@@ -61,7 +62,7 @@ async def invite(cluster: TrackerCluster, node_id: str) -> None:
 async def _join(cluster: TrackerCluster, node_id: str) -> None:
     config = cluster.nodes[node_id].config
     async with client(cluster, node_id) as trackers:
-        text = (await trackers.invite_node(node_id, str(config.raft))).invite
+        text = await new_tracker_invite(trackers, node_id, str(config.raft))
     flags = {"http": config.http, "http_listen": str(config.http_listen)}
     await init_join(text, config.data_dir, flags, {})
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
 
-INVITE = command_line("invite", tracker=True)
+INVITE = command_line("invite create", tracker=True)
 FORMER_CA = "its certificate is from a former CA, so users refuse it"  # why a node is not ready
 
 

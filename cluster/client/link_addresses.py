@@ -1,4 +1,4 @@
-"""The addresses that a new group link or tracker link carries. `pinned_ca.py` chooses among them when it is used."""
+"""Creates the link of a new invite, with the addresses at which its user can reach the cluster."""
 
 from __future__ import annotations
 
@@ -7,20 +7,38 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from cluster.api.group_links import ADDRESSES_MAX
+from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, new_secret, pin_of
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 
 ANSWER_SECONDS_MAX: Final = 3.0
-ONLY_HERE: Final = (
-    "This link works only on this computer, because the tracker has no address in a network. "
-    "For other people, connect to a network and make a new link."
-)
 _LOOPBACK: Final = ("//127.", "//localhost", "//[::1]")
 
 
 def is_only_here(url: str) -> bool:
     return any(part in url for part in _LOOPBACK)
+
+
+def reach_warning(link: InviteLink) -> str | None:
+    """Return a warning if other devices cannot reach the cluster with this link."""
+    if not is_only_here(link.tracker):
+        return None
+    return (
+        "This works only on this device, because the tracker has no network address. "
+        "For other devices, connect to a network and create it again."
+    )
+
+
+async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = "") -> InviteLink:
+    """Return a link with a new secret, which the caller must still register at the trackers. Raises `TrackerError`."""
+    first, *others = await addresses_for_link(trackers)
+    if link_type == "key":  # A key is used for months, so it names every node.
+        nodes = [node.address for node in (await trackers.status()).nodes if node.role != "removed"]
+        others += [url for url in nodes if is_only_here(first) or not is_only_here(url)]
+        others = list(dict.fromkeys([first, *others]))[1:ADDRESSES_MAX]
+    return InviteLink(
+        link_type, subject, first, new_secret(), pin_of(await trackers.show_ca()), tuple(others)
+    )
 
 
 async def addresses_for_link(trackers: TrackerClient) -> list[str]:

@@ -13,7 +13,7 @@ import aiohttp
 
 from cluster.api.certificate_authority import pem_of
 from cluster.api.certificates import CertificateError, parse_certificate
-from cluster.api.group_links import Link, pin_of
+from cluster.api.invite_links import InviteLink, pin_of
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
@@ -26,7 +26,7 @@ class WrongClusterError(Exception):
     """Another cluster, or something that is no tracker, answers at the address of the link."""
 
 
-async def answering_address(link: Link) -> str:
+async def answering_address(link: InviteLink) -> str:
     """Return the URL of the link at which its cluster answers first; the first URL if it answers at none."""
     if not link.others:
         return link.tracker
@@ -45,7 +45,7 @@ async def answering_address(link: Link) -> str:
     return link.tracker
 
 
-async def fetch_ca(link: Link) -> bytes:
+async def fetch_ca(link: InviteLink) -> bytes:
     """Return the CA's certificate in PEM. Raises `Unavailable` and `WrongClusterError`."""
     try:
         async with (

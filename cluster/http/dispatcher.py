@@ -27,22 +27,21 @@ from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Announce, Answer, Watch
 from cluster.http import (  # noqa: F401 - importing a module registers its handlers
-    access_keys,
-    computers,
     files,
     followers,
-    group_links,
     groups,
     health,
+    invites,
     keepers,
     nodes,
+    redemption,
     swarms,
     tokens,
     users,
     watch,
 )
 from cluster.http.handlers import HANDLERS, Handler, execute_command
-from cluster.http.operating import ca_rotation, invites, operators, people  # noqa: F401
+from cluster.http.operating import ca_rotation, operators, people  # noqa: F401
 from cluster.http.time_slices import TimeSlices
 from cluster.service.access import authorize, check_access_key
 from cluster.service.budget import CHANGES_SAVED_SECONDS, SLICE_BYTES, Pool, RateLimit, for_maker, owner_of

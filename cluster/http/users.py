@@ -1,4 +1,4 @@
-"""Handlers for users: registration, sign-in, sessions, passwords and invitations."""
+"""Handlers for users: registration, sign-in, sessions and passwords."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import secrets
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.group_links import hash_of
+from cluster.api.invite_links import hash_of
 from cluster.api.tokens import SessionClaims
 from cluster.http.handlers import handler
 from cluster.service.problems import ProblemError
@@ -16,7 +16,6 @@ from cluster.service.sessions import session_ended
 from state_machine import limits, queries
 from state_machine.commands import (
     ChangePassword,
-    CreateInvitation,
     RegisterUser,
     RevokeSession,
 )
@@ -39,15 +38,15 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
         args.user,
         password_hash,
         service.wall_ms(),
-        hash_of(args.invitation) if args.invitation else "",
+        hash_of(args.invite) if args.invite else "",
     )
     # The hash of the request enters the log, so it must be made from hashes of the secrets.
-    secret_fields = {"password": password_hash, "invitation": command.invitation_hash}
+    secret_fields = {"password": password_hash, "invite": command.invite_hash}
     request_hash = request.request_hash(secret_fields)
     outcome = await service.write(
         request,
         command,
-        caller=registration_caller(args.user, command.invitation_hash),
+        caller=registration_caller(args.user, command.invite_hash),
         request_hash=request_hash,
     )
     return t.RegisterAnswer(user=args.user, revision=outcome.revision)
@@ -100,8 +99,8 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
 
 def within_key(service: Service, user: str, expires_ms: int) -> int:
     """Return the expiry for a session or token. Those of an access key end with it."""
-    found = service.machine.state.key_of(user)
-    return min(expires_ms, found[1].expires_ms or expires_ms) if found else expires_ms
+    key = service.machine.state.key_of(user)
+    return min(expires_ms, key.expires_ms) if key else expires_ms
 
 
 def session_expiry_ms(service: Service, user: str) -> int:
@@ -206,13 +205,3 @@ async def _may_change_password(service: Service, request: Request, password: str
     if queries.peer_with_password(state, user, hash_of(password)):
         return not queries.has_chosen_password(state, user)
     return await check_password(service, request, user, password, queries.password_hash(state, user))
-
-
-@handler
-async def create_invitation(
-    service: Service, request: Request, args: t.CreateInvitation
-) -> t.InvitationAnswer:
-    code = secrets.token_urlsafe(24)
-    command = CreateInvitation(hash_of(code), service.wall_ms() + args.valid_seconds * 1000)
-    outcome = await service.write_idempotent(command)
-    return t.InvitationAnswer(invitation=code, revision=outcome.revision)

@@ -1,7 +1,7 @@
 """The certificate authority of a running node, and the admission of nodes that join.
 
 `node.py` creates a `NodeAuthority` and gives it to the tracker service, which calls it through the interface in
-`cluster/service/authority.py`. The authority certifies peers, makes invites, and certifies nodes that redeem one.
+`cluster/service/authority.py`. The authority certifies peers, and the nodes that redeem an invite.
 `certificates/authority.py` signs, and `init.py` runs on the machine that joins.
 
 A node becomes a member only once it runs: `NodeAdmission` waits until the node, proven by its key, answers at its Raft
@@ -22,7 +22,7 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.certificates import CertificateError, SSLInfo
-from cluster.api.group_links import TrackerLink, pin_of
+from cluster.api.invite_links import pin_of
 from cluster.consensus import Consensus, MembershipError, NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.node.config import certificate_hosts, host_port, http_url
@@ -30,8 +30,8 @@ from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
 from cluster.service.authority import AuthorityError, Operator
 from cluster.service.problems import ProblemError
-from state_machine.commands import EndNodeInvites
-from state_machine.state.rows import group_link_id
+from state_machine.commands import RevokeInvite
+from state_machine.invites import TrackerGrant
 
 if TYPE_CHECKING:
     from cluster.service.service import Service
@@ -131,15 +131,6 @@ class NodeAuthority:
     async def signing_pin(self) -> str:
         return pin_of((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
-    def tracker_link(self, body: t.InviteNode, secret: str) -> TrackerLink:
-        if any(node.info.node_id == body.id for node in self.consensus.status().nodes):
-            raise AuthorityError(f"the cluster already has a node {body.id}", field="id")
-        try:
-            raft = str(host_port(body.raft, field="raft", source="raft"))
-        except ConfigError as error:
-            raise AuthorityError(str(error), field="raft") from error
-        return TrackerLink(self.http, secret, pin_of(self._ca_pem), body.id, raft)
-
     async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
         members = [node.info for node in self.consensus.status().nodes]
         return await asyncio.to_thread(self._certify_node, body, members)
@@ -193,13 +184,15 @@ class NodeAdmission:
     async def admit(self) -> None:
         """Add each invited node that answers. Its invite then ends, so that it cannot come back after a removal."""
         machine = self._service.machine
-        for hashed, invite in list(machine.state.node_invites.items()):
-            if (used := invite.used_by) is None:
+        for invite in list(machine.state.invites_of(TrackerGrant).values()):
+            if (used := invite.grant.used_by) is None:
                 continue
             node = NodeInfo(used.node_id, used.raft, used.http, used.key_fingerprint)
-            # The invite may be revoked while the node is called.
-            if await self._answers(node) and hashed in machine.state.node_invites and await self._add(node):
-                await self._service.write_idempotent(EndNodeInvites(group_link_id(hashed)))
+            if not await self._answers(node):
+                continue
+            # The invite may have been revoked while the node was called.
+            if invite.secret_hash in machine.state.invites_of(TrackerGrant) and await self._add(node):
+                await self._service.write_idempotent(RevokeInvite("tracker", invite.id))
 
     async def _add(self, node: NodeInfo) -> bool:
         """Whether the leader confirms that the node is a member. This node's own log may still be cut back."""

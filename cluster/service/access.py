@@ -25,7 +25,7 @@ async def authorize(service: Service, request: Request) -> None:
     if route.role or isinstance(request.query, ReadQuery):
         await service.wait_until_fresh(request)
     if route.own_peer:
-        await require_own_peer(service, request)
+        await require_own_peer(service, request, request.params["peer_id"])
     if route.role:
         require_member(service, request)
     if route.role == "admin":
@@ -50,12 +50,11 @@ def require_member(service: Service, request: Request) -> Member:
     return membership
 
 
-async def require_own_peer(service: Service, request: Request) -> None:
-    """Raise `ProblemError` unless the peer in the path has the caller's session.
+async def require_own_peer(service: Service, request: Request, peer_id: str) -> None:
+    """Raise `ProblemError` unless the peer has the caller's session.
 
     Otherwise a stolen device could act as the user's other devices: forge or erase their copies, or take their relay.
     """
-    peer_id = request.params["peer_id"]
     if not _is_session_of(service, request, peer_id):
         await service.barrier()  # This node may not know yet that the peer has signed in.
         if not _is_session_of(service, request, peer_id):

@@ -11,7 +11,6 @@ from typing import Protocol
 
 from cluster.api import types as t
 from cluster.api.certificates import SSLInfo
-from cluster.api.group_links import TrackerLink
 
 
 class AuthorityError(Exception):
@@ -79,9 +78,6 @@ class Authority(Protocol):
 
     async def signing_pin(self) -> str:
         """Return the pin of the CA whose key this node has. Raises `AuthorityError` if it has none."""
-
-    def tracker_link(self, body: t.InviteNode, secret: str) -> TrackerLink:
-        """Return the link that invites this one node. Raises `AuthorityError`."""
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
         """Return all that a new node needs, with the CA's key. The caller checks the invite. Raises `AuthorityError`."""

@@ -90,12 +90,7 @@ class KeyPeers:
         """End the leases of the peers whose key has ended, because they serve nobody. Raises `ProblemError`."""
         state, now_ms = self._machine.state, self._wall_ms()
         ended = [user for _, users in state.ended_keys.items() for user in users]
-        ended += [
-            user
-            for _, keys in state.access_keys.items()
-            for user, key in keys.items()
-            if key.has_expired(now_ms)
-        ]
+        ended += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
         leases = [
             (peer_id, counter)
             for user in ended

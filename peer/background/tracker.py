@@ -1,7 +1,7 @@
 """The tracker of a home: a node in `HOME/tracker`.
 
 `trimaran start` creates it as the first node of a cluster, for people who know no cluster yet. With a link from
-`trimaran invite --tracker`, `trimaran join` creates it as a further node. `trimaran peer run` runs it in a child process
+`trimaran invite create --tracker`, `trimaran join` creates it as a further node. `trimaran peer run` runs it in a child process
 for as long as the peer runs.
 
 The node follows the computer's addresses by itself (`cluster/node/moves.py`). With `--map-port` it also has an outside
@@ -23,7 +23,7 @@ import msgspec
 
 from cluster.api.computer import computer_name, machine_id
 from cluster.api.durable_files import write_durably
-from cluster.api.group_links import TrackerLink, hash_of
+from cluster.api.invite_links import InviteLink, hash_of
 from cluster.api.network.own_addresses import LOOPBACK, own_hosts
 from cluster.api.network.ports import free_port
 from cluster.api.types import NewAccount
@@ -74,7 +74,7 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
 
 async def join_as_tracker(
-    options: HomeOptions, link: TrackerLink, account: NewAccount | None, port: int | None
+    options: HomeOptions, link: InviteLink, account: NewAccount | None, port: int | None
 ) -> HomeOptions:
     """Create the home's tracker as a further node of the cluster, and register `account`. Returns the options with it.
 
@@ -151,28 +151,28 @@ def tracker_report(home: Path, *, is_alone: bool) -> str:
     elif is_alone and folder.new_computer_marker.exists():
         sentences.append(
             "It came here from another computer, so it calls no members. "
-            f"If it never runs there again, send one of them a new link: {command_line('invite', 'GROUP')}"
+            f"If it never runs there again, send one of them a new link: {command_line('invite create', 'GROUP')}"
         )
     elif folder.outside_url() == "":
         sentences.append("The router forwards no port to the tracker, so links work only in this network.")
     elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
         sentences.append(
             "It calls them at their last addresses. "
-            f"If one is on and does not find it, send a new link: {command_line('invite', 'GROUP')}"
+            f"If one is on and does not find it, send a new link: {command_line('invite create', 'GROUP')}"
         )
     return " ".join(sentences)
 
 
 def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
-    """Tell the tracker whose it is, which closes it to strangers. At the first start, the kept password is the invitation."""
+    """Tell the tracker whose it is, which closes it to strangers. At the first start, the kept password is an account invite."""
     if config.folder.owner.exists():
         return
-    user, invitation_hash = user_of_home(home), None
+    user, invite_hash = user_of_home(home), None
     if user is None and (account := kept_account(home)) is not None:
-        user, invitation_hash = account.user, hash_of(account.password) if is_founder else None
+        user, invite_hash = account.user, hash_of(account.password) if is_founder else None
     if user is None:
         raise not_signed_in()
-    claim = ClaimTracker(config.node_id, user, is_founder, invitation_hash)
+    claim = ClaimTracker(config.node_id, user, is_founder, invite_hash)
     write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
 
 

@@ -74,6 +74,6 @@ async def sign_in_if_needed(
     except TrimaranError as error:
         if error.code != "bad-credentials" or sign_in is not None:
             raise
-        # The home's new tracker is closed to strangers. It was given the hash of this password as its first invitation.
+        # The home's new tracker is closed to strangers. It was given the hash of this password as its first account invite.
         await register(account.user, account.password, account.password)
         await login(account.user, account.password)

@@ -19,12 +19,12 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.durable_files import write_durably
-from cluster.api.group_links import hash_of, new_secret
+from cluster.api.invite_links import hash_of, new_secret
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.background.copied_tracker import set_aside_if_it_runs_twice
 from peer.home.account import Account
-from peer.home.device_links import new_computer_body
+from peer.home.device_invites import new_computer_body
 from peer.home.home import KEY_FILE, SESSION_FILE
 from peer.home.identity import SignIn
 from peer.home.kept_account import keep_new_account, kept_account
@@ -37,7 +37,7 @@ from trimaran.errors import TrimaranError
 
 log = logging.getLogger("trimaran.peer")
 
-LINK_SECONDS: Final = 300
+INVITE_SECONDS: Final = 300
 
 
 class CopyCheck:
@@ -111,14 +111,9 @@ class CopyCheck:
             lambda: kept_account(waiting) or keep_new_account(waiting, account.user)
         )
         secret = new_secret()
-        link = t.DeviceLinkBody(
-            secret_hash=hash_of(secret),
-            valid_seconds=LINK_SECONDS,
-            kept_password=kept,
-            is_for_copy=True,
-        )
-        await trackers.create_device_link(session.identity.peer_id, link)
-        await trackers.use_device_link(new := new_computer_body(secret, own, key))
+        grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)
+        await trackers.create_invite(grant, hash_of(secret), INVITE_SECONDS, kept)
+        await trackers.redeem_device_invite(new := new_computer_body(secret, own, key))
         login = await trackers.login(own.user, own.password)
         peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)
         return login, peer.certificate_pem

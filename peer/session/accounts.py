@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
 from cluster.api import certificates
 from cluster.api.computer import computer_name
-from cluster.api.group_links import LinkError, parse_access_key
+from cluster.api.invite_links import LinkError, parse_access_key
 from cluster.api.types import KeySessionAnswer, KeySessionBody, SessionAnswer, StatusAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -67,7 +67,7 @@ async def sign_in_with_key(
         csr_pem=certificates.peer_request(peer_key),
         name=computer_name(),
     )
-    return await trackers.within(KEY_SIGN_IN_SECONDS_MAX).login_with_key(parsed.group, body)
+    return await trackers.within(KEY_SIGN_IN_SECONDS_MAX).login_with_key(parsed.subject, body)
 
 
 class AccountSession:
@@ -117,12 +117,12 @@ class AccountSession:
             raise not_signed_in()
         return self.identity.sign_in
 
-    async def register(self, user: str, password: str, invitation: str = "") -> WhoReport:
+    async def register(self, user: str, password: str, invite: str = "") -> WhoReport:
         check_home_is_of(self._home.folder, self._settings.trackers, user)
         with translated_errors():
             await self._pending_writes.once(
                 f"register/{user}",
-                lambda key: self.tracker_client().with_key(key).register(user, password, invitation),
+                lambda key: self.tracker_client().with_key(key).register(user, password, invite),
             )
         return WhoReport(user=user, peer_id=self.identity.peer_id)
 

@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from msgspec import Meta, Struct
 
-from cluster.api.group_links import AROUND, LinkError
+from cluster.api.invite_links import AROUND, LinkError
 from cluster.api.network.addresses import host_and_port
 from peer.paths import PathError, check_name
 from state_machine import limits

@@ -5,30 +5,25 @@ from __future__ import annotations
 import asyncio
 
 from cluster.api import types as t
-from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
-from cluster.client.link_addresses import addresses_for_link
+from cluster.api.invite_links import hash_of
 from peer.background.tracker import tracker_for_sign_in
 from peer.errors import not_signed_in
 from peer.home.account import signed_in, stored_sign_in
-from peer.home.device_links import check_device_link_seconds
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import forget_account, kept_account
 from peer.home.settings_file import save_new_addresses, save_trackers
-from peer.verbs import groups
 from peer.verbs.host import Host, performs
-from trimaran import reports as r
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.hints import command_line
 from trimaran.processes import restart_peer
 from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
 from trimaran.settings import HomeOptions, is_cluster_of_home
-from trimaran.verbs.account import Account, Peers
+from trimaran.verbs.account import Account
 
 
 @performs(Account.register)
-async def register(host: Host, user: str, password: str, invitation: str, on_note: OnNote) -> WhoReport:
+async def register(host: Host, user: str, password: str, invite: str, on_note: OnNote) -> WhoReport:
     session = await host.session()
-    await session.register(user, password, invitation)
+    await session.register(user, password, invite)
     try:
         report = await session.login(user, password)
     except TrimaranError as error:
@@ -114,39 +109,13 @@ def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
         on_note("The new addresses of the trackers are saved. A running peer uses them after its next start.")
 
 
-@performs(Peers.create_link)
-async def create_device_link(host: Host, valid_seconds: int) -> r.DeviceLink:
-    check_device_link_seconds(valid_seconds)
-    peer_id, secret = (await host.session()).identity.peer_id, new_secret()
-    async with host.account() as account:
-        if account.ca is None:
-            raise usage_error(
-                "This cluster has no CA of its own, and links need one.",
-                f"Sign in on the other computer with --trackers and your password: {command_line('login', account.user)}",
-                code="no-ca",
-            )
-        tracker, *others = await addresses_for_link(account.trackers)
-        pin = pin_of(await account.trackers.show_ca())
-        kept = kept_password(host.options, account.user)
-        body = t.DeviceLinkBody(secret_hash=hash_of(secret), valid_seconds=valid_seconds, kept_password=kept)
-        answer = await account.trackers.create_device_link(peer_id, body)
-    link = DeviceLink(tracker, account.user, secret, pin, tuple(others))
-    return r.DeviceLink(link=str(link), user=account.user, expires_at=answer.expires_at)
-
-
-async def add_sign_in_to_tracker_link(options: HomeOptions, secret: str) -> str:
-    """Make a tracker link's secret a device link, too. Return the user. Raises `TrimaranError` and `TrackerError`."""
+async def add_device_grant(options: HomeOptions, secret: str) -> str:
+    """Make a tracker invite's secret a device invite too. Return the user. Raises `TrimaranError` and `TrackerError`."""
     async with signed_in(options) as account:
         peers = (await account.trackers.list_peers()).peers
         if (own := next((peer for peer in peers if peer.current), None)) is None:
             raise not_signed_in()
-        kept = kept_password(options, account.user)
-        # The trackers give it the time of the tracker link.
-        body = t.DeviceLinkBody(secret_hash=hash_of(secret), valid_seconds=1, kept_password=kept)
-        await account.trackers.create_device_link(own.peer_id, body)
+        grant, password = t.DeviceGrantBody(peer_id=own.peer_id), kept_password(options, account.user)
+        # The trackers replace this lifetime of one second with that of the tracker invite.
+        await account.trackers.create_invite(grant, hash_of(secret), 1, password)
     return account.user
-
-
-@performs(Peers.revoke_links)
-async def revoke_device_links(host: Host) -> t.LinksEndedAnswer:
-    return await groups.read(host, lambda at: at.revoke_device_links())

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from cluster.api import types as t
-from peer.verbs import access_keys, accounts, copies, group_links, groups
+from peer.verbs import access_keys, accounts, copies, groups, invites
 from peer.verbs.host import Host, performs
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, TrimaranError
@@ -33,10 +33,10 @@ async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequence
     # The change revokes nothing if it is a no-op, or if the trackers will reject it.
     if role is None or (act == "reader" and role != "member") or (act == "member" and role != "admin"):
         return _report()
-    links: list[r.GroupLink] = []
-    keys: list[t.AccessKeyView] = []
+    links: list[t.InviteView] = []
+    keys: list[t.InviteView] = []
     if listed.role in ("owner", "admin"):  # others have made none
-        links, keys = await group_links.list_links(host, group), await _keys(host, group)
+        links, keys = await invites.list_invites(host, group), await _keys(host, group)
     if act == "delete":
         return _report(links=len(links), keys=keys)
     keys, own_links = (
@@ -57,14 +57,14 @@ async def of_removal(host: Host, peer_id: str) -> r.Consequences:
     user, links, keys, last = (await accounts.saved(host)).user, 0, [], []
     for group in await groups.list_groups(host, own=True):
         if group.role in ("owner", "admin"):
-            links += sum(each.made_by == user for each in await group_links.list_links(host, group.name))
+            links += sum(each.made_by == user for each in await invites.list_invites(host, group.name))
             keys += [key for key in await _keys(host, group.name) if key.made_by == user]
         if group.role and peer_id:
             last += await _last_copies(host, group.name, peer_id)
     return _report(links, keys, last=list(dict.fromkeys(last)))
 
 
-async def _keys(host: Host, group: str) -> list[t.AccessKeyView]:
+async def _keys(host: Host, group: str) -> list[t.InviteView]:
     return [key for key in await access_keys.list_keys(host, group) if not key.is_expired]
 
 
@@ -107,7 +107,7 @@ async def _last_copies_of_member(host: Host, group: str, user: str, keepers: lis
 
 def _report(
     links: int = 0,
-    keys: Sequence[t.AccessKeyView] = (),
+    keys: Sequence[t.InviteView] = (),
     keepers: Sequence[t.KeeperView] = (),
     last: Sequence[str] = (),
 ) -> r.Consequences:

@@ -179,7 +179,7 @@ async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
         return None
     has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
     there = "" if has_own else " on a computer with a tracker"
-    invite = command_line("invite", tracker=True)
+    invite = command_line("invite create", tracker=True)
     if silent := next((each for each in voters if not each.reachable), None):
         return _Fault(
             f"the tracker {silent.id} at {_host_of(silent)} does not answer",

@@ -18,7 +18,7 @@ from urllib.parse import parse_qs
 
 from msgspec.structs import replace
 
-from cluster.api.group_links import LinkError
+from cluster.api.invite_links import LinkError
 from cluster.api.types import ValidSeconds
 from peer.errors import path_as_utf8
 from peer.extras import install_command

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from cluster.api.group_links import DeviceLink, GroupLink, Link, LinkError, TrackerLink, parse_link
+from cluster.api.invite_links import InviteLink, LinkError, parse_link
 from cluster.api.tracker_health import health_in_words
 from cluster.api.types import StatusAnswer
 from cluster.client.errors import TrackerError
@@ -52,7 +52,7 @@ async def join(
         raise usage_error(error.message, error.hint) from None
     first, is_for_page = host.options, host.open_session is not None  # others call it apart from the peer
     if is_for_page:
-        if isinstance(parsed, TrackerLink):
+        if parsed.type == "tracker":
             raise usage_error(
                 "This link adds a tracker, which restarts the peer.",
                 f"Type in a terminal: {command_line('join')}",
@@ -64,16 +64,16 @@ async def join(
         await asyncio.to_thread(restart_peer, first)
     options = await _home_for(first, parsed)
     home = options.home_folder
-    if isinstance(parsed, TrackerLink):
+    if parsed.type == "tracker":
         _check_has_no_tracker(home)
-    elif isinstance(parsed, GroupLink) and home == first.home_folder and not takes_group_name:
-        await _check_name_is_free(first, parsed.group)
+    elif parsed.type == "group" and home == first.home_folder and not takes_group_name:
+        await _check_name_is_free(first, parsed.subject)
     if not is_for_page:
         note_unused_name(options, name, on_note)
     known = set(options.tracker_urls)
-    async with tracker_for_sign_in(home) if isinstance(parsed, DeviceLink) else nullcontext():
+    async with tracker_for_sign_in(home) if parsed.type == "device" else nullcontext():
         options, asked = await use_link(host, options, parsed, name, tracker_port, on_note)
-    if isinstance(parsed, TrackerLink):
+    if parsed.type == "tracker":
         tracker, report = await _run_new_tracker(options), JoinReport(user=stored_sign_in(options).user)
         with suppress(TrackerError):  # the tracker is there, even if the cluster does not answer just now
             report = await _report_computer(options, first, on_note)
@@ -82,13 +82,13 @@ async def join(
     if set(options.tracker_urls) != known and is_kept_running(home) and not is_own_process:
         await stop_peer(home)  # it may know only addresses that the tracker has left
     await keep_running(options)
-    if isinstance(parsed, DeviceLink):
+    if parsed.type == "device":
         return await _report_computer(options, first, on_note)
-    is_named = await _let_name_lead_to(home, first, parsed.group, on_note)
+    is_named = await _let_name_lead_to(home, first, parsed.subject, on_note)
     return await _report(options, parsed, asked=asked, home=None if is_named else str(home))
 
 
-async def _home_for(first: HomeOptions, link: Link) -> HomeOptions:
+async def _home_for(first: HomeOptions, link: InviteLink) -> HomeOptions:
     """The options with the home that belongs to the link's cluster; with a new one if there is none yet."""
     if not first.tracker_urls:
         return first
@@ -143,13 +143,13 @@ async def _let_name_lead_to(home: Path, first: HomeOptions, group: str, on_note:
     return False
 
 
-async def _report(options: HomeOptions, link: GroupLink, *, asked: bool, home: str | None) -> JoinReport:
+async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: str | None) -> JoinReport:
     async with signed_in(options) as account:
-        report = JoinReport(user=account.user, group=link.group, asked=asked, home=home)
+        report = JoinReport(user=account.user, group=link.subject, asked=asked, home=home)
         if asked:
             return report
-        shown = await account.trackers.list_members(link.group)
-        listed = await account.trackers.list_files(link.group)
+        shown = await account.trackers.list_members(link.subject)
+        listed = await account.trackers.list_files(link.subject)
     files = msgspec.convert(listed.files, list[SharedFile], from_attributes=True)
     return msgspec.structs.replace(report, role=shown.role, members=shown.member_count, files=files)
 

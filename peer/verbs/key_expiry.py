@@ -30,10 +30,10 @@ def own_key_warnings(own: t.OwnPeersAnswer) -> list[str]:
 
 async def admin_warnings(trackers: TrackerClient, groups: Iterable[str]) -> list[str]:
     """An expired key is named as long as the trackers remember one of its computers."""
-    keys: list[t.AccessKeyView] = []
+    keys: list[t.InviteView] = []
     with suppress(TrackerError):  # A missing warning must not fail the command.
         for group in groups:
-            keys += (await trackers.list_access_keys(group)).keys
+            keys += (await trackers.list_invites("key", group)).invites
     warnings = []
     for key in keys:
         if not key.expires_at:

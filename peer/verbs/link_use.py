@@ -15,7 +15,7 @@ from pathlib import Path
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from cluster.api.group_links import DeviceLink, GroupLink, Link, TrackerLink, pin_of
+from cluster.api.invite_links import InviteLink, pin_of
 from cluster.api.types import EntryAnswer, NewAccount
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.client.pinned_ca import WrongClusterError, answering_address, fetch_ca
@@ -23,7 +23,7 @@ from cluster.node.errors import ConfigError
 from peer.background.tracker import join_as_tracker
 from peer.errors import translate_tracker_error
 from peer.home.account import signed_in, tracker_client
-from peer.home.device_links import new_computer_body
+from peer.home.device_invites import new_computer_body
 from peer.home.home import KEY_FILE, check_home_is_of
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import KeptAccount, forget_account, keep_account, keep_new_account, kept_account
@@ -38,13 +38,13 @@ from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions, is_cluster_of_home
 
 
-def has_ca_of(options: HomeOptions, link: Link) -> bool:
+def has_ca_of(options: HomeOptions, link: InviteLink) -> bool:
     ca = options.ca_file
     return ca is not None and ca.exists() and pin_of(ca.read_bytes()) == link.pin
 
 
 async def use_link(
-    host: Host, options: HomeOptions, link: Link, name: str | None, port: int | None, on_note: OnNote
+    host: Host, options: HomeOptions, link: InviteLink, name: str | None, port: int | None, on_note: OnNote
 ) -> tuple[HomeOptions, bool]:
     """Use the link, with a new account if the home has none, and leave the home signed in.
 
@@ -56,7 +56,7 @@ async def use_link(
     with _waiting_folder(home / f"joining-{link.pin}") as waiting:
         trying = await _with_cluster_of(options, link, waiting)
         account, asked = None, False
-        if isinstance(link, DeviceLink):
+        if link.type == "device":
             account = await _add_computer(trying, link, waiting, on_note)
             trying = options if account is None else trying
         elif load_sign_in(home) is None:
@@ -64,7 +64,7 @@ async def use_link(
                 options, trying, link, name, port, waiting, on_note
             )
             _keep_in_home(home, waiting, account)
-        elif isinstance(link, TrackerLink):
+        elif link.type == "tracker":
             trying = await join_as_tracker(trying, link, None, port)
         else:
             answer = await _enter(trying, link)
@@ -95,7 +95,7 @@ def _waiting_folder(folder: Path) -> Iterator[Path]:
                     path.rmdir()
 
 
-async def _with_cluster_of(options: HomeOptions, link: Link, waiting: Path) -> HomeOptions:
+async def _with_cluster_of(options: HomeOptions, link: InviteLink, waiting: Path) -> HomeOptions:
     """The options with the cluster of the link. Raises `TrimaranError` if another one answers, or the options name another."""
     if options.tracker_urls:
         # The account of the link's cluster would replace the only copy of the home's password.
@@ -120,7 +120,7 @@ async def _with_cluster_of(options: HomeOptions, link: Link, waiting: Path) -> H
     return replace(options, trackers=link.tracker, ca=str(kept_ca(waiting)))
 
 
-async def _with_address_of(options: HomeOptions, link: Link) -> HomeOptions:
+async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOptions:
     """The options with the link's address, if a tracker of the cluster answers there. It may have moved.
 
     That the link is accepted says nothing about its address, because any tracker may have answered.
@@ -133,12 +133,12 @@ async def _with_address_of(options: HomeOptions, link: Link) -> HomeOptions:
     return replace(options, trackers=",".join(dict.fromkeys([link.tracker, *options.tracker_urls])))
 
 
-async def _enter(options: HomeOptions, link: GroupLink) -> EntryAnswer:
+async def _enter(options: HomeOptions, link: InviteLink) -> EntryAnswer:
     """Enter the group as the signed-in user."""
     async with signed_in(options) as account:
         return await account.write(
-            ("enter", link.group),
-            lambda key: account.trackers.with_key(key).enter_group(link.group, link.secret),
+            ("enter", link.subject),
+            lambda key: account.trackers.with_key(key).enter_group(link.subject, link.secret),
         )
 
 
@@ -146,7 +146,7 @@ def _without_void_address(
     before: HomeOptions, trying: HomeOptions, answer: EntryAnswer, on_note: OnNote
 ) -> HomeOptions:
     """The options to keep. A member enters with any secret, and a made-up address may only pass connections on."""
-    if not answer.is_link_void or not before.tracker_urls:
+    if not answer.is_invite_void or not before.tracker_urls:
         return trying
     if set(trying.tracker_urls) != set(before.tracker_urls):
         on_note("That link does not count any more, so its address is not kept.")
@@ -154,30 +154,30 @@ def _without_void_address(
 
 
 async def _add_computer(
-    options: HomeOptions, link: DeviceLink, waiting: Path, on_note: OnNote
+    options: HomeOptions, link: InviteLink, waiting: Path, on_note: OnNote
 ) -> KeptAccount | None:
     """Get a password of this computer's own, and keep it in the home. Return None if the home is signed in already."""
     home = options.home_folder
-    check_home_is_of(home, options.tracker_urls, link.user)
+    check_home_is_of(home, options.tracker_urls, link.subject)
     if await _is_signed_in(options):
         on_note("This home was signed in already, so the link was not used.")
         return None
-    account = await _use_device_link(options, link, waiting)
+    account = await _redeem_device_invite(options, link, waiting)
     _keep_in_home(home, waiting, account)
     return account
 
 
-async def _use_device_link(options: HomeOptions, link: DeviceLink, waiting: Path) -> KeptAccount:
+async def _redeem_device_invite(options: HomeOptions, link: InviteLink, waiting: Path) -> KeptAccount:
     """Get a password of this computer's own. It waits in `waiting`, with the peer's key if the home has none."""
     home = options.home_folder
     key_file = home / KEY_FILE if (home / KEY_FILE).exists() else waiting / KEY_FILE
     account = kept_account(waiting)  # an interrupted command may have used the link
-    if account is None or account.user != link.user or await _session_of(options, account) is None:
-        account = keep_new_account(waiting, link.user)
+    if account is None or account.user != link.subject or await _session_of(options, account) is None:
+        account = keep_new_account(waiting, link.subject)
         body = new_computer_body(link.secret, account, certificates.load_or_make_key(key_file))
         try:
             async with tracker_client(options) as client:
-                await client.use_device_link(body)
+                await client.redeem_device_invite(body)
         except TrackerError as error:
             if error.outcome == "definite":
                 forget_account(waiting)
@@ -189,21 +189,6 @@ def _keep_in_home(home: Path, waiting: Path, account: KeptAccount) -> None:
     if (waiting / KEY_FILE).exists() and not (home / KEY_FILE).exists():
         (waiting / KEY_FILE).replace(home / KEY_FILE)
     keep_account(home, account)
-
-
-async def _sign_in_as_inviter(
-    options: HomeOptions, link: TrackerLink, user: str, waiting: Path
-) -> KeptAccount:
-    """Use the tracker link as a device link. That works only until it has made a tracker."""
-    check_home_is_of(options.home_folder, options.tracker_urls, user)
-    try:
-        return await _use_device_link(options, DeviceLink(link.tracker, user, link.secret, link.pin), waiting)
-    except ApiProblem as error:
-        if error.problem.field != "secret":
-            raise
-        ended = translate_tracker_error(error)
-        ended.hint = f"Make a new one on a computer with a tracker: {command_line('invite', tracker=True)}"
-        raise ended from error
 
 
 async def _is_signed_in(options: HomeOptions) -> bool:
@@ -222,42 +207,43 @@ async def _is_signed_in(options: HomeOptions) -> bool:
 async def _use_signed_out(
     before: HomeOptions,
     options: HomeOptions,
-    link: GroupLink | TrackerLink,
+    link: InviteLink,
     name: str | None,
     port: int | None,
     waiting: Path,
     on_note: OnNote,
 ) -> tuple[HomeOptions, KeptAccount, bool]:
     """Use the link with the account that the home has in this cluster, or else with a new one. Without `name`, a
-    tracker link signs in as its maker. `before` are the options without the link's address."""
+    tracker invite signs in as its maker. `before` are the options without the link's address."""
     home = options.home_folder
     is_own_cluster = options.ca_file == kept_ca(home)
     account = kept_account(waiting) or (kept_account(home) if is_own_cluster else None)
     if account is not None and (session := await _session_of(options, account)) is not None:
-        if isinstance(link, TrackerLink):
+        if link.type == "tracker":
             return await join_as_tracker(options, link, None, port), account, False
         async with tracker_client(options) as client:
             trackers = client.as_session(session)
             if any(
-                group.name == link.group and group.requested
+                group.name == link.subject and group.requested
                 for group in (await trackers.list_own_groups()).groups
             ) and kept_account(waiting):
                 return options, account, True  # the interrupted command has used the link
-            answer = await trackers.enter_group(link.group, link.secret)
+            answer = await trackers.enter_group(link.subject, link.secret)
             return _without_void_address(before, options, answer, on_note), account, answer.asked
-    if name is None and isinstance(link, TrackerLink) and link.user is not None:
-        account = await _sign_in_as_inviter(options, link, link.user, waiting)
+    if name is None and link.type == "tracker" and link.subject:
+        check_home_is_of(home, options.tracker_urls, link.subject)
+        account = await _redeem_device_invite(options, link, waiting)  # before the node uses the invite up
         return await join_as_tracker(options, link, None, port), account, False
     if name is None:
         raise name_needed(f"Add it: {command_line('join', name='NAME')}")
     check_home_is_of(home, options.tracker_urls, name)
     account = keep_new_account(waiting, name)
     try:
-        if isinstance(link, TrackerLink):
+        if link.type == "tracker":
             new = NewAccount(user=name, password=account.password)
             return await join_as_tracker(options, link, new, port), account, False
         async with tracker_client(options) as client:
-            answer = await client.register_by_link(link.group, name, account.password, link.secret)
+            answer = await client.register_with_invite(link.subject, link.secret, name, account.password)
         return options, account, answer.asked
     except (ConfigError, TrackerError) as error:
         if isinstance(error, ConfigError) or error.outcome == "definite":
@@ -265,7 +251,7 @@ async def _use_signed_out(
         if isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("conflict", "user"):
             taken = translate_tracker_error(error)
             taken.hint = f"Choose another name. If it is yours, you need another link. {NEXT_COMPUTER}"
-            if isinstance(link, TrackerLink) and link.user == name:
+            if link.type == "tracker" and link.subject == name:
                 taken.hint = "Choose another name. If it is yours, leave out --name."
             raise taken from error
         raise

@@ -13,7 +13,7 @@ from state_machine.fields import (
 )
 from state_machine.operations import Access, Done, Operation, Route
 from state_machine.timestamps import Milliseconds
-from state_machine.views import LinksEndedAnswer
+from state_machine.views import InvitesRevokedAnswer
 
 from .base import Command
 
@@ -103,7 +103,7 @@ class LeaveGroup(Command, Operation[Done], tag="group.leave"):
 
 
 @Route("DELETE", "/v1/groups/{group}/members/{user}")
-class KickMember(Command, Operation[LinksEndedAnswer], tag="group.kick"):
+class KickMember(Command, Operation[InvitesRevokedAnswer], tag="group.kick"):
     """Remove another member, and revoke the group's invites."""
 
     group: str

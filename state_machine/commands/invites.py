@@ -1,52 +1,56 @@
-"""Commands for invites of all kinds, and for access keys."""
+"""Commands that create, revoke and redeem invites, and that bind the peers of access keys."""
 
 from __future__ import annotations
 
-from state_machine.invites import InvitedNode, NodeInvite
-from state_machine.operations import Done, Operation, Route
+from typing import Annotated
+
+from state_machine.fields import InRequest, InviteGroup
+from state_machine.invites import AnyGrant, InvitedNode, InviteType, Issuer, UserInviteType
+from state_machine.operations import Operation, Route
 from state_machine.timestamps import Milliseconds
+from state_machine.views import InvitesRevokedAnswer
 
 from .base import Command
 
 
-class CreateInvitation(Command, tag="invitation.create"):
-    invitation_hash: str
+class CreateInvite(Command, tag="invite.create"):
+    """Create an invite of any type. An operator or a node has no `actor`, and is named by `issuer`."""
+
+    grant: AnyGrant
+    secret_hash: str  # hex SHA-256
     expires_ms: Milliseconds
+    actor: str
+    at_ms: Milliseconds
+    issuer: Issuer | None = None
+    keeps_account_password: bool = (
+        False  # The inviting device has proved that it stores the account's password.
+    )
 
 
-class CreateGroupLink(Command, tag="group.link"):
-    """Create a link with which `uses` people can enter the group until it expires. Only its secret's hash is known.
+@Route("DELETE", "/v1/invites/{invite_type}/{invite_id}")
+class RevokeInvite(Command, Operation[InvitesRevokedAnswer], tag="invite.revoke"):
+    """Revoke an invite or an access key of `group`, or a device invite of the caller.
 
-    With `ask`, its users only ask to join. `is_read_only` makes readers.
+    The id `all` revokes every invite of the type, except for access keys, whose ids are their names. The join requests
+    that came by an invite are dropped. So are the sessions and tokens of an access key.
     """
 
-    group: str
-    secret_hash: str  # hex SHA-256
-    uses: int
-    expires_ms: Milliseconds
-    ask: bool
-    actor: str
-    at_ms: Milliseconds
-    is_read_only: bool = False
+    invite_type: Annotated[InviteType, InRequest(UserInviteType)]
+    invite_id: str
+    group: InviteGroup = ""
+    actor: str = ""  # "" for an operator or a node
+    at_ms: Milliseconds = 0
+    token_expiry_ms: Milliseconds = 0
 
 
-class RevokeGroupLinks(Command, tag="group.unlink"):
-    """End one link of the group, or with an empty `link_id` all of them."""
-
-    group: str
-    link_id: str
-    actor: str
-    at_ms: Milliseconds
-
-
-class EndLinksAndInvitations(Command, tag="group.links.end_all"):
-    """End the links of all groups, all invitations and access keys, because the cluster's CA is replaced."""
+class RevokeAllInvites(Command, tag="invite.revoke_all"):
+    """Revoke every invite, because the CA is replaced. A thief of its key could have posed as a tracker to collect secrets."""
 
     token_expiry_ms: Milliseconds = 0
 
 
 class EnterGroup(Command, tag="group.enter"):
-    """Use a link: become a member of its group, or ask to join it."""
+    """Redeem a group invite: become a member of its group, or ask to join it."""
 
     group: str
     secret_hash: str
@@ -54,8 +58,8 @@ class EnterGroup(Command, tag="group.enter"):
     at_ms: Milliseconds
 
 
-class RegisterByLink(Command, tag="user.register_by_link"):
-    """Register, and use a link, in one step. If the name is taken, the link can still be used."""
+class RegisterWithInvite(Command, tag="user.register_with_invite"):
+    """Register, and redeem a group invite, in one step. If the name is taken, the invite can still be used."""
 
     user: str
     password_hash: str
@@ -64,25 +68,8 @@ class RegisterByLink(Command, tag="user.register_by_link"):
     at_ms: Milliseconds
 
 
-class CreateDeviceLink(Command, tag="device.link"):
-    """Create a link with which one more computer can sign in as the actor. At the limit, the one that expires first ends."""
-
-    peer_id: str  # of the home that makes it
-    secret_hash: str  # hex SHA-256
-    expires_ms: Milliseconds
-    is_for_copy: bool  # a copy of that home uses it, to get a key of its own
-    keeps_account_password: bool  # that home has shown that it keeps the password of the account
-    actor: str
-    at_ms: Milliseconds
-
-
-class EndDeviceLinks(Command, tag="device.unlink"):
-    actor: str
-    at_ms: Milliseconds
-
-
 class RecoverUser(Command, tag="user.recover"):
-    """End all passwords, sessions and tokens of a user, and create a device link in their place. By an operator."""
+    """Revoke all passwords, sessions and tokens of a user, and create a device invite in their place. By an operator."""
 
     user: str
     secret_hash: str
@@ -91,8 +78,8 @@ class RecoverUser(Command, tag="user.recover"):
     token_expiry_ms: Milliseconds
 
 
-class UseDeviceLink(Command, tag="device.add"):
-    """Bind a peer to the link's user, with a password that only this computer has."""
+class RedeemDeviceInvite(Command, tag="device.add"):
+    """Bind a peer to the invite's user, with a password that only this device has."""
 
     user: str
     secret_hash: str
@@ -104,12 +91,7 @@ class UseDeviceLink(Command, tag="device.add"):
     token_expiry_ms: Milliseconds = 0
 
 
-class CreateNodeInvite(Command, tag="node.invite"):
-    secret_hash: str  # hex SHA-256
-    invite: NodeInvite
-
-
-class UseNodeInvite(Command, tag="node.join"):
+class RedeemTrackerInvite(Command, tag="node.join"):
     """Bind an invite to a node, and register its user, in one step. If the name is taken, the invite can still be used."""
 
     secret_hash: str
@@ -118,33 +100,6 @@ class UseNodeInvite(Command, tag="node.join"):
     account: tuple[str, str] | None  # name and password hash of a new user
     address: str  # of the caller, for the log of acts
     at_ms: Milliseconds
-
-
-class EndNodeInvites(Command, tag="node.uninvite"):
-    link_id: str | None  # None: all of them
-
-
-class CreateAccessKey(Command, tag="access.create"):
-    """Create a key with which computers sign in to one group. Only its secret's hash is known."""
-
-    group: str
-    name: str
-    secret_hash: str  # hex SHA-256
-    may_write: bool
-    expires_ms: Milliseconds  # 0: never
-    actor: str
-    at_ms: Milliseconds
-
-
-@Route("DELETE", "/v1/groups/{group}/access-keys/{name}")
-class RevokeAccessKey(Command, Operation[Done], tag="access.revoke"):
-    """Revoke an access key, with its sessions and tokens."""
-
-    group: str
-    name: str
-    actor: str = ""
-    at_ms: Milliseconds = 0
-    token_expiry_ms: Milliseconds = 0
 
 
 class PutKeyPeer(Command, tag="access.peer"):

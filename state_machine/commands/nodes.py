@@ -31,7 +31,7 @@ ALL_PARTITIONS: Final = tuple(range(PARTITIONS))
 
 
 class Prune(Command, tag="prune"):
-    """Remove revocations, revoked sessions, retired keys, invitations, links and rejections that expired before `before_ms`.
+    """Remove revocations, revoked sessions, retired keys, invites and rejections that expired before `before_ms`.
 
     The leader proposes it at intervals, with a margin for wrong clocks. The nodes then compare their states.
     """
@@ -42,7 +42,7 @@ class Prune(Command, tag="prune"):
 
 
 class ForgetNode(Command, tag="node.forget"):
-    """End the tracker links of a removed node, and the rights that its user had as its owner."""
+    """Revoke the invites of a removed node, and the permissions that its user had as its owner."""
 
     node_id: str
 
@@ -53,7 +53,7 @@ class ClaimTracker(Command, tag="node.claim"):
     node_id: str
     user: str
     is_founder: bool
-    invitation_hash: str | None  # with which the user registers at the first start
+    invite_hash: str | None  # with which the user registers at the first start
 
 
 class PutOperator(Command, tag="operator.put"):

@@ -21,7 +21,7 @@ class RegisterUser(Command, tag="user.register"):
     user: str
     password_hash: str  # argon2id, PHC string
     at_ms: Milliseconds
-    invitation_hash: str = ""  # hex SHA-256 of the invitation's code; "" without an invitation
+    invite_hash: str = ""  # hex SHA-256 of an account invite's secret; "" without one
 
 
 class ChangePassword(Command, tag="user.password"):
@@ -75,7 +75,7 @@ Registration = Literal["open", "invitation"]
 
 @Route("PUT", "/v1/policy", Access.OPERATOR, retry="safe")
 class SetPolicy(Command, Operation[Done], tag="policy.set"):
-    """Set whether registration needs an invitation."""
+    """Set whether registration needs an invite."""
 
     registration: Registration
 

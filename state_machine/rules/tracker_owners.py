@@ -2,21 +2,22 @@
 
 A tracker that `trimaran start` or `trimaran join` made belongs to the user of that home. Such a cluster is closed unless
 an operator opens it: only the trackers' owners and their admins let new people in. A cluster that `trimaran tracker` made
-has no owners, and there every group link makes accounts.
+has no owners, and there every group invite creates accounts.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from msgspec.structs import replace
 
-from state_machine.commands import ClaimTracker
+from state_machine.commands import ClaimTracker, ForgetNode
 from state_machine.draft import Draft
+from state_machine.invites import NEVER_MS, AccountGrant, AnyGrant, Invite, TrackerGrant
 from state_machine.names import is_key_user
 from state_machine.rules.registry import rule
-from state_machine.state.rows import Invitation, Member, TrackerOwner
+from state_machine.state.rows import Member, TrackerOwner
 from state_machine.state.state import State
 
-_NEVER_MS: Final = 1 << 62
+from .permissions import drop_invites
 
 
 @rule
@@ -28,21 +29,48 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
         state.registration = "invitation"
     user: str | None = command.user
     if command.user not in state.users:
-        if command.invitation_hash is None:
+        if command.invite_hash is None:
             user = None  # The account is gone, and whoever registers its name must not become an owner.
         else:
-            state.invitations.put(command.invitation_hash, Invitation(_NEVER_MS))
+            state.put_invite(
+                Invite(command.invite_hash, AccountGrant(), command.user, 0, NEVER_MS, draft.revision)
+            )
     state.tracker_owners.put(command.node_id, TrackerOwner(user, command.is_founder))
 
 
+@rule
+def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
+    issued = [invite for node_id, invite in _invites_of_nodes(state) if node_id == command.node_id]
+    drop_invites(state, draft, issued)
+    owner = state.tracker_owners.get(command.node_id)
+    if owner is not None and owner.user is not None and not owner.is_founder:
+        state.tracker_owners.put(command.node_id, replace(owner, user=None))
+
+
+def nodes_with_rights(state: State) -> set[str]:
+    """Return the nodes for which `ForgetNode` would change something."""
+    owned = {node for node, owner in state.tracker_owners.items() if owner.user and not owner.is_founder}
+    return owned | {node_id for node_id, _ in _invites_of_nodes(state)}
+
+
+def _invites_of_nodes(state: State) -> list[tuple[str, Invite[AnyGrant]]]:
+    """Return the invites that nodes have issued, each with the id of its node."""
+    return [
+        (invite.issuer.node_id, invite)
+        for scope in (TrackerGrant.scope(), AccountGrant.scope())
+        for invite in state.invites.rows(scope).values()
+        if invite.issuer is not None and invite.issuer.node_id is not None
+    ]
+
+
 def note_invited(state: State, draft: Draft, user: str) -> None:
-    """Remember that a new user came with an invitation, if the cluster is closed."""
+    """Remember that a new user came with an invite, if the cluster is closed."""
     if _is_closed(state):
         state.invited_users.put(user, draft.revision)
 
 
 def may_invite_newcomers(state: State, user: str) -> bool:
-    """Whether the group links of this user make accounts now."""
+    """Whether the group invites of this user create accounts now."""
     if not _is_closed(state) or user in _owners(state):
         return True
     return any(_was_appointed(member, owner) for member, owner in _shared_groups(state, user))
@@ -50,8 +78,7 @@ def may_invite_newcomers(state: State, user: str) -> bool:
 
 def is_stranger(state: State, user: str) -> bool:
     """Whether the user registered before the cluster was closed, and is in no group with a tracker's owner."""
-    if (found := state.key_of(user)) is not None:
-        user = found[1].made_by
+    user = state.maker_of(user)
     if not _is_closed(state) or user in state.invited_users or user in _owners(state):
         return False
     return not _shared_groups(state, user)

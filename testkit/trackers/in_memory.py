@@ -154,9 +154,15 @@ class Trackers:
         reply = await self.call("PUT", f"/v1/groups/{group}/{collection}/{user}", body={}, session=session)
         assert reply.status == 200, reply.body
 
-    async def access_key(self, group: str, admin: str, secret: str, **changes: Any) -> None:
-        body = {"name": "ci", "secret_hash": sha256(secret.encode()).hexdigest()} | changes
-        reply = await self.call("POST", f"/v1/groups/{group}/access-keys", body=body, session=admin)
+    async def access_key(
+        self, group: str, admin: str, secret: str, *, valid_seconds: int | None = None, **changes: Any
+    ) -> None:
+        body = {
+            "grant": {"type": "key", "group": group, "name": "ci"} | changes,
+            "secret_hash": sha256(secret.encode()).hexdigest(),
+            "valid_seconds": valid_seconds,
+        }
+        reply = await self.call("POST", "/v1/invites", body=body, session=admin)
         assert reply.status == 200, reply.body
 
     async def login_with_key(self, group: str, secret: str, computer: str) -> str:

@@ -15,14 +15,15 @@ from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accep
 
 from cluster.api import certificates
 from cluster.api import types as t
-from cluster.api.group_links import hash_of, new_secret
+from cluster.api.invite_links import hash_of, new_secret
 from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from peer.home.device_links import new_computer_body
+from peer.home.device_invites import new_computer_body
 from peer.home.kept_account import KeptAccount
 from peer.swarm.messages import ListsBody
 from state_machine.commands import PublishVersion
+from state_machine.invites import AccountGrant, GroupGrant, KeyGrant
 from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
 from testkit.peers.sessions import host_of, options_of
@@ -77,24 +78,20 @@ async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
     return False
 
 
-async def group_link(world: World) -> Probe:
+async def group_invite(world: World) -> Probe:
     secret, numbers = new_secret(), itertools.count()
-    link = await world.laptop.trackers.create_link(
-        GROUP, t.GroupLinkBody(secret_hash=hash_of(secret), uses=100)
-    )
-    world.revokers.append(lambda: world.owner.revoke_link(GROUP, link.link_id))
+    created = await world.laptop.trackers.create_invite(GroupGrant(GROUP, uses=100), hash_of(secret))
+    world.revokers.append(lambda: world.owner.revoke_invite("group", created.invite.id, GROUP))
     return lambda: is_accepted(
-        world.stranger.register_by_link(GROUP, secret, f"new{next(numbers)}", PASSWORD)
+        world.stranger.register_with_invite(GROUP, secret, f"new{next(numbers)}", PASSWORD)
     )
 
 
 async def _computer_with_key(world: World, name: str) -> tuple[Member, t.KeySessionBody]:
     """Return a computer that has signed in with a new key of ben, and has a token; and how it signs in."""
     secret, pod = new_secret(), Member(name, world.folder / "members", world.laptop.ca, [world.url])
-    await world.laptop.trackers.create_access_key(
-        GROUP, t.AccessKeyBody(name=name, secret_hash=hash_of(secret))
-    )
-    world.revokers.append(lambda: world.owner.revoke_access_key(GROUP, name))
+    await world.laptop.trackers.create_invite(KeyGrant(GROUP, name), hash_of(secret))
+    world.revokers.append(lambda: world.owner.revoke_invite("key", name, GROUP))
     world.stack.push_async_callback(pod.close)
     body = t.KeySessionBody(
         secret=secret, peer_id=pod.peer_id, csr_pem=certificates.peer_request(pod.key), name="pod"
@@ -128,23 +125,25 @@ async def writing(world: World) -> Probe:
     return lambda: is_accepted(world.laptop.trackers.publish_file(version))
 
 
-async def _new_device_link(world: World) -> str:
+async def _new_device_invite(world: World) -> str:
     secret = new_secret()
-    body = t.DeviceLinkBody(secret_hash=hash_of(secret), valid_seconds=3600)
-    await world.laptop.trackers.create_device_link(world.laptop.peer_id, body)
+    await world.laptop.trackers.create_invite(
+        t.DeviceGrantBody(peer_id=world.laptop.peer_id), hash_of(secret)
+    )
     return secret
 
 
-async def device_link(world: World) -> Probe:
+async def device_invite(world: World) -> Probe:
     """The probe asks with the key of ana's peer, so that it does not use the link up."""
     body = new_computer_body(
-        await _new_device_link(world), KeptAccount("ben", new_secret()), world.ana.session.identity.key
+        await _new_device_invite(world), KeptAccount("ben", new_secret()), world.ana.session.identity.key
     )
-    world.revokers.insert(0, world.laptop.trackers.revoke_device_links)  # before the laptop signs out
+    # This must run before the laptop signs out.
+    world.revokers.insert(0, lambda: world.laptop.trackers.revoke_invite("device", "all"))
 
     async def probe() -> bool:
         with pytest.raises(ApiProblem) as refusal:
-            await world.stranger.use_device_link(body)
+            await world.stranger.redeem_device_invite(body)
         return {409: True, 403: False}[refusal.value.status]
 
     return probe
@@ -152,28 +151,29 @@ async def device_link(world: World) -> Probe:
 
 async def computers_password(world: World) -> Probe:
     own = KeptAccount("ben", new_secret())
-    await world.stranger.use_device_link(
-        new_computer_body(await _new_device_link(world), own, certificates.new_key())
+    await world.stranger.redeem_device_invite(
+        new_computer_body(await _new_device_invite(world), own, certificates.new_key())
     )
     return lambda: is_accepted(world.stranger.login(own.user, own.password))
 
 
-async def tracker_link(world: World) -> Probe:
+async def tracker_invite(world: World) -> Probe:
     """Two links take turns, so that the act meets an unused one, and a used one. That works again with the same key."""
     request, joins = certificates.make_request(certificates.new_key(), "n2"), []
     for secret in (new_secret(), new_secret()):
-        await world.operator.create_tracker_link(t.TrackerLinkBody(secret_hash=hash_of(secret)))
+        await world.operator.create_cluster_invite(t.TrackerGrantBody(), hash_of(secret))
         nowhere = {"http": "https://127.0.0.1:1", "raft": "127.0.0.1:2"}
         joins.append(t.JoinBody(id="n2", secret=secret, csr_pem=request, peer_ca_csr_pem=request, **nowhere))
-    world.revokers.append(lambda: world.operator.revoke_tracker_link("all"))
+    world.revokers.append(lambda: world.operator.revoke_cluster_invite("tracker", "all"))
     turns = itertools.cycle(joins)
     return lambda: is_accepted(world.stranger.join_node(next(turns)))
 
 
-async def invitation(world: World) -> Probe:
-    """The probe asks for a name that is taken, so that it does not use the invitation up."""
+async def account_invite(world: World) -> Probe:
+    """The probe asks for a name that is taken, so that it does not use the invite up."""
     await world.operator.set_policy("invitation")
-    code = (await (await _new_operator(world, "eve")).create_invitation()).invitation
+    code = new_secret()
+    await (await _new_operator(world, "eve")).create_cluster_invite(AccountGrant(), hash_of(code))
 
     async def probe() -> bool:
         with pytest.raises(ApiProblem) as refusal:
@@ -269,15 +269,15 @@ KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "session": session,
     "announcing": announcing,
     "token": token,
-    "group link": group_link,
+    "group invite": group_invite,
     "access key": access_key,
     "key's session": keys_session,
     "key's token": keys_token,
     "writing": writing,
-    "device link": device_link,
+    "device invite": device_invite,
     "computer's password": computers_password,
-    "tracker link": tracker_link,
-    "invitation": invitation,
+    "tracker invite": tracker_invite,
+    "account invite": account_invite,
     "guest link": guest_link,
     "relay connection": relay_connection,
     "page's token": pages_token,

@@ -17,7 +17,6 @@ import aiohttp
 import msgspec
 import pytest
 
-from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
@@ -166,9 +165,7 @@ class World:
                 for peer in (await bens_phone.list_peers()).peers:
                     await bens_phone.remove_peer(peer.peer_id)
             case "operator's link":
-                await self.operator.recover_user(
-                    "ben", t.RecoveryBody(secret_hash="0" * 64, valid_seconds=60)
-                )
+                await self.operator.recover_user("ben", "0" * 64, 60)
             case "links off":
                 await self.owner.update_group_settings(GROUP, public_links=False)
             case "file removed":

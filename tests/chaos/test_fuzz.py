@@ -53,10 +53,10 @@ def test_a_field_without_values_is_an_error() -> None:
 
 @pytest.mark.slow
 def test_it_finds_a_rejection_that_is_not_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`UseDeviceLink` ends the session of an unnamed device before it checks the new name."""
-    rule = RULES[c.UseDeviceLink]
+    """`RedeemDeviceInvite` ends the session of an unnamed device before it checks the new name."""
+    rule = RULES[c.RedeemDeviceInvite]
 
-    def keeps_its_changes(state: State, command: c.UseDeviceLink, draft: Draft) -> Any:
+    def keeps_its_changes(state: State, command: c.RedeemDeviceInvite, draft: Draft) -> Any:
         try:
             return rule(state, command, draft)
         except RuleError as rejection:
@@ -64,7 +64,7 @@ def test_it_finds_a_rejection_that_is_not_rolled_back(monkeypatch: pytest.Monkey
                 state.undo.commit()
             raise
 
-    monkeypatch.setitem(RULES, c.UseDeviceLink, keeps_its_changes)
+    monkeypatch.setitem(RULES, c.RedeemDeviceInvite, keeps_its_changes)
     assert "the state changed despite Refused" in str(first_failure())
 
 
@@ -86,5 +86,5 @@ def test_it_finds_swarm_counts_that_outlive_the_bans_of_a_deleted_group(
 @pytest.mark.slow
 def test_it_finds_a_rule_that_depends_on_the_order_of_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (permissions, swarms, users):
-        monkeypatch.setattr(module, "sorted", list, raising=False)
+        monkeypatch.setattr(module, "sorted", lambda items, key=None: list(items), raising=False)
     assert "replica" in str(first_failure())

@@ -51,7 +51,7 @@ def test_a_folder_and_its_new_version_reach_another_peer(people: list[Person], t
     ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
     ana.answer("share", str(album), "--group", "crew")
     ana.answer("share", str(tmp_path / "song"), "--group", "crew")
-    ben.answer("join", ana.answer("invite", "crew", "--no-ask")["link"], "--name", "ben")
+    ben.answer("join", ana.answer("invite", "create", "crew", "--no-ask")["link"], "--name", "ben")
     ben.answer("get", "crew/song", "-o", str(tmp_path / "got"))
     ben.answer("get", "crew/album", "-o", str(tmp_path / "got"))
     assert (tmp_path / "got/song").read_bytes() == (tmp_path / "song").read_bytes()

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 from msgspec import inspect
 
-from state_machine.commands import Entry
+from state_machine.commands import Command, Entry
 
 GOLDEN_FILE = Path(__file__).with_name("log_format.txt")
 
@@ -29,10 +29,10 @@ def describe_log_format() -> str:
             case inspect.StructType():
                 name = str(kind.tag or kind.cls.__name__)
                 encoding = "array" if kind.array_like else "map"
-                level = f", since level {kind.cls.min_level}" if kind.tag else ""
+                level = f", since level {kind.cls.min_level}" if issubclass(kind.cls, Command) else ""
                 fields = "".join(f"    {describe_field(field)}\n" for field in kind.fields)
                 structs[name] = f"{name} ({encoding}{level})\n{fields}"
-                return "command" if kind.tag else name
+                return "command" if issubclass(kind.cls, Command) else name
             case inspect.UnionType():
                 return " | ".join(dict.fromkeys(map(describe, kind.types)))
             case inspect.LiteralType():

@@ -12,6 +12,7 @@ from state_machine import limits, queries
 from state_machine.errors import Error
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Outcome
+from testkit.invites import access_key, group_invite, key_user_of
 from testkit.state_digest import state_digest
 
 SECRET = "a" * 64
@@ -31,7 +32,7 @@ def test_a_flood_of_one_action_evicts_only_its_own_audit_entries(
     world: World, user: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "GROUP_LOG_ENTRIES_MAX", 12)
-    world.ok(c.CreateGroupLink("g", SECRET, 2, 99, False, "adm", 9))
+    world.ok(group_invite("g", SECRET, 2, 99, False, "adm", 9))
     world.ok(c.LeaveGroup("g", "mem", 9, 99))
     world.ok(c.EnterGroup("g", SECRET, "mem", 9))
     before = logged(world)
@@ -46,12 +47,12 @@ def test_many_accounts_cannot_evict_the_audit_entries_of_admins(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "GROUP_LOG_ENTRIES_MAX", 12)
-    world.ok(c.CreateGroupLink("g", SECRET, 100, 99, False, "own", 9))
+    world.ok(group_invite("g", SECRET, 100, 99, False, "own", 9))
     world.ok(c.DemoteMember("g", "adm", "adm", 9, 99))
     world.ok(c.AssignGroup("g", "two", 9))
     before = logged(world)
     for number in range(30):
-        world.ok(c.RegisterByLink(f"user{number}", "h", "g", SECRET, 9))
+        world.ok(c.RegisterWithInvite(f"user{number}", "h", "g", SECRET, 9))
     assert logged(world) == before + [(f"user{number}", "enter") for number in range(18, 30)]
 
 
@@ -130,8 +131,8 @@ def test_a_flood_of_requests_does_not_evict_the_cached_responses_of_others(
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 10)
     callers = ["mem"] * 30
     if flooder == "many keys":
-        keys = [c.CreateAccessKey("g", f"k{n}", f"{n:064x}", True, 0, "adm", 9) for n in range(30)]
-        callers = [world.ok(key)["user"] for key in keys]
+        keys = [access_key("g", f"k{n}", f"{n:064x}", True, 0, "adm", 9) for n in range(30)]
+        callers = [key_user_of(world.ok(key)) for key in keys]
     for minted_ms in (1, 2, 3):
         request(world.machine, "own", minted_ms)
     restored = copy_of(world.machine)

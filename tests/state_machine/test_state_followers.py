@@ -11,6 +11,7 @@ from state_machine import limits
 from state_machine.errors import Code
 from state_machine.follower_reports import FollowerNote, FollowerReport, FollowerSpan
 from state_machine.rollout import is_list_full, standings
+from testkit.invites import access_key, key_user_of
 from testkit.trackers.in_memory import peer_id
 
 
@@ -69,23 +70,13 @@ def test_a_follower_ends_with_its_membership_and_its_group(fleet: Followers) -> 
 
 def test_the_followers_of_a_key_end_with_it(fleet: Followers) -> None:
     user, peer = (
-        fleet.ok(
-            c.CreateAccessKey(
-                group="g",
-                name="ci",
-                secret_hash="7" * 64,
-                may_write=False,
-                expires_ms=0,
-                actor="own",
-                at_ms=9,
-            )
-        )["user"],
+        key_user_of(fleet.ok(access_key("g", "ci", "7" * 64, False, 0, "own", 9))),
         peer_id("server"),
     )
     fleet.ok(c.PutKeyPeer(peer_id=peer, user=user, name="server", at_ms=9))
     fleet.ok(c.PutFollower("g", peer, FollowerReport(1), 1, user))
     assert fleet.stand(1) == ["off"]
-    fleet.ok(c.RevokeAccessKey(group="g", name="ci", actor="own", at_ms=9, token_expiry_ms=99))
+    fleet.ok(c.RevokeInvite("key", "ci", "g", actor="own", at_ms=9, token_expiry_ms=99))
     assert fleet.stand(1) == []
     fleet.ok(c.ForgetKeyPeers((peer,), 9))
     assert len(fleet.state.followers) == 0

@@ -12,7 +12,9 @@ from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.copies import Census
 from state_machine.errors import Error
+from state_machine.invites import GroupGrant
 from state_machine.outcomes import Applied
+from testkit.invites import access_key, access_keys_of, group_invite
 from testkit.trackers.in_memory import peer_id
 
 INVITE, USED_INVITE, OWNERS_INVITE, KEY = (letter * 64 for letter in "abcd")
@@ -26,10 +28,10 @@ class Granted(World):
         for user in ("ida", "kim"):
             self.ok(c.RegisterUser(user, "h", 9))
         for secret, uses, admin in ((INVITE, 5, "adm"), (USED_INVITE, 1, "adm"), (OWNERS_INVITE, 5, "own")):
-            self.ok(c.CreateGroupLink("g", secret, uses, 99, True, admin, 9))
+            self.ok(group_invite("g", secret, uses, 99, True, admin, 9))
         for secret, user in ((INVITE, "out"), (USED_INVITE, "ida"), (OWNERS_INVITE, "kim")):
             self.ok(c.EnterGroup("g", secret, user, 9))
-        self.ok(c.CreateAccessKey("g", "ci", KEY, True, 0, "adm", 9))
+        self.ok(access_key("g", "ci", KEY, True, 0, "adm", 9))
         for user in ("adm", "mem", "two"):
             self.ok(c.PutKeeper("g", self.peer[user], user, 9))
         self.ok(c.AcceptKeeper("g", self.peer["mem"], "adm", 9))
@@ -52,10 +54,10 @@ class Granted(World):
 
 
 GRANTS: dict[str, Callable[[Granted], bool]] = {
-    "invite": lambda world: INVITE in world.state.group_links.rows("g"),
+    "invite": lambda world: INVITE in world.state.invites_of(GroupGrant, "g"),
     "join request": lambda world: world.has_request("out"),
     "join request by a used-up invite": lambda world: world.has_request("ida"),
-    "access key": lambda world: bool(world.state.access_keys.rows("g")),
+    "access key": lambda world: bool(access_keys_of(world.state, "g")),
     "own replica": lambda world: world.has_active_replica("adm"),
     "accepted replica": lambda world: world.has_active_replica("mem"),
     "public link": Granted.is_public_link_valid,
@@ -123,10 +125,10 @@ def test_demotions_cannot_grow_the_list_of_replicas_without_bound(monkeypatch: p
     assert len(world.state.keepers.rows("g")) == 2
 
 
-@pytest.mark.parametrize(("link_id", "remaining"), [(INVITE[:8], ["ida", "kim"]), ("", ["ida"])])
-def test_revoking_an_invite_drops_the_requests_that_came_by_it(link_id: str, remaining: list[str]) -> None:
+@pytest.mark.parametrize(("invite_id", "remaining"), [(INVITE[:8], ["ida", "kim"]), ("all", ["ida"])])
+def test_revoking_an_invite_drops_the_requests_that_came_by_it(invite_id: str, remaining: list[str]) -> None:
     world = Granted()
-    world.ok(c.RevokeGroupLinks("g", link_id, "own", 9))
+    world.ok(c.RevokeInvite("group", invite_id, "g", "own", 9))
     assert list(queries.list_join_requests(world.state, "g")) == remaining
 
 
@@ -138,7 +140,7 @@ def test_revoking_an_invite_drops_the_requests_that_came_by_it(link_id: str, rem
 def test_the_admins_of_a_former_tracker_owner_cannot_create_accounts(loss: c.AnyCommand) -> None:
     world = Granted()
     world.ok(c.ClaimTracker("n1", "own", False, None))
-    registration = c.RegisterByLink("new", "h", "g", INVITE, 9)
+    registration = c.RegisterWithInvite("new", "h", "g", INVITE, 9)
     assert isinstance(run(copy_of(world.machine), registration), Applied)
     world.ok(loss)
     assert world.no(registration).error == Error.INVITE_NEEDS_ACCOUNT

@@ -15,7 +15,6 @@ from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash
 from state_machine import codec, queries, timestamps
 from state_machine import commands as c
 from state_machine.errors import Code
-from state_machine.invites import NodeInvite
 from state_machine.levels import FIRST_LEVEL, LEVEL, NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Refused
@@ -177,7 +176,7 @@ def test_a_timestamp_that_could_overflow_is_malformed(at_ms: int) -> None:
 def test_every_timestamp_in_a_command_is_bounded() -> None:
     bounds = {
         f"{struct.__name__}.{field.name}": getattr(field.type, "le", None)
-        for struct in (*RULES, NodeInvite)
+        for struct in RULES
         for field in msgspec.inspect.type_info(struct).fields
         if field.name.endswith("_ms")
     }

@@ -10,10 +10,12 @@ from state_machine import commands as c
 from state_machine import limits
 from state_machine.errors import Error
 from state_machine.events import Change
+from state_machine.invites import GroupGrant, KeyGrant
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Refused
 from state_machine.state.meter import METER
 from state_machine.state.rows import Claim, Holding, Keeper, Peer, RemovedFile, keeper_key, swarm_key
+from testkit.invites import access_key, group_invite
 from testkit.trackers.in_memory import peer_id
 
 DAY_MS = 86_400_000
@@ -188,16 +190,16 @@ def test_what_a_password_change_must_revoke_is_bounded(world: World, monkeypatch
     assert world.error(c.CreateGroup("c", "eve", 0)) is Error.TOO_MANY_MEMBERSHIPS
     world.ok(c.AcceptRequest(group="a", user="eve", actor="ann", at_ms=0))
 
-    link = c.CreateGroupLink(
+    link = group_invite(
         group="b", secret_hash=manifest(1), uses=1, ask=False, expires_ms=9, actor="ann", at_ms=0
     )
-    key = c.CreateAccessKey(
+    key = access_key(
         group="a", name="k", secret_hash=manifest(2), may_write=False, expires_ms=0, actor="ann", at_ms=0
     )
     world.ok(link)
     world.ok(key)
-    assert world.error(replace(link, group="a")) is Error.TOO_MANY_CREDENTIALS
-    assert world.error(replace(key, group="b")) is Error.TOO_MANY_CREDENTIALS
+    assert world.error(replace(link, grant=GroupGrant("a"))) is Error.TOO_MANY_CREDENTIALS
+    assert world.error(replace(key, grant=KeyGrant("b", "k"))) is Error.TOO_MANY_CREDENTIALS
     entering = c.EnterGroup(group="b", secret_hash=manifest(1), actor="eve", at_ms=0)
     assert world.error(entering) is Error.TOO_MANY_MEMBERSHIPS
 

@@ -75,7 +75,7 @@ def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
 def ben(ana: Person, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
     ben = Person(tmp_path_factory.mktemp("ben") / "home")
     try:
-        ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+        ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("TRIMARAN_HOME", str(ben.home))
             yield ben

@@ -73,7 +73,7 @@ def ben(ana: Person, python: Path, tmp_path: Path) -> Iterator[Programmer]:
     """An admin of `crew` whose peer does not run."""
     person, folder = Person(tmp_path / "home"), tmp_path / "work"
     name = f"ben{os.urandom(3).hex()}"
-    person.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
+    person.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
     ana.answer("member", "role", "crew", name, "admin")
     person.answer("stop")
     shutil.copytree(
@@ -219,7 +219,10 @@ def test_one_client_joins_two_clusters(ana: Person, ben: Programmer, tmp_path: P
     try:
         lab.answer("start", "--name", "lea", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         lab.answer("group", "create", "lab")
-        links = [ana.answer("invite", "crew")["link"], lab.answer("invite", "lab")["link"]]
+        links = [
+            ana.answer("invite", "create", "crew")["link"],
+            lab.answer("invite", "create", "lab")["link"],
+        ]
         ben.run(f"""
 import trimaran
 

@@ -89,7 +89,7 @@ def test_each_exception_has_its_exit_code(
     ("words", "said"),
     [
         (["share", __file__, "--wait", "--timeout", "15"], "is not a time for --timeout."),
-        (["invite", "crew", "--for", "15"], "is not a time for --for."),
+        (["invite", "create", "crew", "--expires", "15"], "is not a time for --expires."),
         (["cluster", "remove", "n1"], "Type this on a computer with a tracker."),
     ],
 )

@@ -179,13 +179,13 @@ class Deployment:
     def add_member(self, user: str) -> Device:
         """Return the running device of a new member."""
         device = self._new_device(user)
-        device.cli.answer("join", self.owner.cli.answer("invite", GROUP)["link"], "--name", user)
+        device.cli.answer("join", self.owner.cli.answer("invite", "create", GROUP)["link"], "--name", user)
         return device
 
     def add_owner_device(self, name: str) -> Device:
         """Return another running device of the owner."""
         device = self._new_device(name)
-        device.cli.answer("join", self.owner.cli.answer("invite", "--device")["link"])
+        device.cli.answer("join", self.owner.cli.answer("invite", "create", "--device")["link"])
         return device
 
     def add_replica(self, user: str) -> Device:

@@ -1,4 +1,4 @@
-"""The verbs for the user's account, and for the user's peers."""
+"""The verbs for the user's account."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from trimaran.verbs.verb import Runs, Subject, verb
 class Account(Subject):
     @verb(runs=Runs.ANYWHERE)
     def register(
-        self, user: str, password: str, *, invitation: str = "", on_note: r.OnNote | None = None
+        self, user: str, password: str, *, invite: str = "", on_note: r.OnNote | None = None
     ) -> r.WhoReport:
         """Create an account, and sign in with it on this peer. The home keeps the trackers' addresses."""
 
@@ -42,13 +42,3 @@ class Account(Subject):
     @verb()
     def change_password(self, new_password: str, *, password: str | None = None) -> r.Done:
         """Change your password, and end all your other sessions. Without `password`, use the one that the home keeps."""
-
-
-class Peers(Subject):
-    @verb(page=True)
-    def create_link(self, *, valid_seconds: int = 900) -> r.DeviceLink:
-        """Make a link with which your next computer signs in as you (`join`). It works once."""
-
-    @verb(repeatable=True)
-    def revoke_links(self) -> r.LinksEnded:
-        """End your unused links for a next computer."""

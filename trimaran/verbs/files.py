@@ -11,8 +11,9 @@ from trimaran import reports as r
 from trimaran.errors import UnfinishedError, usage_error
 from trimaran.hints import command_line
 from trimaran.values import Source, source_of
-from trimaran.verbs.groups import WEEK_SECONDS
 from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
+
+WEEK_SECONDS = 7 * 86_400
 
 RESTARTS_MAX: Final = 3  # of the peer during a read, without a byte between them
 LINKS_MAX: Final = 40  # on the way to one file, as in Linux

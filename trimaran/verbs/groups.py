@@ -7,8 +7,6 @@ from collections.abc import Callable
 from trimaran import reports as r
 from trimaran.verbs.verb import Asks, Subject, verb
 
-WEEK_SECONDS = 7 * 86_400
-
 
 class Groups(Subject):
     @verb(page=True, repeatable=True)
@@ -56,30 +54,35 @@ class Groups(Subject):
         the peer knew."""
 
 
-class GroupLinks(Subject):
+class Invites(Subject):
+    """Invites to a group (admins), or with `device=True` and no group, invites for your own next device."""
+
     @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def create(
         self,
-        group: str,
+        group: str = "",
         *,
+        device: bool = False,
         uses: int = 1,
-        valid_seconds: int = WEEK_SECONDS,
+        valid_seconds: int | None = None,
         ask: bool | None = None,
         read_only: bool = False,
-    ) -> r.GroupLink:
-        """Make a link with which `uses` people can enter a group (admins).
+    ) -> r.Invite:
+        """Create an invite. Its `link` is returned only this once; pass it to `Client.join`.
 
-        With `ask` they only ask to join. That is the default for more than one person. With `read_only` they become
-        readers, who download and change nothing.
+        A group invite admits `uses` people, and lasts a week by default. With `ask`, which is the default for more than
+        one use, they only request to join. With `read_only` they become readers.
+
+        A device invite signs one device in as you. It lasts 15 minutes by default, and at most a day.
         """
 
     @verb(page=True, repeatable=True)
-    def revoke(self, group: str, link_id: str) -> r.LinksEnded:
-        """End a link to a group; "all" ends every one (admins)."""
+    def revoke(self, invite_id: str, group: str = "", *, device: bool = False) -> r.InvitesRevoked:
+        """Revoke an invite, or with "all" every one. Raises `NotFoundError` for an unknown id."""
 
     @verb(page=True, repeatable=True)
-    def list(self, group: str) -> list[r.GroupLink]:
-        """List the links to a group that can still be used (admins)."""
+    def list(self, group: str = "", *, device: bool = False) -> list[r.Invite]:
+        """List the invites that can still be used, oldest first."""
 
 
 class Keys(Subject):

@@ -92,7 +92,7 @@ class Caller(Protocol):
 
 
 class Subject:
-    """A class whose methods are verbs. Its name begins theirs, as in `group_links.create`."""
+    """A class whose methods are verbs. Its name begins theirs, as in `invites.create`."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller

@@ -18,6 +18,7 @@ _WITH_SUBCOMMANDS = frozenset(
         "group",
         "member",
         "device",
+        "invite",
         "key",
         "trash",
         "peer",

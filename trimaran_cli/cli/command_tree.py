@@ -42,7 +42,7 @@ COMMANDS: dict[str, dict[str, str]] = {
         "get get:get": "Download shares from all their peers at once, verifying every byte.",
         "cat cat:cat": "Write shared files to stdout, without downloading them first.",
         "sync sync:app": "Keep folders in sync with a group.",
-        "invite first_steps.invite:invite": "Make a link with which another person can enter a group (admins).",
+        "invite invites:app": "Invite people to a group, or add devices, trackers and accounts.",
         "join first_steps.join:join": "Enter a group with the link that you were sent.",
         "send links.send:send": "Send a file or a folder to whoever gets the link.",
     },

@@ -49,6 +49,9 @@ RENAMED = {
     "doctor": "tracker doctor",
     # The daemon.
     "peer limits": "config",
+    # Invites.
+    "cluster invitation": "invite create --account",
+    "tracker invite": "invite create --tracker",
     # Files and transfers.
     "cancel": "transfer cancel",
     "completion": "--install-completion",

@@ -23,11 +23,11 @@ def register(
     /,
     *,
     password_stdin: PasswordFromStdin = False,
-    invitation: Annotated[
+    invite: Annotated[
         str,
         Parameter(
-            env_var="TRIMARAN_INVITATION",
-            help="The invitation, if the cluster requires one. Other users of this device can see a command line.",
+            env_var="TRIMARAN_INVITE",
+            help="The invite, if the cluster requires one. Other users of this device can see a command line.",
         ),
     ] = "",
     common: CommonOptions = DEFAULTS,
@@ -44,7 +44,7 @@ def register(
     peer_settings(common)  # without trackers, nobody needs to type a password
     password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
     with CommandClient(common) as client:
-        report = client.account.register(user, password, invitation=invitation, on_note=out.note)
+        report = client.account.register(user, password, invite=invite, on_note=out.note)
     out.answer(report, f"Registered and signed in as {report.user}.")
 
 

@@ -74,4 +74,3 @@ OperatorFolder = Annotated[
     ),
 ]
 AsOperator = Annotated[bool, Parameter(help="Act as a cluster operator, not as a user.")]
-InvitationSeconds = Annotated[int, Parameter(metavar="SECONDS", help="How long it can be used.")]

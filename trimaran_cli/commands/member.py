@@ -117,9 +117,11 @@ def remove(
             unaware = client.members.unaware_peers(group, user)
         out.answer({"revision": removal.revision, "unaware": unaware}, f"Removed {user} from {group}.")
         note_unaware_peers(out, unaware, user)
-        if removal.links_ended:
-            invites = format_count(removal.links_ended, "invite")
-            out.note(f"Revoked {invites} to {group}. To create a new one: {command_line('invite', group)}")
+        if removal.invites_revoked:
+            invites = format_count(removal.invites_revoked, "invite")
+            out.note(
+                f"Revoked {invites} to {group}. To create a new one: {command_line('invite create', group)}"
+            )
 
     if not pending:
         return _for_each_user(common, users, remove_user)

@@ -78,7 +78,7 @@ FIRST: tuple[Section, ...] = (
             Choice("Open the web UI", lambda _: ["ui"]),
             Choice("Share a file or a folder", _share),
             Choice("Download files", _get),
-            Choice("Invite a person to a group", lambda ask: ["invite", ask.my_group()]),
+            Choice("Invite a person to a group", lambda ask: ["invite", "create", ask.my_group()]),
             Choice("Join a group: I was sent a link", lambda _: ["join"]),
             MORE,
         ),

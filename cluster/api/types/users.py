@@ -20,7 +20,7 @@ class Register(Operation[RegisterAnswer]):
 
     user: UserName
     password: Password
-    invitation: str = ""
+    invite: str = ""  # the secret of an account invite
 
 
 class SessionAnswer(Answer, frozen=True, kw_only=True):

@@ -51,7 +51,7 @@ class Follower:
         if (entries and contradicts_commit) or self._has_other_log(m):
             state.host.fatal(
                 f"This node has another log than the leader {node_id}, so one of the two was put back from an old copy. "
-                f"If the other nodes go on, replace this one: `{command_line('cluster remove', 'NODE')}`, then `{command_line('tracker invite', 'NODE', raft='HOST:PORT')}`. If all "
+                f"If the other nodes go on, replace this one: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`. If all "
                 "nodes were put back from copies, begin a new cluster with the copy that has the most: "
                 f"`{command_line('tracker doctor', 'DIR')}`, then `{command_line('tracker restore', 'DIR')}`."
             )

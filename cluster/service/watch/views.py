@@ -4,7 +4,7 @@ The path of an event determines the users who may see it:
 
     /groups/{g}                       all who may know of the group; its deletion, also its last members
     /groups/{g}/join-requests/{u}     the admins of the group, and u
-    /groups/{g}/links/{l}             the admins
+    /groups/{g}/invites/{i}           the admins
     /groups/{g}/members/{u}           the members, and u, who may have been removed
     /groups/{g}/...                   the members
     /users/{u}/...                    u
@@ -47,7 +47,7 @@ class View:
                 return self.sees_all_groups or group in self.known_groups
             case ["", "groups", _, "members" | "join-requests", subject] if subject == self.user:
                 return True
-            case ["", "groups", group, "join-requests" | "links", _]:
+            case ["", "groups", group, "join-requests" | "invites", _]:
                 return self._was_member(group, revision, is_admin=True)
             case ["", "groups", group, *_]:
                 return self._was_member(group, revision)

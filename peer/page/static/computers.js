@@ -25,7 +25,7 @@ async function removeComputer({ peer_id }, name, tell) {
 function AddComputer({ me, onClose }) {
   const shown = (made) => html`<${Copy} text=${made.link} label="Link"/>
     <p>On the other computer, type <code>trimaran join</code> and paste this link. It works once, until ${time(made.expires_at)}.</p>`;
-  return html`<${MakeSecret} title="Add a computer" yes="Make a link" make=${() => act("peers.create_link", {})}
+  return html`<${MakeSecret} title="Add a computer" yes="Make a link" make=${() => act("invites.create", { device: true })}
       shown=${shown} onClose=${onClose}>
     <p>A link signs one more computer in as <strong>${me}</strong>, in all your groups. Give it to nobody else.</p><//>`;
 }

@@ -1,4 +1,4 @@
-// The secrets of a group: invitation links, access keys and guest links.
+// The secrets of a group: invites, access keys and guest links.
 
 import { html, useState } from "/preact.js";
 import { act, hinting } from "/peer.js";
@@ -30,14 +30,14 @@ export function MakeSecret({ title, yes, make, shown, onClose, children }) {
 
 export function Invite({ group, onClose }) {
   const title = `Invite people to ${group.name}`;
-  const open = useAnswer(isAdmin(group) && "group_links.list", { group: group.name }, group.changes).answer?.length;
+  const open = useAnswer(isAdmin(group) && "invites.list", { group: group.name }, group.changes).answer?.length;
   if (!isAdmin(group)) {
     const admins = group.members.filter(isAdmin).map((member) => member.user);
     return html`<${Dialog} title=${title} onClose=${onClose}>
       <p>Only the owner and admins make links. Ask ${named(admins, "or") || group.owner} for one, and pass it on.</p><//>`;
   }
   const make = ({ role, seconds }) =>
-    act("group_links.create", { group: group.name, read_only: role === "reader", valid_seconds: Number(seconds) });
+    act("invites.create", { group: group.name, read_only: role === "reader", valid_seconds: Number(seconds) });
   const shown = (made) => html`<p>Send this link to one person. It is shown only now.</p><${Copy} text=${made.link} label="Link"/>
     <p class="quiet">It makes one ${made.read_only ? "reader" : "member"}, until ${time(made.expires_at)}. ${made.makes_accounts
       ? html`They install Trimaran, type <code>trimaran ui</code>, and paste it there.`
@@ -51,10 +51,10 @@ export function Invite({ group, onClose }) {
 }
 
 export function Links({ group: { name: group, changes } }) {
-  const [run, outcome] = useActs(), { answer, error } = useAnswer("group_links.list", { group }, changes);
-  const revoke = (link_id) => run(async () => {
-    const { links_ended } = await act("group_links.revoke", { group, link_id });
-    say(`${counted(links_ended, "link")} can no longer be used.`);
+  const [run, outcome] = useActs(), { answer, error } = useAnswer("invites.list", { group }, changes);
+  const revoke = (invite_id) => run(async () => {
+    const { invites_revoked } = await act("invites.revoke", { group, invite_id });
+    say(`Revoked ${counted(invites_revoked, "invite")}.`);
   });
   const rows = answer?.map((link) => ({
     key: link.id, label: `link ${link.id}`,
@@ -63,7 +63,7 @@ export function Links({ group: { name: group, changes } }) {
     items: [{ text: "Revoke", danger: true, onClick: () => revoke(link.id) },
       answer.length > 1 && { text: `Revoke all ${answer.length} links`, danger: true, onClick: () => revoke("all") }],
   }));
-  return html`<${List} title="Invitation links" columns=${["Link", "Until", "Used"]} rows=${rows} error=${error} outcome=${outcome}
+  return html`<${List} title="Invites" columns=${["Invite", "Until", "Used"]} rows=${rows} error=${error} outcome=${outcome}
     empty="No link is open."/>`;
 }
 

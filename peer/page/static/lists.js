@@ -34,7 +34,7 @@ const Sentences = ({ all }) => all.filter(Boolean).map((each) =>
 
 /** What an act ends, as a sentence. `ending` are its `Consequences`. */
 export function endsWords(verb, { links, keys, keepers }) {
-  const all = [links && counted(links, "invitation link"), keys.length && named(keys.map(keyWords)),
+  const all = [links && counted(links, "invite"), keys.length && named(keys.map(keyWords)),
     keepers.length && `the keeper${keepers.length > 1 ? "s" : ""} ${named(keepers)}`].filter(Boolean);
   return all.length > 0 && `${verb} ${named(all)}.`;
 }

@@ -66,7 +66,7 @@ function memberActs({ name: group, role, members }) {
       const ending = await foresee("kick", user);
       const text = [`${user} gets no more files, and keeps those that have arrived. The group loses the copies on ${user}'s computers.`];
       if (!await agree({ title: `Remove ${user} from ${group}?`, yes: "Remove", text, ending })) return null;
-      const { links_ended: links } = await act("members.remove", { group, user });
+      const { invites_revoked: links } = await act("members.remove", { group, user });
       const said = [`${user} is no longer a member of ${group}.`, endsWords("This has ended", { ...ending, links })];
       tell(said); // the next answer takes some seconds
       return [...said, unawareWords(await act("members.unaware_peers", { group, user }).catch(() => null), user)];

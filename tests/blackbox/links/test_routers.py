@@ -102,7 +102,7 @@ def test_two_homes_need_no_server_if_one_router_opens_ports(stack: ExitStack, tm
     said = ana.run("start", "--name", "ana", "--map-port").stdout
     assert f"reach the tracker at https://{router.address}:" in said
     ana.answer("share", str(tmp_path / "anas"), "--group", "crew")
-    ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+    ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
     assert ben.answer("get", "crew/anas", "-o", str(tmp_path / "at-ben"))["verified"]
 
     # Ben's router opens no port, so Ana's tracker is his relay.

@@ -115,7 +115,15 @@ def test_a_node_joins_by_invite_and_leaves(tmp_path: Path) -> None:
     two: Process | None = None
     try:
         invite = run(
-            "tracker", "invite", "n2", "--raft", f"127.0.0.1:{port + 101}", environment=home, as_json=False
+            "invite",
+            "create",
+            "--tracker",
+            "--node-id",
+            "n2",
+            "--raft",
+            f"127.0.0.1:{port + 101}",
+            environment=home,
+            as_json=False,
         )
         assert invite.code == 0, invite
         file = tmp_path / "n2.invite"

@@ -57,14 +57,16 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     made = nodes.ok("cluster", "operator", "add", "--data-dir", n2, "--name", "ana")
     removed = nodes.ok("cluster", "remove", "n1")
     assert removed["revoked_operators"] == ["operator"], "the lost disk may be in other hands"
-    nodes.ok("tracker", "invite", "n4", "--raft", f"127.0.0.1:{nodes.port + 100}")
+    invite = nodes.ok(
+        "invite", "create", "--tracker", "--node-id", "n4", "--raft", f"127.0.0.1:{nodes.port + 100}"
+    )
 
     listed = {each["name"]: each for each in nodes.ok("cluster", "operator", "list")["operators"]}
     assert listed["ana"]["key"] == made["key"]
     assert listed["operator"]["revoked_at_ms"]
     acts = nodes.ok("cluster", "log")["acts"]
     assert [(act["who"], act["action"], *act["parameters"].values()) for act in acts] == [
-        ("ana", "invite_node", "n4"),
+        ("ana", "create_cluster_invite", "tracker", invite["id"], "n4"),
         ("ana", "remove_node", "n1"),
         ("node n2", "create_operator", "ana"),
     ]

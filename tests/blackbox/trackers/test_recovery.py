@@ -63,7 +63,9 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
     assert [node["id"] for node in nodes.status("n3")["nodes"]] == ["n3"]
     invite = tmp_path / "n4.invite"
     raft = f"127.0.0.1:{nodes.port + 101}"  # where n2 was
-    invite.write_text(nodes.ok("tracker", "invite", "n4", "--raft", raft, "--operator", n3)["invite"])
+    invite.write_text(
+        nodes.ok("invite", "create", "--tracker", "--node-id", "n4", "--raft", raft, "--operator", n3)["link"]
+    )
     n4 = str(nodes.data / "n4")
     nodes.ok("tracker", "init", "--join", str(invite), "--http", nodes.url("n2"), "--data-dir", n4)
     nodes.running["n4"] = Process(["tracker", "run", "--data-dir", n4], {})

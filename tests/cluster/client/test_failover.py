@@ -249,7 +249,7 @@ async def test_what_no_tracker_supports_is_refused_at_once(tracker: StartTracker
 
     first, second = await tracker(unsupported), await tracker(unsupported)
     with pytest.raises(ApiProblem) as caught:
-        await client(first, second).invite_node("n9", "host:1")
+        await client(first, second).transfer_leadership()
     assert caught.value.code == "unsupported"
     assert [len(first.seen), len(second.seen)] == [1, 1]
 
@@ -371,10 +371,10 @@ async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
     assert "nothing was done" not in caught.value.message
 
 
-async def test_an_invite_whose_answer_was_lost_is_not_created_again(
+async def test_an_unrepeatable_request_whose_answer_was_lost_is_not_sent_again(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     first, second = await tracker(drop), await tracker(drop)
     with pytest.raises(UnknownOutcome):
-        await client(first, second).within(1).invite_node("n9", "host:1")
+        await client(first, second).within(1).transfer_leadership()
     assert len(first.seen) + len(second.seen) == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from cluster.api.group_links import GroupLink, new_secret, pin_of
+from cluster.api.invite_links import InviteLink, new_secret, pin_of
 from cluster.client.pinned_ca import fetch_ca
 from cluster.node.certificates.authority import ClusterAuthority
 
@@ -17,5 +17,5 @@ async def test_a_second_certificate_behind_the_pinned_one_is_not_trusted() -> No
         return web.Response(text=real + attackers)
 
     async with RawTestServer(answer) as server:
-        link = GroupLink(f"http://127.0.0.1:{server.port}", "crew", new_secret(), pin_of(real))
+        link = InviteLink("group", "crew", f"http://127.0.0.1:{server.port}", new_secret(), pin_of(real))
         assert await fetch_ca(link) == real.encode()

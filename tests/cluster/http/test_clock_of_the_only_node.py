@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.api.invite_links import hash_of, new_secret
 from state_machine import limits
 from testkit.trackers.in_memory import Trackers, running
 from testkit.waiting import until
@@ -132,10 +133,11 @@ async def test_tokens_stay_revoked_until_their_time_has_really_passed(
 async def test_a_laptop_that_is_never_awake_for_long_still_makes_room(
     trackers: Trackers, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "INVITATIONS_MAX", 1)
+    monkeypatch.setattr(limits, "ACCOUNT_INVITES_MAX", 1)
 
     async def invite() -> int:
-        return (await trackers.call("POST", "/v1/invitations", body={}, key="")).status
+        body = {"grant": {"type": "account"}, "secret_hash": hash_of(new_secret())}
+        return (await trackers.call("POST", "/v1/cluster/invites", body=body)).status
 
     assert await invite() == 200
     assert await invite() != 200

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,7 +40,7 @@ ANNOUNCEMENT = {"addresses": ["http://h:1"], "facts": []}
 
 REPORT = {"name": "hull.bin", "manifest_id": manifest_id("a"), "peer_id": ANNAS, "fault": "bad_piece"}
 JOIN = {"id": "n9", "secret": "guess", "raft": "h:1", "http": "h:2", "csr_pem": "", "peer_ca_csr_pem": ""}
-DEVICE_LINK = {"secret_hash": "0" * 64, "valid_seconds": 60}
+NEW_INVITE = {"secret_hash": "0" * 64, "valid_seconds": 60}
 NEW_COMPUTER = {
     "user": "anna",
     "secret": "invented",
@@ -53,10 +54,9 @@ SAMPLES: dict[str, Sample] = {
     "status": Sample("/v1/status", stranger=200),
     "list_nodes": Sample("/v1/cluster/nodes"),
     "remove_node": Sample("/v1/cluster/nodes/n2"),
-    "create_tracker_link": Sample("/v1/cluster/links", {"secret_hash": "0" * 64}),
-    "list_tracker_links": Sample("/v1/cluster/links"),
-    "revoke_tracker_link": Sample("/v1/cluster/links/all"),
-    "invite_node": Sample("/v1/cluster/invites", {"id": "n9", "raft": "h:1"}),
+    "create_cluster_invite": Sample("/v1/cluster/invites", NEW_INVITE | {"grant": {"type": "tracker"}}),
+    "list_cluster_invites": Sample("/v1/cluster/invites/tracker"),
+    "revoke_cluster_invite": Sample("/v1/cluster/invites/tracker/all"),
     "join_node": Sample("/v1/cluster/joins", JOIN, stranger=403),
     "transfer_leadership": Sample("/v1/cluster/leader", {"to": "n2"}),
     "create_operator": Sample("/v1/cluster/operators", {"name": "eve", "csr_pem": ""}),
@@ -78,7 +78,6 @@ SAMPLES: dict[str, Sample] = {
     "enable_user": Sample("/v1/cluster/users/anna/disabled"),
     "delete_user": Sample("/v1/cluster/users/anna"),
     "set_policy": Sample("/v1/policy", {"registration": "open"}),
-    "create_invitation": Sample("/v1/invitations", {}),
     "register": Sample("/v1/users", {"user": "anna", "password": PASSWORD}, stranger=409),
     "login": Sample("/v1/sessions", {"user": "anna", "password": "wrong"}, stranger=401),
     "logout": Sample("/v1/sessions/current", stranger=200),
@@ -109,17 +108,14 @@ SAMPLES: dict[str, Sample] = {
     "withdraw_request": Sample("/v1/groups/boats/own-join-request", stranger=404),
     "reject_request": Sample("/v1/groups/boats/join-requests/anna"),
     "show_ca": Sample("/v1/ca", stranger=200),
-    "list_links": Sample("/v1/groups/boats/links"),
-    "create_link": Sample("/v1/groups/boats/links", {"secret_hash": "0" * 64}),
-    "revoke_link": Sample("/v1/groups/boats/links/all"),
+    "list_invites": Sample("/v1/invites/group?group=boats"),
+    "create_invite": Sample("/v1/invites", NEW_INVITE | {"grant": {"type": "group", "group": "boats"}}),
+    "revoke_invite": Sample("/v1/invites/group/all?group=boats"),
     "enter_group": Sample("/v1/groups/boats/entries", {"secret": "invented"}),
-    "register_by_link": Sample(
+    "register_with_invite": Sample(
         "/v1/groups/boats/accounts", {"user": "new", "password": PASSWORD, "secret": "invented"}
     ),
     "group_log": Sample("/v1/groups/boats/log"),
-    "list_access_keys": Sample("/v1/groups/boats/access-keys"),
-    "create_access_key": Sample("/v1/groups/boats/access-keys", {"name": "ci", "secret_hash": "0" * 64}),
-    "revoke_access_key": Sample("/v1/groups/boats/access-keys/ci"),
     "login_with_key": Sample(
         "/v1/groups/boats/sessions",
         {"secret": "invented", "peer_id": BENS, "csr_pem": "", "name": "pc"},
@@ -162,10 +158,8 @@ SAMPLES: dict[str, Sample] = {
     "list_signing_keys": Sample("/v1/keys", stranger=200),
     "list_peers": Sample("/v1/peers", stranger=200),
     "remove_peer": Sample(f"/v1/peers/{ANNAS}", stranger=404),
-    "create_device_link": Sample(f"/v1/peers/{ANNAS}/links", DEVICE_LINK),
-    "revoke_device_links": Sample("/v1/users/me/links", stranger=200),
-    "recover_user": Sample("/v1/cluster/users/anna/links", DEVICE_LINK),
-    "use_device_link": Sample("/v1/peers", NEW_COMPUTER),
+    "recover_user": Sample("/v1/cluster/users/anna/recovery", NEW_INVITE),
+    "redeem_device_invite": Sample("/v1/peers", NEW_COMPUTER),
     "claim_run": Sample(f"/v1/peers/{ANNAS}/runs", {}),
     "put_peer": Sample(f"/v1/peers/{ANNAS}", {"csr_pem": ""}, stranger=409),
     "announce": Sample(f"/v1/peers/{ANNAS}/announce", ANNOUNCEMENT),
@@ -349,11 +343,12 @@ async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who:
         _check(route, reply, expected, who)
         if sample.secret:
             assert sample.secret not in reply.body.decode()
-        if route.in_group and expected == 403:
+        if (route.in_group or route.path.startswith("/v1/invites")) and expected == 403:
             for hidden in ("hull.bin", manifest_id("a"), "http://127"):
                 assert hidden not in reply.body.decode().replace("hull.bin'", ""), route.name
             elsewhere = SAMPLES[route.name].path.replace("boats", "nothing")
-            other = await trackers.call(route.method, elsewhere, body=sample.body, session=session)
+            body = json.loads(json.dumps(sample.body).replace("boats", "nothing"))
+            other = await trackers.call(route.method, elsewhere, body=body, session=session)
             same = reply.json | {
                 text: reply.json[text].replace("boats", "nothing") for text in ("detail", "hint")
             }
@@ -367,10 +362,10 @@ KEY_ROUTES = {route.name for route in ROUTES if route.allows_keys}
 ONLY_FOR_PEOPLE = """
     logout change_password create_group delete_group accept_request promote_member demote_member set_role transfer_group
     kick_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
-    reject_request list_links create_link
-    revoke_link enter_group group_log list_access_keys create_access_key revoke_access_key remove_file rename_file
+    reject_request create_invite list_invites revoke_invite
+    enter_group group_log remove_file rename_file
     remove_version put_keeper accept_keeper remove_keeper list_duties change_claims restore_file purge_file
-    lift_quarantine list_unaware_peers remove_peer create_device_link revoke_device_links
+    lift_quarantine list_unaware_peers remove_peer
 """
 
 

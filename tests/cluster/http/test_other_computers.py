@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from cluster.api.group_links import hash_of, new_secret
+from cluster.api.invite_links import hash_of, new_secret
 from cluster.api.routes import ROUTES
 from state_machine import commands as c
+from testkit.invites import device_invite
 from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, running
 
 AS_THAT_PEER: dict[str, dict[str, Any] | None] = {
@@ -21,7 +22,7 @@ AS_THAT_PEER: dict[str, dict[str, Any] | None] = {
     "change_claims": {},
     "note_heard": {"epoch": 1},
     "claim_run": {},
-    "create_device_link": {"secret_hash": "0" * 64, "valid_seconds": 60},
+    "create_invite": None,  # It names the peer in its body; see `call`.
     "check_peer": {"addresses": []},
     "relay_peer": None,
 }
@@ -41,8 +42,8 @@ async def computers(trackers: Trackers) -> dict[str, str]:
     await trackers.peer("first", sessions["first"])
     password = new_secret()
     for command in (
-        c.CreateDeviceLink(peer_id("first"), "1" * 64, 1 << 60, False, False, "ben", 1),
-        c.UseDeviceLink("ben", "1" * 64, peer_id("linked"), "linked", hash_of(password), 1, 1 << 60),
+        device_invite(peer_id("first"), "1" * 64, 1 << 60, False, False, "ben", 1),
+        c.RedeemDeviceInvite("ben", "1" * 64, peer_id("linked"), "linked", hash_of(password), 1, 1 << 60),
     ):
         await trackers[0].service.write_idempotent(command)
     sessions["linked"] = await trackers.login("ben", password)
@@ -57,12 +58,18 @@ async def computers(trackers: Trackers) -> dict[str, str]:
 async def call(trackers: Trackers, name: str, computer: str, session: str) -> Reply:
     route = next(each for each in ROUTES if each.name == name)
     path = route.path.format(group="crew", name="hull", peer_id=peer_id(computer))
-    return await trackers.call(route.method, path, body=AS_THAT_PEER[name], session=session)
+    body = AS_THAT_PEER[name]
+    if name == "create_invite":
+        body = {
+            "grant": {"type": "device", "peer_id": peer_id(computer)},
+            "secret_hash": hash_of(new_secret()),
+        }
+    return await trackers.call(route.method, path, body=body, session=session)
 
 
 def test_no_route_is_forgotten() -> None:
     named = {route.name for route in ROUTES if "{peer_id}" in route.path}
-    assert named == AS_THAT_PEER.keys() | ABOUT_THAT_PEER | NEEDS_ITS_KEY
+    assert named | {"create_invite"} == AS_THAT_PEER.keys() | ABOUT_THAT_PEER | NEEDS_ITS_KEY
 
 
 async def test_a_session_acts_only_as_its_own_computer(trackers: Trackers) -> None:

@@ -21,8 +21,8 @@ from testkit.trackers.in_memory import Trackers, file_body, manifest_id, peer_id
 FILES = "/v1/groups/boats/files"
 # A limit of the state, or of the handler, keeps the lists of these routes well below the size of a page.
 SHORT_LISTS = {
-    *("status", "list_nodes", "list_tracker_links", "list_operators", "list_signing_keys"),
-    *("list_links", "list_access_keys", "list_keepers", "list_unaware_peers"),
+    *("status", "list_nodes", "list_operators", "list_signing_keys"),
+    *("list_keepers", "list_unaware_peers"),
     *("show_rollout", "show_risk", "count_last_copies", "show_swarm"),
 }
 

@@ -12,6 +12,7 @@ import orjson
 import pytest
 
 from state_machine import commands as c
+from testkit.invites import group_invite
 from testkit.trackers.in_memory import Trackers, peer_id, running
 
 PEER = peer_id("ben's")
@@ -99,7 +100,7 @@ async def test_a_stranger_with_an_old_account_gets_neither_relay_nor_groups(trac
     assert [group["name"] for group in listed.json["groups"]] == ["own"]
 
     for command in (
-        c.CreateGroupLink("crew", "a" * 64, 1, LATER_MS, False, "ana", 1),
+        group_invite("crew", "a" * 64, 1, LATER_MS, False, "ana", 1),
         c.EnterGroup("crew", "a" * 64, "mal", 1),
     ):
         await trackers[0].service.write_idempotent(command)

@@ -16,28 +16,30 @@ from testkit.trackers.in_memory import PASSWORD, peer_id, running
 
 
 @pytest.mark.parametrize(
-    "path",
+    ("path", "fields"),
     [
-        "/v1/groups/boats/links",
-        f"/v1/peers/{peer_id('laptop')}/links",
-        "/v1/cluster/users/ana/links",
-        "/v1/cluster/links",
+        ("/v1/invites", {"grant": {"type": "group", "group": "boats"}}),
+        ("/v1/invites", {"grant": {"type": "key", "group": "boats", "name": "ci"}}),
+        ("/v1/invites", {"grant": {"type": "device", "peer_id": peer_id("laptop")}}),
+        ("/v1/cluster/users/ana/recovery", {}),
+        ("/v1/cluster/invites", {"grant": {"type": "account"}}),
+        ("/v1/cluster/invites", {"grant": {"type": "tracker"}}),
     ],
-    ids=["group link", "device link", "recovery link", "tracker link"],
+    ids=["group", "key", "device", "recovery", "account", "tracker"],
 )
 async def test_a_repeated_request_reports_the_stored_expiry(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, fields: dict[str, object]
 ) -> None:
     ahead_ms = 0
     async with running(tmp_path, wall_ms=lambda: time.time_ns() // 1_000_000 + ahead_ms) as trackers:
         ana = await trackers.user("ana")
         await trackers.group("boats", ana)
         await trackers.peer("laptop", ana)
-        # A tracker link needs a CA, and with one the operator would need a certificate.
+        # A tracker invite needs a CA, and with one the operator would need a certificate.
         authority = Mock(signing_pin=AsyncMock(return_value="pin"), published_new_ca=lambda: None)
         monkeypatch.setattr(trackers[0].service, "authority", authority)
         monkeypatch.setattr(operators, "check_operator", AsyncMock(return_value=operators.LOCAL_PROGRAM))
-        body, key = {"secret_hash": "0" * 64, "valid_seconds": 3600}, new_key()
+        body, key = {"secret_hash": "0" * 64, "valid_seconds": 3600} | fields, new_key()
         first = await trackers.call("POST", path, body=body, session=ana, key=key)
         assert first.status == 200, first.body
         ahead_ms = 30_000
@@ -63,9 +65,9 @@ async def test_a_stranger_without_the_secret_cannot_make_a_redemption_too_old(
                 "password_hash": "0" * 64,
             }
             route, body = {
-                "account": ("register", account | {"invitation": secret}),
-                "group": ("register_by_link", account | {"secret": secret}),
-                "device": ("use_device_link", device | {"secret": secret}),
+                "account": ("register", account | {"invite": secret}),
+                "group": ("register_with_invite", account | {"secret": secret}),
+                "device": ("redeem_device_invite", device | {"secret": secret}),
             }[kind]
             minted = f"{time.time_ns() // 1_000_000 + ahead_ms:012x}"
             key = f"{minted[:8]}-{minted[8:]}{new_key()[13:]}"

@@ -12,6 +12,7 @@ from typing import Any
 import orjson
 import pytest
 
+from cluster.api.invite_links import hash_of, new_secret
 from cluster.api.tokens import (
     Claims,
     Revocations,
@@ -483,15 +484,17 @@ async def test_registration_by_invitation(trackers: Trackers) -> None:
     assert reply.status == 200
     body = {"user": "fred", "password": PASSWORD}
     refused = await trackers.call("POST", "/v1/users", body=body, node=1)
-    assert (refused.status, refused.code, refused.json["field"]) == (403, "denied", "invitation")
-    invited = await trackers.call("POST", "/v1/invitations", body={}, key="")
-    code = invited.json["invitation"]
+    assert (refused.status, refused.code, refused.json["field"]) == (403, "denied", "invite")
+    code = new_secret()
+    invite = {"grant": {"type": "account"}, "secret_hash": hash_of(code)}
+    assert (await trackers.call("POST", "/v1/cluster/invites", body=invite)).status == 200
     assert code not in str(trackers.cluster.log)
-    assert (await trackers.call("POST", "/v1/users", body=body | {"invitation": code}, node=1)).status == 200
+    assert (await trackers.call("POST", "/v1/users", body=body | {"invite": code}, node=1)).status == 200
     second = await trackers.call(
-        "POST", "/v1/users", body={"user": "gina", "password": PASSWORD, "invitation": code}
+        "POST", "/v1/users", body={"user": "gina", "password": PASSWORD, "invite": code}
     )
     assert second.status == 403, "it is good for one"
+    assert code not in str(trackers.cluster.log)
 
 
 async def test_nothing_secret_is_in_the_log(trackers: Trackers) -> None:

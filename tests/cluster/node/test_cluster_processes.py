@@ -15,13 +15,14 @@ from pathlib import Path
 import orjson
 import pytest
 
-from cluster.api.group_links import parse_link
+from cluster.api.invite_links import parse_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.node.config import load_config
 from cluster.node.init import init_join
 from cluster.node.process import EXIT_CONFLICT
 from cluster.service.authority import AuthorityError
+from testkit.invites import new_tracker_invite
 from testkit.ports import free_base_port, free_ports
 from testkit.trackers.processes import Tracker, Trackers
 from testkit.waiting import until
@@ -146,13 +147,17 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     await me.create_group("before")
     operator = trackers.client(operator=True)
     with pytest.raises(ApiProblem) as caught:
-        await trackers.client().invite_node("n4", "127.0.0.1:1")
+        await new_tracker_invite(trackers.client(), "n4", "127.0.0.1:1")
     assert caught.value.status == 403
 
+    with pytest.raises(ApiProblem) as caught:
+        await new_tracker_invite(operator, "n1", "127.0.0.1:1")
+    assert caught.value.code == "conflict"
+
     port, raft_port = free_ports(2)
-    invite = (await operator.invite_node("n4", f"127.0.0.1:{raft_port}")).invite
-    assert parse_link(invite).node_id == "n4"
+    invite = await new_tracker_invite(operator, "n4", f"127.0.0.1:{raft_port}")
     link = parse_link(invite)
+    assert link.node == ("n4", f"127.0.0.1:{raft_port}")
     secret = link.secret
     for kept in trackers.folder.rglob("*"):
         assert not kept.is_file() or secret.encode() not in kept.read_bytes(), "the nodes keep only a hash"
@@ -160,7 +165,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     with pytest.raises(AuthorityError, match="another cluster"):
         await init_join(str(link._replace(pin="A" * 22)), tmp_path / "x", flags, {})
     with pytest.raises(ApiProblem, match="is for n4"):
-        await init_join(str(link._replace(node_id="n5")), tmp_path / "x", flags, {})
+        await init_join(str(link._replace(node=("n5", link.node[1]))), tmp_path / "x", flags, {})
     assert not (tmp_path / "x").exists()
     folder = trackers.folder / "n4"
     await init_join(invite, folder, flags, {})

@@ -15,7 +15,7 @@ import pytest
 from cluster.api import certificates as certs
 from cluster.api import types as t
 from cluster.api.certificate_authority import NODE_DAYS, PEER_DAYS, utc_now
-from cluster.api.group_links import hash_of, new_secret, parse_link
+from cluster.api.invite_links import InviteLink, hash_of, new_secret, parse_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.consensus import (
@@ -36,7 +36,7 @@ from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
 from state_machine import commands as c
-from state_machine.invites import NodeInvite
+from state_machine.invites import Issuer, TrackerGrant
 from testkit.ports import free_ports
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
@@ -75,10 +75,10 @@ def join_body(invite: str, *, key: Any = None, **changes: Any) -> t.JoinBody:
     opened = parse_link(invite)
     key = key or certs.new_key()
     said = {
-        "id": opened.node_id,
+        "id": opened.node[0],
         "secret": opened.secret,
         "http": "localhost:7001",
-        "raft": opened.raft,
+        "raft": opened.node[1],
         "csr_pem": certs.make_request(key, "n2"),
         "peer_ca_csr_pem": certs.make_request(certs.new_key(), "n2"),
     }
@@ -102,12 +102,11 @@ class Inviter:
         valid_ms: int = 3_600_000,
         maker_node: str | None = None,
     ) -> str:
-        secret, expires_ms = new_secret(), self.service.wall_ms() + valid_ms
-        row = NodeInvite(
-            "ana", MAKER, maker_node, await self.authority.signing_pin(), expires_ms, (node_id, raft)
-        )
-        await self.service.write_idempotent(c.CreateNodeInvite(hash_of(secret), row))
-        return str(self.authority.tracker_link(t.InviteNode(id=node_id, raft=raft), secret))
+        secret, now_ms, pin = new_secret(), self.service.wall_ms(), await self.authority.signing_pin()
+        grant, issuer = TrackerGrant(pin, (node_id, raft)), Issuer("ana", MAKER, maker_node)
+        command = c.CreateInvite(grant, hash_of(secret), now_ms + valid_ms, "", now_ms, issuer)
+        await self.service.write_idempotent(command)
+        return str(InviteLink("tracker", "", self.authority.http, secret, pin, node=grant.only_for))
 
 
 @pytest.fixture
@@ -146,7 +145,7 @@ async def test_an_invite_ends(inviter: Inviter, first: NodeConfig, end: str) -> 
         valid_ms=0 if end == "time" else 3_600_000, maker_node="removed" if end == "node" else None
     )
     if end == "revocation":
-        await inviter.service.write_idempotent(c.EndNodeInvites(None))
+        await inviter.service.write_idempotent(c.RevokeInvite("tracker", "all"))
     elif end == "operator":
         await inviter.service.write_idempotent(c.RevokeOperator(MAKER, 1))
     elif end == "CA":  # also in the middle of a rotation
@@ -154,7 +153,7 @@ async def test_an_invite_ends(inviter: Inviter, first: NodeConfig, end: str) -> 
     with pytest.raises(ApiProblem, match="expired, was revoked"):
         await inviter.client.join_node(join_body(invite))
     if end == "node":  # a later node with that id must not bring the invite back
-        await until(lambda: not len(inviter.service.machine.state.node_invites))
+        await until(lambda: not len(inviter.service.machine.state.invites))
 
 
 async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter) -> None:
@@ -171,14 +170,6 @@ async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter
         with pytest.raises(ApiProblem, match=words):
             await inviter.client.join_node(join_body(invite, **changes))
     await inviter.client.join_node(join_body(invite))
-
-
-def test_an_invite_for_a_node_that_exists_is_refused(authority: NodeAuthority) -> None:
-    with pytest.raises(AuthorityError, match="already has a node n1"):
-        authority.tracker_link(t.InviteNode(id="n1", raft="h:2"), "secret")
-    with pytest.raises(AuthorityError) as caught:
-        authority.tracker_link(t.InviteNode(id="n2", raft="nowhere"), "secret")
-    assert caught.value.field == "raft"
 
 
 async def test_nonsense_is_no_invite(tmp_path: Path) -> None:

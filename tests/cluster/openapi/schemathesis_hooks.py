@@ -66,7 +66,8 @@ def filter_failure(
             or re.search(r"file name has \d+ bytes", problem["detail"])
             # JSON Schema counts 1.0 as an integer. The tracker does not, and the document says so.
             or re.search(r"Expected 'int( \| null)?', got 'float'", problem["detail"])
-            # These limits depend on other fields: a size on the pieces, and a quota on its name.
+            # These limits depend on other fields: a size on the pieces, a lifetime on the grant, and a quota on its name.
+            or problem["reason"] == "invite_lifetime_too_long"
             or "bytes cannot hold" in problem["detail"]
             or (problem["reason"], problem["field"]) == ("out_of_range", "value")
         )

@@ -12,9 +12,11 @@ import pytest
 from cluster.service import cleanup
 from state_machine import commands as c
 from state_machine import limits
+from state_machine.invites import AccountGrant
 from state_machine.machine import RULES
-from state_machine.rules import access_keys, peers
+from state_machine.rules import peers, permissions
 from state_machine.state.state import State
+from testkit.invites import access_key, account_invite
 from testkit.state_digest import state_digest
 from testkit.trackers.in_memory import Trackers, manifest_id, peer_id, running
 from testkit.waiting import until
@@ -140,19 +142,19 @@ async def test_a_row_that_cannot_be_pruned_does_not_hold_up_the_others(
 ) -> None:
     for group in ("a", "b", "stuck"):
         await add_group(trackers, group)
-        await write(trackers, c.CreateAccessKey(group, "ci", "2" * 64, False, NOW_MS + 1000, "ann", NOW_MS))
-    await write(trackers, c.CreateInvitation("1" * 64, NOW_MS + 1000))
+        await write(trackers, access_key(group, "ci", "2" * 64, False, NOW_MS + 1000, "ann", NOW_MS))
+    await write(trackers, account_invite("1" * 64, NOW_MS + 1000))
     with monkeypatch.context() as bug:
-        end_key = failing(access_keys.end_access_key, lambda _, __, group, *___: group == "stuck")
-        bug.setattr(access_keys, "end_access_key", end_key)
+        remove = failing(permissions._remove_key_member, lambda _, __, group, *___: group == "stuck")
+        bug.setattr(permissions, "_remove_key_member", remove)
         clock.seconds += 24 * 3600
-        await until(lambda: keys(state.access_keys) == ["stuck"] and not state.invitations)
+        await until(lambda: keys(state.invites) == ["key/stuck"])
 
         # One search through 64 partitions fails seven times. Later rounds leave that partition out.
         for _ in range(3):
-            await write(trackers, c.CreateInvitation("1" * 64, NOW_MS))
-            await until(lambda: not state.invitations)
+            await write(trackers, account_invite("1" * 64, NOW_MS))
+            await until(lambda: not state.invites_of(AccountGrant))
         assert apply_errors(trackers) == 7
 
     clock.seconds += cleanup.RETRY_SECONDS
-    await until(lambda: not state.access_keys)
+    await until(lambda: not state.invites)

@@ -16,7 +16,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cluster.api.group_links import AccessKey, new_secret
+from cluster.api.invite_links import InviteLink, new_secret
 from peer.home.records import GroupKey
 from peer.session.engine import Engine
 from peer.storage.staging import Staging
@@ -303,7 +303,10 @@ async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
 async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
     devices: Devices, tmp_path: Path, has_key: bool
 ) -> None:
-    ada, key = await devices.add("ada"), AccessKey("https://unused:1", "boats", new_secret(), new_secret())
+    ada, key = (
+        await devices.add("ada"),
+        InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret()),
+    )
     await devices.trackers.access_key("boats", devices.owner_session, key.secret)
     ben = await (devices.sign_in(ANY_KEY, str(key)) if has_key else devices.add("ben"))
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
@@ -313,7 +316,7 @@ async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
         await anext(blocks)
         await asyncio.to_thread(ben.internals.engine.store.cache.flush)
         assert cached_bytes(ben) == len(data)
-        path = "/v1/groups/boats/access-keys/ci" if has_key else "/v1/groups/boats/members/ben"
+        path = "/v1/invites/key/ci?group=boats" if has_key else "/v1/groups/boats/members/ben"
         assert (await devices.trackers.call("DELETE", path, session=devices.owner_session)).status == 200
         await until(lambda: not any(ben.internals.engine.store.cache.folder.glob("*")))
         with pytest.raises(DeniedError):

@@ -24,7 +24,7 @@ async def test_a_link_to_another_cluster_is_pasted_on_the_page(browser: Browser,
         page = await browser.open(dan.answer("ui", "--print")["address"])
         await page.get_by_role("link", name="New group").click()
         await page.get_by_label("Link, or name of the group to join").fill(
-            ana.answer("invite", "choir")["link"]
+            ana.answer("invite", "create", "choir")["link"]
         )
         await page.get_by_role("button", name="Join").click()
         await page.get_by_role("button", name="Get choir.txt").wait_for()

@@ -222,18 +222,18 @@ def test_the_page_gets_no_new_right_unnoticed() -> None:
     assert {name for name, verb in VERBS.items() if verb.is_for_page} == {
         *("sync.add", "client.join", "client.limits", "client.share", "sync.remove"),
         *("transfers.cancel", "transfers.pause", "transfers.resume"),
-        *("files.info", "files.stat", "client.unshare", "group_links.create"),
+        *("files.info", "files.stat", "client.unshare", "invites.create"),
         *("members.accept", "groups.create", "groups.join", "members.remove"),
         *("client.rollout", "client.diff", "files.deleted", "client.restore", "client.log"),
         *("files.forget", "client.rm", "client.mv"),
         # for People and Settings; SECURITY.md says what a stolen token of a tab gains by them
         *("replicas.add", "replicas.local", "client.rollout", "replicas.remove"),
         *("replicas.approve", "replicas.list", "replicas.redundancy"),
-        *("group_links.list", "group_links.revoke", "links.revoke", "links.list"),
+        *("invites.list", "invites.revoke", "links.revoke", "links.list"),
         *("groups.config", "groups.consequences", "groups.delete", "groups.leave"),
         *("members.reject_all", "members.role", "members.unaware_peers"),
         *("devices.after_removal", "devices.consequences", "devices.list", "devices.remove"),
-        *("keys.create", "keys.list", "keys.revoke", "peers.create_link"),
+        *("keys.create", "keys.list", "keys.revoke"),
     }
 
 

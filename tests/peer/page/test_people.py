@@ -16,6 +16,7 @@ from peer.session.local import LocalSession
 from peer.verbs import copies, groups, members
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
+from state_machine.invites import GroupGrant
 from testkit.browser import Browser, assert_accessible, take_picture
 from testkit.peers.sessions import Peers, host_of, share
 from testkit.people import Person
@@ -94,7 +95,7 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         await page.get_by_text("1 link is open already").wait_for()
         await assert_accessible(page)
         await page.keyboard.press("Escape")
-        label = await section(page, "Invitation links").get_by_role("button").get_attribute("aria-label")
+        label = await section(page, "Invites").get_by_role("button").get_attribute("aria-label")
         await choose(page, label.removeprefix("Actions for "), "Revoke")
         await page.get_by_text("No link is open.").wait_for()  # so opening the dialog has made none
         ben.refusal("join", revoked, "--name", "ben")
@@ -115,7 +116,7 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         assert await keys_page.get_by_role("group", name="Safety").count() == 0
         await keys_page.close()
         await invite(page)
-        await section(page, "Invitation links").get_by_text("Member, by ana").wait_for()
+        await section(page, "Invites").get_by_text("Member, by ana").wait_for()
         await take_picture(page, "page-people")
         await assert_accessible(page)
         await choose(page, "key servers", "Revoke")
@@ -124,8 +125,8 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         server.refusal("ls", "crew")
 
         await choose(page, "ben", "Remove from the group")
-        await agree(page, "Remove", "This ends 1 invitation link.", "has the last copy of log.txt in crew.")
-        await page.get_by_text("This has ended 1 invitation link.").wait_for()
+        await agree(page, "Remove", "This ends 1 invite.", "has the last copy of log.txt in crew.")
+        await page.get_by_text("This has ended 1 invite.").wait_for()
         ben.refusal("ls", "crew")
 
         await page.get_by_role("link", name="Settings").click()
@@ -294,10 +295,9 @@ async def test_the_role_that_a_reader_has_already_ends_no_link(peers: Peers) -> 
     await peers.account("ben")
     make_reader = {"group": "boats", "user": "ben", "role": "reader"}
     for digit, ended in (("1", 1), ("2", 0)):
-        body = t.GroupLinkBody(secret_hash=digit * 64)
         async with host_of(ana).account() as account:
-            await account.trackers.create_link("boats", body)
+            await account.trackers.create_invite(GroupGrant("boats"), digit * 64)
         foreseen = await do(ana, "groups.consequences", group="boats", act="reader", whom="ben")
         await do(ana, "members.role", **make_reader)
-        left = await do(ana, "group_links.list", group="boats")
+        left = await do(ana, "invites.list", group="boats")
         assert (foreseen.links, len(left)) == (ended, 1 - ended)

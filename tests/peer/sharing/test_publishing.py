@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.group_links import AccessKey, new_secret
+from cluster.api.invite_links import InviteLink, new_secret
 from state_machine.names import ANY_KEY
 from testkit.peers.sessions import Peers, Session, get, share
 from trimaran.errors import Exit, TrimaranError
@@ -39,7 +39,7 @@ async def test_a_name_from_a_mac_is_shared_in_the_form_that_the_trackers_store(
 
 async def with_key(peers: Peers) -> Session:
     await peers.account("ada")
-    key = AccessKey("https://unused:1", "boats", new_secret(), new_secret())
+    key = InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret())
     await peers.trackers.access_key("boats", peers.owner, key.secret, write=True)
     return await peers.add(ANY_KEY, str(key))
 

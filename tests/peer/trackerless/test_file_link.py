@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.api.group_links import LinkError
+from cluster.api.invite_links import LinkError
 from peer.trackerless.file_link import FileLink, parse_file_link
 
 LINK = FileLink(

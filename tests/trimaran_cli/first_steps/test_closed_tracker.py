@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from cluster.api import certificates
-from cluster.api.group_links import new_secret, parse_link
+from cluster.api.invite_links import new_secret, parse_link
 from cluster.api.types import JoinBody
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, UnknownOutcome
@@ -25,7 +25,7 @@ from trimaran_cli.common_options import CommonOptions
 @pytest.fixture(scope="module")
 def link(ana: Person) -> str:
     ana.answer("group", "create", "crew")
-    return str(ana.answer("invite", "crew", "--uses", "9", "--no-ask")["link"])
+    return str(ana.answer("invite", "create", "crew", "--uses", "9", "--no-ask")["link"])
 
 
 @pytest.fixture(scope="module")
@@ -51,21 +51,21 @@ async def ask_for_the_cas_key(ana: Person, link: str) -> None:
 
 async def test_a_stranger_gets_no_account(ana: Person, link: str) -> None:
     async with stranger(ana, link) as client:
-        with pytest.raises(TrackerError, match="invitation"):
+        with pytest.raises(TrackerError, match="needs an invite"):
             await client.register("mal", "any-password")
 
 
 def test_the_link_of_a_plain_member_makes_no_account(ben: Person, person: Callable[[str], Person]) -> None:
     ben.answer("group", "create", "band")
-    made = ben.run("invite", "band")
+    made = ben.run("invite", "create", "band")
     (sent,) = (word for word in made.stdout.split() if "trimaran-join:" in word)
     assert person("cho").refusal("join", sent, "--name", "cho")[0] == 4
-    assert "only for people who have an account" in made.stdout
+    assert "only for people who have an account" in made.stderr
 
 
 @pytest.mark.parametrize("group", ["party", "crew"])  # a member enters his group with any secret
 def test_the_address_of_a_forged_link_is_not_kept(ben: Person, link: str, group: str) -> None:
-    forged = parse_link(link)._replace(tracker="https://127.0.0.66:9", group=group, secret=new_secret())
+    forged = parse_link(link)._replace(tracker="https://127.0.0.66:9", subject=group, secret=new_secret())
     ben.run("join", str(forged))
     assert "127.0.0.66" not in (ben.home / "config.toml").read_text()
 
@@ -86,19 +86,19 @@ def test_a_refused_link_leaves_a_signed_out_home_its_account(ben: Person, link: 
     account = (ben.home / "account.json").read_bytes()
     ben.answer("stop")
     (ben.home / "session.json").unlink()
-    ben.refusal("join", str(parse_link(link)._replace(group="party")), "--name", "ben")
+    ben.refusal("join", str(parse_link(link)._replace(subject="party")), "--name", "ben")
     assert (ben.home / "account.json").read_bytes() == account
     assert ben.answer("join", link)["user"] == "ben"
 
 
 async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person, tmp_path: Path) -> None:
-    sent = ana.answer("invite", "--tracker")["link"]
+    sent = ana.answer("invite", "create", "--tracker")["link"]
     assert Person(tmp_path / "home").refusal("join", sent, "--name", "ana")[0] == 5
     assert [path.name for path in (tmp_path / "home").rglob("*") if path.suffix != ".log"] == []
     await ask_for_the_cas_key(ana, sent)
     assert [(act["action"], act["outcome"]) for act in ana.answer("cluster", "log")["acts"][:2]] == [
         ("join_node", "done"),
-        ("create_tracker_link", "done"),
+        ("create_cluster_invite", "done"),
     ]
 
 
@@ -106,10 +106,10 @@ async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person,
 @pytest.mark.parametrize(
     ("words", "call", "name"),
     [
-        (["crew"], "register_by_link", "member"),
-        (["crew", "--ask"], "register_by_link", "asker"),
+        (["crew"], "register_with_invite", "member"),
+        (["crew", "--ask"], "register_with_invite", "asker"),
         (["--tracker"], "join_node", "teammate"),
-        (["--tracker"], "use_device_link", None),
+        (["--tracker"], "redeem_device_invite", None),
         (["--tracker"], "join_node", None),
     ],
 )
@@ -121,7 +121,7 @@ async def test_after_a_lost_answer_the_same_link_goes_on(
     call: str,
     name: str | None,
 ) -> None:
-    sent = parse_link(ana.answer("invite", *words)["link"])
+    sent = parse_link(ana.answer("invite", "create", *words)["link"])
     common, send = CommonOptions(home=str(tmp_path)), getattr(TrackerClient, call)
 
     async def lose_answer(*arguments: Any) -> None:
@@ -140,10 +140,10 @@ async def test_after_a_lost_answer_the_same_link_goes_on(
 
 
 async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person, tmp_path: Path) -> None:
-    made = ana.answer("invite", "--tracker")
+    made = ana.answer("invite", "create", "--tracker")
     assert datetime.fromisoformat(made["expires_at"]) <= datetime.now(UTC) + timedelta(hours=1)
-    assert made["id"] in [each["id"] for each in ana.answer("invite", "--tracker", "--list")]
-    assert ana.answer("invite", "--tracker", "--revoke", made["id"])["links_ended"] == 1
+    assert made["id"] in [each["id"] for each in ana.answer("invite", "list", "--tracker")]
+    assert ana.answer("invite", "revoke", made["id"], "--tracker")["invites_revoked"] == 1
     with pytest.raises(TrackerError, match="expired, was revoked"):
         await ask_for_the_cas_key(ana, made["link"])
     refused = Person(tmp_path / "home").run("join", made["link"])
@@ -152,7 +152,7 @@ async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person, tmp
 
 
 def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) -> None:
-    sent = ana.answer("invite", "--tracker")["link"]
+    sent = ana.answer("invite", "create", "--tracker")["link"]
     node = ["--node-id", "n7", "--http", "127.0.0.1:1", "--raft", "127.0.0.1:2"]
     made = Person(tmp_path / "home").answer(
         "tracker", "init", "--join", sent, *node, "--data-dir", str(tmp_path / "n7")
@@ -161,7 +161,7 @@ def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) 
 
 
 async def test_a_tracker_link_does_not_yield_the_key_of_a_later_ca(ana: Person) -> None:
-    sent = ana.answer("invite", "--tracker")["link"]
+    sent = ana.answer("invite", "create", "--tracker")["link"]
     ana.answer("cluster", "rotate-ca")
     with pytest.raises(TrackerError, match="expired, was revoked"):
         await ask_for_the_cas_key(ana, sent)

@@ -25,7 +25,7 @@ async def test_a_followed_group_survives_what_people_do(
         ana.answer("share", str(path), "--group", "followed", "--replace")
 
     share(notes, b"first")
-    link = ana.answer("invite", "followed", "--uses", "2", "--no-ask")["link"]
+    link = ana.answer("invite", "create", "followed", "--uses", "2", "--no-ask")["link"]
     ben = person("ben")
     (port,) = free_ports(1)
     ben.home.mkdir()

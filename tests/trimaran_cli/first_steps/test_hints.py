@@ -43,8 +43,8 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     paste(ana, says(ana, "group", "list"), GROUP="family")
     says(ana, "group", "create", "--", GROUP)
     paste(ana, says(ana, "ls", "--", GROUP), PATH=source)
-    paste(ana, says(ana, "invite", "--", GROUP), "take it back: ")
-    invited = paste(ana, says(ana, "invite", "--list", "--", GROUP))
+    paste(ana, says(ana, "invite", "create", "--", GROUP), "To revoke it: ")
+    invited = says(ana, "invite", "create", "--", GROUP)
 
     ben = person("ben")
     (link,) = re.findall(r"trimaran-join:\S+", invited)
@@ -53,7 +53,7 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     paste(ana, says(ben, "link", "create", "--", SHARED, exit_code=4))  # the owner allows guest links
     paste(ben, says(ben, "link", "create", "--", SHARED, exit_code=3))  # he gets the file
     paste(ben, joined, "To get one: ")
-    paste(ben, says(ben, "link", "create", "--", SHARED), "To end it: ")
+    paste(ben, says(ben, "link", "create", "--", SHARED), "To revoke it: ")
     assert ben.answer("link", "list") == []
 
     source.write_text("two")
@@ -66,7 +66,7 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
     paste(ben, says(ben, "link", "revoke", "typo", exit_code=3))
     paste(ben, says(ben, "sync", "remove", "family", exit_code=3))
 
-    says(ana, "invite", "--", GROUP)
+    says(ana, "invite", "create", "--", GROUP)
     paste(ana, says(ana, "member", "remove", "--", GROUP, "ben"), "a new one: ")
     paste(ben, says(ben, "ls", "--", GROUP, exit_code=4))  # he asks to join
     paste(ana, says(ana, "status"), "To accept: ")
@@ -82,7 +82,7 @@ def test_the_hints_of_a_home_that_is_new_stopped_or_signed_out(person: Callable[
     cho.variables = {"LOGNAME": "cho", "TRIMARAN_LISTEN": "127.0.0.1:0"}
     paste(cho, says(cho, "group", "list", exit_code=2))
     says(cho, "stop")
-    paste(cho, says(cho, "status"), "To start: ")
+    paste(cho, says(cho, "status"), "Start it: ")
     says(cho, "stop")
     paste(cho, says(cho, "group", "list", exit_code=6))
     says(cho, "logout")

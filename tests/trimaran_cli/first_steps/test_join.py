@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.group_links import GroupLink, new_secret, parse_link
+from cluster.api.invite_links import InviteLink, new_secret, parse_link
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
 from testkit.waiting import until
@@ -20,7 +20,7 @@ def link_to_crew(ana: Person, tmp_path_factory: pytest.TempPathFactory) -> str:
     film = tmp_path_factory.mktemp("films") / "holiday.mkv"
     film.write_bytes(bytes(range(256)) * 4096)
     ana.answer("share", str(film), "--group", "crew")  # creates the group
-    link: str = ana.answer("invite", "crew", "--uses", "2", "--no-ask")["link"]
+    link: str = ana.answer("invite", "create", "crew", "--uses", "2", "--no-ask")["link"]
     return link
 
 
@@ -45,7 +45,7 @@ def test_a_link_is_all_that_another_person_needs(
 async def test_whoever_may_accept_is_told_that_somebody_asks(
     ana: Person, person: Callable[[str], Person], link_to_crew: str
 ) -> None:
-    link = ana.answer("invite", "crew", "--ask")["link"]
+    link = ana.answer("invite", "create", "crew", "--ask")["link"]
     cho = person("cho")
     cho.home.mkdir()
     (port,) = free_ports(1)
@@ -69,7 +69,7 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
         (
             lambda link: str(link._replace(secret=new_secret())),
             4,
-            "That link has expired, was revoked or was already used.",
+            "That invite has expired, was revoked or was already used.",
         ),
         (lambda link: str(link._replace(pin=new_secret())), 4, "Another cluster answers at"),
         (lambda link: str(link._replace(tracker="https://127.0.0.1:9")), 6, "does not answer"),
@@ -77,7 +77,7 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
     ids=["cut", "invented", "another cluster", "unreachable"],
 )
 def test_a_link_that_does_not_work_leaves_nothing(
-    link_to_crew: str, tmp_path: Path, change: Callable[[GroupLink], str], code: int, says: str
+    link_to_crew: str, tmp_path: Path, change: Callable[[InviteLink], str], code: int, says: str
 ) -> None:
     stranger = Person(tmp_path / "home")
     got_code, message = stranger.refusal("join", change(parse_link(link_to_crew)), "--name", "cia")
@@ -102,7 +102,7 @@ def test_a_home_belongs_to_two_clusters(
     (tmp_path / "notes").write_text("for two groups")
     dan.answer("share", str(tmp_path / "notes"), "--group", "crew")
     ana.answer("share", str(tmp_path / "notes"), "--group", "choir")
-    dan.answer("join", ana.answer("invite", "choir")["link"], "--name", "dan")
+    dan.answer("join", ana.answer("invite", "create", "choir")["link"], "--name", "dan")
     assert dan.answer("get", "choir/notes", "-o", str(tmp_path / "copy"), "--home", str(dan.home))["verified"]
     listed = dan.run("transfer", "list").stdout
     assert listed.index("crew") < listed.index("In another cluster") < listed.index("choir")
@@ -111,13 +111,13 @@ def test_a_home_belongs_to_two_clusters(
     dan.answer("link", "revoke", dan.answer("link", "create", "choir/notes")["id"])
 
     # Both clusters have a group crew. The name keeps its meaning.
-    said = dan.run("join", ana.answer("invite", "crew")["link"]).stdout
+    said = dan.run("join", ana.answer("invite", "create", "crew")["link"]).stdout
     other_home = said.split("--home ")[1].split()[0]
     assert [file["name"] for file in dan.answer("ls", "crew")] == ["notes"]
     assert [file["name"] for file in dan.answer("ls", "crew", "--home", other_home)] == ["holiday.mkv"]
     dan.answer("group", "leave", "crew", "--home", other_home)
     # Nor does a link to the first cluster take a name, unless the user agrees.
-    own = parse_link(dan.answer("invite", "crew")["link"])._replace(group="choir")
+    own = parse_link(dan.answer("invite", "create", "crew")["link"])._replace(subject="choir")
     assert "another cluster" in dan.refusal("join", str(own))[1]
     assert "Nothing was done" in dan.on_terminal("join", str(own), typed="n\n")
     # A group of the first cluster gets a name that leads to the other one.
@@ -133,11 +133,11 @@ def test_the_link_can_be_typed_so_that_no_process_list_shows_it(link_to_crew: st
 
 
 def test_links_are_listed_and_revoked_without_their_secrets(ana: Person, link_to_crew: str) -> None:
-    made = ana.answer("invite", "crew", "--for", "1h")
-    listed = ana.answer("invite", "crew", "--list")
+    made = ana.answer("invite", "create", "crew", "--expires", "1h")
+    listed = ana.answer("invite", "list", "crew")
     assert made["id"] in [each["id"] for each in listed]
     assert parse_link(made["link"]).secret not in json.dumps(listed)
-    assert ana.answer("invite", "crew", "--revoke", made["id"])["links_ended"] == 1
+    assert ana.answer("invite", "revoke", "crew", made["id"])["invites_revoked"] == 1
 
 
 async def test_status_tells_of_a_new_version(
@@ -147,9 +147,9 @@ async def test_status_tells_of_a_new_version(
     plan.write_text("first")
     ana.answer("share", str(plan), "--group", "planners")
     eve = person("eve")
-    made = ana.answer("invite", "planners", "--uses", "3", "--no-ask")
+    made = ana.answer("invite", "create", "planners", "--uses", "3", "--no-ask")
     assert eve.answer("join", made["link"], "--name", "eve")["role"] == "member"
-    (listed,) = ana.answer("invite", "planners", "--list")
+    (listed,) = ana.answer("invite", "list", "planners")
     assert (listed["id"], listed["uses"], listed["used"]) == (made["id"], 3, 1)
     eve.answer("get", "planners/plan", "-o", str(tmp_path / "copy"))
     plan.write_text("second")

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from chaos_tests.trackers import wall_clock
-from cluster.api.group_links import parse_link
+from cluster.api.invite_links import parse_link
 from peer.home.home import learnt_trackers
 from testkit import network_namespaces
 from testkit.people import Person
@@ -94,11 +94,13 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
     connect(ana)
     assert "no network" in ana.answer("start", "--name", "ana")["own_tracker"]
     share(ana, "first")
-    assert "only on this computer" in ana.run("invite", "crew").stderr
+    assert "only on this device" in ana.run("invite", "create", "crew").stderr
 
     connect(ana, "10.77.0.2", "10.78.0.2")  # only the first one is in the network of the others
-    wait_for("links have both addresses", lambda: len(addresses_in(ana.answer("invite", "crew"))) == 2)
-    made = ana.answer("invite", "crew", "--uses", "2", "--no-ask")
+    wait_for(
+        "links have both addresses", lambda: len(addresses_in(ana.answer("invite", "create", "crew"))) == 2
+    )
+    made = ana.answer("invite", "create", "crew", "--uses", "2", "--no-ask")
     assert (addresses_in(made), made["warning"]) == (["10.77.0.2", "10.78.0.2"], None)
     link = parse_link(made["link"])
     on(cho, "nft", "-f", "-", stdin=FIREWALL)  # the tracker cannot call Cho, who must ask Ben
@@ -117,7 +119,7 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
         wait_for("both have a new file", lambda: has(ben, host) and has(cho, host))
 
     return_at("10.77.0.77")
-    assert addresses_in(ana.answer("invite", "crew")) == ["10.77.0.77"]
+    assert addresses_in(ana.answer("invite", "create", "crew")) == ["10.77.0.77"]
     on(
         ben, "curl", "-sSf", "--cacert", str(ben.home / "ca.pem"), "https://10.77.0.77:7000/readyz"
     )  # a stock client
@@ -146,9 +148,9 @@ def test_one_of_three_trackers_moves(people: list[Person], tmp_path: Path) -> No
     ana, ben, cho, dan = people
     ana.answer("start", "--name", "ana")
     for each in (ben, cho):
-        each.answer("join", ana.answer("invite", "--tracker")["link"], "--name", each.home.name)
+        each.answer("join", ana.answer("invite", "create", "--tracker")["link"], "--name", each.home.name)
     ana.answer("group", "create", "crew")
-    dan.answer("join", ana.answer("invite", "crew")["link"], "--name", "dan")
+    dan.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "dan")
 
     connect(ana, "10.77.0.77")
 
@@ -158,7 +160,11 @@ def test_one_of_three_trackers_moves(people: list[Person], tmp_path: Path) -> No
 
     wait_for("the membership has the new address", is_listed)
     wait_for("Dan knows it", lambda: knows(dan, "10.77.0.77"))
-    assert sorted(addresses_in(ana.answer("invite", "crew"))) == ["10.77.0.3", "10.77.0.4", "10.77.0.77"]
+    assert sorted(addresses_in(ana.answer("invite", "create", "crew"))) == [
+        "10.77.0.3",
+        "10.77.0.4",
+        "10.77.0.77",
+    ]
 
     # Now the moved tracker is needed for a majority. And it is the only relay that Dan can reach.
     ben.answer("stop")

@@ -37,10 +37,10 @@ def test_several_paths_go_to_the_only_group(
 
     ben = person("ben")
     ben.variables["XDG_CONFIG_HOME"] = str(tmp_path)
-    ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+    ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
     assert [file["name"] for file in ben.answer("ls")] == ["a", "b", "c"]
-    assert "invite --tracker" in ana.run("status").stdout
-    assert "invite --tracker" not in ben.run("status").stdout, "it would fail"
+    assert "invite create --tracker" in ana.run("status").stdout
+    assert "invite create --tracker" not in ben.run("status").stdout, "it would fail"
     said = ben.run("start", "--at-login").stdout
     assert str(next(tmp_path.glob("systemd/user/*.service"))) in said
     assert "loginctl enable-linger" in said

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.api.group_links import parse_link
+from cluster.api.invite_links import parse_link
 from peer.home.home import learnt_trackers
 from testkit.people import Person
 from testkit.ports import free_base_port
@@ -16,10 +16,10 @@ async def test_the_home_that_is_left_recovers_and_members_go_on(
 ) -> None:
     ben, cho = person("ben"), person("cho")
     ana.answer("group", "create", "crew")
-    link = ana.answer("invite", "crew")["link"]
+    link = ana.answer("invite", "create", "crew")["link"]
     lost = parse_link(link).tracker
     cho.answer("join", link, "--name", "cho")
-    link = ana.answer("invite", "--tracker")["link"]
+    link = ana.answer("invite", "create", "--tracker")["link"]
     left = ben.answer("join", link, "--name", "ben", "--base-port", str(free_base_port(1)))["address"]
     await until(
         lambda: left in learnt_trackers(cho.home, [lost]), 30, "a running member knows the new tracker"
@@ -39,4 +39,4 @@ async def test_the_home_that_is_left_recovers_and_members_go_on(
 
     for member, group in ((ben, "band"), (cho, "choir")):
         member.answer("group", "create", group)
-        assert parse_link(member.answer("invite", group)["link"]).tracker == left
+        assert parse_link(member.answer("invite", "create", group)["link"]).tracker == left

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cluster.api.group_links import parse_link
+from cluster.api.invite_links import parse_link
 from cluster.api.tracker_health import health_in_words
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
@@ -22,23 +22,25 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
             f'listen = "0.0.0.0:{port}"\nbase_port = {free_base_port(1)}\n'
         )
 
-    link = ana.answer("invite", "--tracker")["link"]
+    link = ana.answer("invite", "create", "--tracker")["link"]
     assert ben.answer("join", link, "--name", "ben")["admitted"]
     assert ben.refusal("join", link)[0] == 5  # it has a tracker
     assert cho.refusal("join", link, "--name", "cho")[0] == 4  # the link was used
 
     # Ben's tracker came by a link, too, and can make one as well.
-    assert cho.answer("join", ben.answer("invite", "--tracker")["link"], "--name", "cho")["admitted"]
+    assert cho.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "cho")[
+        "admitted"
+    ]
     desktop, stolen = person("desktop"), ana.answer("status")["computer"]
     ana.answer("group", "create", "crew")
-    desktop.answer("join", ana.answer("invite", "--device")["link"])
+    desktop.answer("join", ana.answer("invite", "create", "--device")["link"])
     dan = person("dan")
-    dan.answer("join", ana.answer("invite", "crew")["link"], "--name", "dan")
+    dan.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "dan")
     dan.answer("stop")
     ana.answer("stop")  # the machine on which all began
     assert cho.answer("group", "create", "choir")
     ben.answer("group", "create", "band")
-    assert parse_link(link).tracker != parse_link(ben.answer("invite", "band")["link"]).tracker, (
+    assert parse_link(link).tracker != parse_link(ben.answer("invite", "create", "band")["link"]).tracker, (
         "that tracker is off"
     )
     assert "-1 offline); another failure would block changes" in cho.run("status").stdout

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from cluster.api import certificates
-from cluster.api.group_links import parse_link
+from cluster.api.invite_links import parse_link
 from cluster.client.client import TrackerClient
 from cluster.client.moves import TrackerUrls, call_peer
 from cluster.node.certificates.authority import load_cluster_authority
@@ -30,7 +30,7 @@ def ben(ana: Person, person: Callable[[str], Person]) -> Person:
     ana.answer("group", "create", "crew")
     assert "No other member has reached" in ana.run("status").stdout
     ben = person("ben")
-    ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+    ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
     return ben
 
 
@@ -96,7 +96,7 @@ async def test_only_a_present_node_announces_a_move(
 @pytest.mark.parametrize(("rows", "has_code"), [(24, False), (50, True)])
 def test_the_link_stays_on_the_screen(ana: Person, ben: Person, rows: int, has_code: bool) -> None:
     at_terminal = Person(ana.home, variables={"COLUMNS": "80", "LINES": str(rows)})
-    shown = at_terminal.on_terminal("invite", "crew")
+    shown = at_terminal.on_terminal("invite", "create", "crew")
     assert ("█" in shown) is has_code
     assert sum(len(line) // 80 + 1 for line in shown.splitlines()) < rows
     assert parse_link(next(word for word in shown.split() if "trimaran-join:" in word))

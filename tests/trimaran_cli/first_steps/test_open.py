@@ -36,6 +36,6 @@ def test_the_page_makes_a_link_that_another_person_can_use(
             return orjson.loads(answer.read())
 
     token = ask("api/enter", {"code": code})["token"]
-    link = ask("api/do/group_links.create", {"group": "readers"}, token)["result"]["link"]
+    link = ask("api/do/invites.create", {"group": "readers"}, token)["result"]["link"]
     dan = person("dan")
     assert dan.answer("join", link, "--name", "dan")["members"] == 2

@@ -17,7 +17,7 @@ def test_the_new_password_works_in_the_home_that_kept_the_old_one(
 ) -> None:
     ben = person("ben")
     ana.answer("group", "create", "crew")
-    ben.answer("join", ana.answer("invite", "crew")["link"], "--name", "ben")
+    ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
     done = ana.run("cluster", "user", "reset", "ben", "--password-stdin", stdin="from the operator\n")
     assert done.returncode == 0, done.stderr
 

@@ -52,7 +52,7 @@ def any_port() -> str:
 
 
 def member(ana: Person, home: Person, name: str) -> Person:
-    home.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
+    home.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
     return home
 
 
@@ -84,10 +84,13 @@ def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
     ana: Person, computer: Computer
 ) -> None:
     laptop, desktop, third = member(ana, computer("laptop"), "ben"), computer("desktop"), computer("third")
-    for words in (("join", ana.answer("invite", "crew")["link"], "--name", "ben"), ("login", "ben")):
-        assert "trimaran invite --device" in desktop.run(*words).stderr
+    for words in (
+        ("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben"),
+        ("login", "ben"),
+    ):
+        assert "trimaran invite create --device" in desktop.run(*words).stderr
 
-    link = laptop.answer("invite", "--device")["link"]
+    link = laptop.answer("invite", "create", "--device")["link"]
     assert desktop.answer("join", link) == {"user": "ben", "computer": "desktop", "groups": ["crew"]}
     assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
     assert third.refusal("join", link) == (DENIED, "That link has expired, was revoked or was already used.")
@@ -105,12 +108,12 @@ def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
     ana: Person, computer: Computer
 ) -> None:
     laptop, desktop = member(ana, computer("laptop"), "cho"), computer("desktop")
-    desktop.answer("join", laptop.answer("invite", "--device")["link"])
+    desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
     password = kept(laptop, "account.json", "password")
     session = ask(ana, lambda at: at.login("cho", password)).session
     attic = computer("attic")  # the thief's, under a name that the user knows
-    attic.answer("join", laptop.answer("invite", "--device")["link"])
-    unused = laptop.answer("invite", "--device")["link"]
+    attic.answer("join", laptop.answer("invite", "create", "--device")["link"])
+    unused = laptop.answer("invite", "create", "--device")["link"]
 
     assert desktop.refusal("device", "remove", "lptop")[1] == "You have no device lptop."
     said = desktop.run("device", "remove", "laptop", "--yes").stderr
@@ -123,25 +126,27 @@ def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
             ask(ana, call)
         assert refusal.value.status == 401
     assert computer("thiefs").refusal("join", unused)[0] == DENIED
-    assert "trimaran invite --device" in laptop.run("login", "cho").stderr
+    assert "trimaran invite create --device" in laptop.run("login", "cho").stderr
     desktop.answer("logout")
     desktop.answer("login", "cho")
     assert computers(desktop) == {"desktop"}
 
     # The laptop is found again.
-    assert laptop.answer("join", desktop.answer("invite", "--device")["link"])["computer"] == "laptop"
+    assert (
+        laptop.answer("join", desktop.answer("invite", "create", "--device")["link"])["computer"] == "laptop"
+    )
 
 
 def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, computer: Computer) -> None:
     laptop, desktop = member(ana, computer("laptop"), "dan"), computer("desktop")
     assert laptop.run("passwd", "--password-stdin", stdin="chosen by dan\n").returncode == 0
-    desktop.answer("join", laptop.answer("invite", "--device")["link"])
+    desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
     own, session = kept(desktop, "account.json", "password"), kept(desktop, "session.json", "session")
     peer_id = desktop.answer("status")["peer_id"]
 
     async def take_over(at: TrackerClient) -> None:
-        lie = t.DeviceLinkBody(secret_hash="0" * 64, valid_seconds=60, kept_password="not the password")
-        await at.as_session(session).create_device_link(peer_id, lie)
+        grant = t.DeviceGrantBody(peer_id=peer_id)
+        await at.as_session(session).create_invite(grant, "0" * 64, kept_password="not the password")
         await at.as_session(session).change_password(own, "chosen by a thief")
 
     with pytest.raises(ApiProblem, match="present password is wrong"):
@@ -164,7 +169,7 @@ def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
     ana: Person, computer: Computer, tmp_path: Path
 ) -> None:
     old, desktop = member(ana, computer("first"), "fay"), computer("desktop")
-    desktop.answer("join", old.answer("invite", "--device")["link"])
+    desktop.answer("join", old.answer("invite", "create", "--device")["link"])
     peer_id = old.answer("status")["peer_id"]
     old.answer("stop")
     moved, twin = (

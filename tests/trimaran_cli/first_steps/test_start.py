@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.group_links import parse_link
+from cluster.api.invite_links import parse_link
 from cluster.node.config import http_address, load_config
 from testkit.people import Person
 from testkit.ports import free_base_port, free_ports
@@ -56,7 +56,7 @@ def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callabl
     dan = person("dan")
     assert "trimaran start" in dan.run("status").stderr
     ana.answer("group", "create", "leavers")
-    dan.answer("join", ana.answer("invite", "leavers")["link"], "--name", "dan")
+    dan.answer("join", ana.answer("invite", "create", "leavers")["link"], "--name", "dan")
     ana.answer("cluster", "user", "disable", "dan")
     said = dan.run("status").stdout
     assert "session of dan has ended" in said and "can reach" not in said
@@ -100,7 +100,7 @@ def test_a_chosen_password_takes_the_place_of_the_random_one(
 ) -> None:
     cho = person("cho")
     ana.answer("group", "create", "locksmiths")
-    cho.answer("join", ana.answer("invite", "locksmiths")["link"], "--name", "cho")
+    cho.answer("join", ana.answer("invite", "create", "locksmiths")["link"], "--name", "cho")
     done = cho.run("passwd", "--password-stdin", stdin="correct horse battery staple\n")
     assert done.returncode == 0, done.stderr
     assert not (cho.home / "account.json").exists()
@@ -133,7 +133,7 @@ async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(
     assert refused.returncode == 6 and "runs only after: trimaran start" in refused.stderr
     assert ana.answer("start")["started"]
     ana.answer("group", "create", "movers")
-    assert "127.0.0.99" not in repr(parse_link(ana.answer("invite", "movers")["link"]))
+    assert "127.0.0.99" not in repr(tuple(parse_link(ana.answer("invite", "create", "movers")["link"])))
 
 
 def let_session_expire(home: Path) -> None:
@@ -147,7 +147,7 @@ def test_the_peer_signs_in_after_a_long_absence_but_does_not_bring_back_a_delete
 ) -> None:
     ben = person("ben")
     ana.answer("group", "create", "travellers")
-    ben.answer("join", ana.answer("invite", "travellers")["link"], "--name", "ben")
+    ben.answer("join", ana.answer("invite", "create", "travellers")["link"], "--name", "ben")
     ben.answer("stop")
     let_session_expire(ben.home)
     assert ben.answer("start")["started"]
@@ -166,9 +166,9 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
 ) -> None:
     ana.answer("group", "create", "neighbours")
     dev, eva = person("dev"), person("eva")
-    dev.answer("join", ana.answer("invite", "neighbours")["link"], "--name", "dev")
+    dev.answer("join", ana.answer("invite", "create", "neighbours")["link"], "--name", "dev")
     dev.answer("stop")
-    eva.answer("join", ana.answer("invite", "neighbours")["link"], "--name", "eva")
+    eva.answer("join", ana.answer("invite", "create", "neighbours")["link"], "--name", "eva")
     again = dev.answer("start")
     assert again["started"]
 
@@ -186,8 +186,8 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
 def test_a_reader_is_not_advised_to_keep(ana: Person, person: Callable[[str], Person]) -> None:
     ana.answer("group", "create", "library")
     ray, next_computer = person("ray"), person("ray2")
-    ray.answer("join", ana.answer("invite", "library", "--read-only")["link"], "--name", "ray")
-    joined = next_computer.run("join", ray.answer("invite", "--device")["link"])
+    ray.answer("join", ana.answer("invite", "create", "library", "--read-only")["link"], "--name", "ray")
+    joined = next_computer.run("join", ray.answer("invite", "create", "--device")["link"])
     assert joined.returncode == 0 and "keep library" not in joined.stderr
     said = ray.run("group", "keepers", "library")
     assert "no reader" in said.stdout + said.stderr
@@ -199,9 +199,9 @@ def test_a_link_with_a_new_address_reaches_the_running_peer(
 ) -> None:
     ana.answer("group", "create", "nomads")
     fay = person("fay")
-    fay.answer("join", ana.answer("invite", "nomads")["link"], "--name", "fay")
+    fay.answer("join", ana.answer("invite", "create", "nomads")["link"], "--name", "fay")
     before = fay.answer("start")["pid"]
-    link = parse_link(ana.answer("invite", "nomads")["link"])
+    link = parse_link(ana.answer("invite", "create", "nomads")["link"])
     address = re.sub(r"//[^:]+", "//localhost", link.tracker)
     fay.answer("join", str(link._replace(tracker=address, others=())))
     after = fay.answer("start")

@@ -45,7 +45,7 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
             "token_lifetime_seconds": 72 * HOUR
         }
         for each, name in ((cho, "cho"), (ben, "ben")):
-            each.answer("join", ana.answer("invite", "crew")["link"], "--name", name)
+            each.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
         assert (
             cho.run("share", *(str(tmp_path / name) for name in ("poster", "film", "song"))).returncode == 0
         )

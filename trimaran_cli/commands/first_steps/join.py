@@ -41,9 +41,9 @@ def join(
     You choose a name, and need no password. Then this home's peer runs in the background, until `trimaran stop`. The link may be to
     another cluster than your other groups: commands find the cluster by the group's name.
 
-    With a link from `trimaran invite --device`, this computer signs in to the account that you have already.
+    With a link from `trimaran invite create --device`, this computer signs in to the account that you have already.
 
-    With a link from `trimaran invite --tracker`, this computer gets a tracker of the cluster. If it has no account, it signs
+    With a link from `trimaran invite create --tracker`, this computer gets a tracker of the cluster. If it has no account, it signs
     in as the maker of the link, and can keep their groups. With `--name`, it gets an account of its own instead.
     """
     out = Output.of(common)

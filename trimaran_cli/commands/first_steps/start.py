@@ -84,7 +84,7 @@ def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
         return lines
     return [
         *lines,
-        f"Next:  {command_line('share', 'FILE', group='GROUP')}     then     {command_line('invite', 'GROUP')}",
+        f"Next:  {command_line('share', 'FILE', group='GROUP')}     then     {command_line('invite create', 'GROUP')}",
     ]
 
 

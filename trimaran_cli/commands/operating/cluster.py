@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 import msgspec
 from cyclopts import App, Parameter
 
-from cluster.api.group_links import pin_of
+from cluster.api.invite_links import pin_of
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
 from cluster.node.data_folder import DataFolder
@@ -24,7 +24,7 @@ from state_machine.timestamps import rfc3339
 from trimaran.errors import ConflictError, Exit, UnavailableError, UnfinishedError, usage_error
 from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
-from trimaran_cli.commands.arguments import InvitationSeconds, OperatorFolder, Yes
+from trimaran_cli.commands.arguments import OperatorFolder, Yes
 from trimaran_cli.commands.questions import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import operator_client, operator_folder, with_cluster_of, with_noted_cluster
@@ -336,22 +336,4 @@ async def rotate_ca(
     out.answer(
         {"pin": pin_of(key_pem), "nodes": [node.id for node in nodes]},
         f"The cluster has a new CA. Older snapshots have the old one, so save a new one: {command_line('cluster snapshot', 'FILE')}",
-    )
-
-
-@app.command
-async def invitation(
-    *,
-    valid_seconds: InvitationSeconds = 7 * 86_400,
-    operator: OperatorFolder = "",
-    common: CommonOptions = DEFAULTS,
-) -> None:
-    """Create an invitation with which one user can register. It is valid for a week unless you choose another time.
-
-    The user runs: `trimaran register USER --invitation INVITATION`
-    """
-    async with operator_client(common, operator) as client:
-        answer = await client.create_invitation(valid_seconds=valid_seconds)
-    Output.of(common).answer(
-        {"invitation": answer.invitation, "revision": answer.revision}, answer.invitation
     )

@@ -14,7 +14,7 @@ from trimaran.hints import command_line
 from trimaran_cli.output import Output
 
 FIRST_ANSWER_SECONDS_MIN = 5.0
-REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('tracker invite', 'NODE', raft='HOST:PORT')}`"
+REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,5 +195,5 @@ def _advice(status: ClusterStatus) -> str:
     if len({node.version for node in status.nodes if node.is_reachable}) > 1:
         return " The nodes run different versions. Upgrade the older ones."
     if len(status.voters) == 2:
-        return f" A cluster of two nodes stops when either of them fails. Add a third: {command_line('tracker invite', 'NODE', raft='HOST:PORT')}"
+        return f" A cluster of two nodes stops when either of them fails. Add a third: {command_line('invite create', tracker=True)}"
     return ""

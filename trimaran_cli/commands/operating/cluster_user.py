@@ -6,10 +6,8 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from cluster.api.group_links import DeviceLink, hash_of, new_secret, pin_of
-from cluster.api.types import RecoveryBody
-from cluster.client.link_addresses import addresses_for_link
-from peer.home.device_links import check_device_link_seconds
+from cluster.api.invite_links import hash_of
+from cluster.client.link_addresses import new_link
 from trimaran.formatting import format_names, format_time
 from trimaran.hints import command_line
 from trimaran.values import parse_time
@@ -137,7 +135,6 @@ async def reset(
     """
     out = Output.of(common)
     seconds = parse_time(expires, "--expires")
-    check_device_link_seconds(seconds)
     confirm(f"Revoke the password of {user}, and lock out all of their devices?", yes=yes)
     password = new_password(password_stdin) if set_password or password_stdin else None
     async with operator_client(common, operator) as client:
@@ -145,10 +142,9 @@ async def reset(
             done = await client.reset_password(user, password)
             out.answer({"revision": done.revision}, f"{user} must log in again with the new password.")
             return
-        tracker, *others = await addresses_for_link(client)
-        link = DeviceLink(tracker, user, new_secret(), pin_of(await client.show_ca()), tuple(others))
-        body = RecoveryBody(secret_hash=hash_of(link.secret), valid_seconds=seconds)
-        expires_at = (await client.recover_user(user, body)).expires_at
+        link = await new_link(client, "device", user)
+        expires_at = (await client.recover_user(user, hash_of(link.secret), seconds)).invite.expires_at
+    assert expires_at is not None, "a device invite always expires"
     out.answer(
         {"link": str(link), "user": user, "expires_at": expires_at},
         lambda: out.lines(

@@ -12,7 +12,6 @@ from typing import Annotated
 import orjson
 from cyclopts import App, Parameter
 
-from cluster.api.types import INVITE_SECONDS
 from cluster.node.config import NodeConfig, load_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.init import init_first, init_join
@@ -22,9 +21,9 @@ from cluster.node.process import RunningNode
 from peer.background.tracker import note_folder
 from trimaran.errors import UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
-from trimaran_cli.commands.arguments import DataDir, InvitationSeconds, NodeHttp, NodeRaft, OperatorFolder
+from trimaran_cli.commands.arguments import DataDir, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import given_flags, noted_folder, operator_client
+from trimaran_cli.operator_access import given_flags, noted_folder
 from trimaran_cli.output import Output
 
 from .tracker_doctor import doctor
@@ -103,7 +102,7 @@ async def init(
         Parameter(
             metavar="FILE",
             allow_leading_hyphen=True,
-            help="Join a cluster with this tracker link, or the one in this file; - is stdin.",
+            help="Join a cluster with this tracker invite, or the one in this file; - is stdin.",
         ),
     ] = "",
     http_listen: HttpListen = "",
@@ -201,36 +200,6 @@ def run(
     run_node(config, report_ready)
 
 
-@app.command
-async def invite(
-    node_id: Annotated[str, Parameter(help="The new node's id, like n2.")],
-    /,
-    *,
-    raft: NodeRaft,
-    valid_seconds: InvitationSeconds = INVITE_SECONDS,
-    data_dir: Annotated[
-        str, Parameter(metavar="DIR", help="The data folder of a node that has an operator's certificate.")
-    ] = "",
-    operator: OperatorFolder = "",
-    common: CommonOptions = DEFAULTS,
-) -> None:
-    """Print an invite: a tracker link with which one new node can join the cluster.
-
-    The invite is a secret, so copy it to the new computer in a safe way. It is valid for an hour unless you choose another
-    time. On the new computer, run `trimaran tracker init --join FILE`. `trimaran invite --tracker` lists invites with `--list`,
-    and ends them with `--revoke`.
-    """
-    async with operator_client(common, operator or data_dir) as client:
-        answer = await client.invite_node(node_id, raft, valid_seconds=valid_seconds)
-        is_second = len((await client.status()).nodes) == 1
-    out = Output.of(common)
-    out.answer({"invite": answer.invite, "revision": answer.revision}, answer.invite)
-    if is_second:
-        out.note(
-            "Two nodes are worse than one: if either fails, nothing can be changed. Add a third one soon."
-        )
-
-
 app.command(doctor)
 app.command(restore)
 
@@ -256,7 +225,7 @@ def _node_document(config: NodeConfig) -> dict[str, object]:
 
 
 def _read_invite(file: str) -> str:
-    """The invite in a file that holds the output of `tracker invite`, with or without `--json`. A link is taken as it is."""
+    """The invite in a file that holds the output of `invite create`, with or without `--json`. A link is taken as it is."""
     if file.startswith(("trimaran-tracker:", "https://")):
         return file
     try:
@@ -265,9 +234,9 @@ def _read_invite(file: str) -> str:
         reason = error.strerror if isinstance(error, OSError) else "it is not text"
         raise usage_error(
             f"The invite {file} cannot be read: {reason}.",
-            f"Create one on the first node: {command_line('tracker invite', 'NODE', raft='HOST:PORT')} > FILE",
+            f"Create one on the first node: {command_line('invite create', tracker=True)} > FILE",
         ) from error
     try:
-        return str(orjson.loads(text)["invite"])
+        return str(orjson.loads(text)["link"])
     except (orjson.JSONDecodeError, KeyError, TypeError):
         return text

@@ -128,4 +128,4 @@ async def restore(
         command_line("start") if is_home_tracker else command_line("tracker run", data_dir=config.data_dir)
     )
     out.note(f"To start the node: {start}")
-    out.note(f"Then add more nodes: {command_line('invite', tracker=True)}")
+    out.note(f"Then add more nodes: {command_line('invite create', tracker=True)}")

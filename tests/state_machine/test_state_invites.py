@@ -1,17 +1,28 @@
-"""Group links: who may enter with one, when it ends, and that a refusal tells nothing."""
+"""Invites: who may manage and redeem one, when it is revoked, and that an error reveals nothing."""
 
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 from state_worlds import list_members, run
 
 from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.errors import Error
+from state_machine.invites import InvitedNode
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Refused
+from testkit.invites import (
+    access_key,
+    account_invite,
+    device_invite,
+    group_invite,
+    group_invites_of,
+    tracker_invite,
+)
 
 SECRET, OTHER = "a" * 64, "b" * 64
+PEER = "a" * 52
 
 
 @pytest.fixture
@@ -26,32 +37,69 @@ def machine() -> StateMachine:
         run(machine, c.AcceptRequest("g", user, "ann", 1))
     run(machine, c.PromoteMember("g", "adm", "ann", 1))
     for secret, maker in ((SECRET, "ann"), (OTHER, "adm")):
-        assert isinstance(run(machine, c.CreateGroupLink("g", secret, 1, 100, False, maker, 1)), Applied)
+        assert isinstance(run(machine, group_invite("g", secret, 1, 100, False, maker, 1)), Applied)
     return machine
 
 
 def makers(machine: StateMachine) -> list[str]:
-    return [link.made_by for _, link in queries.list_group_links(machine.state, "g")]
+    return [invite.made_by for invite in group_invites_of(machine.state, "g")]
 
 
 def test_a_refusal_is_the_same_for_every_link_that_does_not_count(machine: StateMachine) -> None:
     run(machine, c.EnterGroup("g", SECRET, "bob", 2))
-    run(machine, c.RevokeGroupLinks("g", OTHER[:8], "ann", 2))
-    run(machine, c.CreateGroupLink("g", "c" * 64, 1, 5, False, "ann", 2))
+    run(machine, c.RevokeInvite("group", OTHER[:8], "g", "ann", 2))
+    run(machine, group_invite("g", "c" * 64, 1, 5, False, "ann", 2))
     run(machine, c.RegisterUser("cia", "h", 1))
     dead = {"used": SECRET, "revoked": OTHER, "expired": "c" * 64, "invented": "d" * 64}
     refusals = [run(machine, c.EnterGroup("g", secret, "cia", 9)) for secret in dead.values()]
     refusals.append(run(machine, c.EnterGroup("no such group", SECRET, "cia", 9)))
-    refusals += [run(machine, c.RegisterByLink(name, "h", "g", SECRET, 9)) for name in ("new", "ann")]
+    refusals += [run(machine, c.RegisterWithInvite(name, "h", "g", SECRET, 9)) for name in ("new", "ann")]
     assert all(isinstance(each, Refused) for each in refusals)
     assert all(refusal == refusals[0] for refusal in refusals)
 
 
+def test_a_secret_grants_only_its_own_type(machine: StateMachine) -> None:
+    secret_hash, node = "c" * 64, InvitedNode("n2", "h:1", "h:2", "key")
+    run(machine, c.SetPolicy("invitation"))
+    run(machine, c.PutPeer(PEER, "ann", 1))
+    run(machine, access_key("g", "ci", secret_hash, True, 0, "ann", 1))
+    for wrong in (secret_hash, SECRET):
+        for command in (
+            c.RegisterUser("new", "h", 2, wrong),
+            c.RedeemDeviceInvite("ann", wrong, "b" * 52, "pc", OTHER, 2, 9),
+            c.RedeemTrackerInvite(wrong, "pin", node, None, "", 2),
+        ):
+            assert run(machine, command).describe().code == "denied", command
+    assert run(machine, c.EnterGroup("g", secret_hash, "bob", 2)).error == Error.INVITE_INVALID
+
+
+def test_a_user_manages_no_invites_of_operators_or_of_other_users(machine: StateMachine) -> None:
+    run(machine, c.PutPeer(PEER, "ann", 1))
+    for create in (
+        account_invite(SECRET, 99),
+        tracker_invite(SECRET, 99),
+        device_invite(PEER, SECRET, 99, False, False, "ann", 1),
+    ):
+        assert isinstance(run(machine, replace(create, actor="adm")), Refused)
+        assert isinstance(run(machine, create), Applied)
+        for invite_id in ("all", SECRET[:8]):
+            run(machine, c.RevokeInvite(create.grant.type, invite_id, "ann", "adm", 2))
+        assert len(machine.state.all_invites(create.grant.type)) == 1
+
+
+def test_all_is_only_a_name_among_access_keys(machine: StateMachine) -> None:
+    for name, secret_hash in (("all", SECRET), ("ci", OTHER)):
+        run(machine, access_key("g", name, secret_hash, False, 0, "ann", 1))
+    for invite_type in ("group", "key"):
+        run(machine, c.RevokeInvite(invite_type, "all", "g", "ann", 2, 9))
+    assert [invite.id for invite in machine.state.all_invites("group", "key")] == ["ci"]
+
+
 def test_a_taken_name_costs_no_use(machine: StateMachine) -> None:
-    taken = run(machine, c.RegisterByLink("bob", "h", "g", SECRET, 2))
+    taken = run(machine, c.RegisterWithInvite("bob", "h", "g", SECRET, 2))
     assert isinstance(taken, Refused)
     assert taken.describe().code == "conflict"
-    assert isinstance(run(machine, c.RegisterByLink("ben", "h", "g", SECRET, 2)), Applied)
+    assert isinstance(run(machine, c.RegisterWithInvite("ben", "h", "g", SECRET, 2)), Applied)
     assert queries.membership(machine.state, "g", "ben") is not None
 
 
@@ -78,12 +126,12 @@ def test_the_log_names_the_link_and_its_maker(machine: StateMachine) -> None:
     run(machine, c.EnterGroup("g", OTHER, "bob", 2))
     entry = queries.group_log(machine.state, "g")[-1]
     assert (entry.actor, entry.action) == ("bob", "enter")
-    assert entry.parameters == {"link_id": "bbbbbbbb", "invited_by": "adm"}
+    assert entry.parameters == {"invite": "bbbbbbbb", "invited_by": "adm"}
 
 
 def test_closing_the_registration_ends_no_link(machine: StateMachine) -> None:
     run(machine, c.SetPolicy("invitation"))
-    assert isinstance(run(machine, c.RegisterByLink("ben", "h", "g", SECRET, 2)), Applied)
+    assert isinstance(run(machine, c.RegisterWithInvite("ben", "h", "g", SECRET, 2)), Applied)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +150,7 @@ def test_no_group_goes_to_a_disabled_user(machine: StateMachine, command: c.AnyC
 
 
 def test_an_admin_grants_the_named_role_even_if_the_request_has_changed(machine: StateMachine) -> None:
-    run(machine, c.CreateGroupLink("g", "c" * 64, 1, 100, True, "ann", 1, is_read_only=True))
+    run(machine, group_invite("g", "c" * 64, 1, 100, True, "ann", 1, is_read_only=True))
     run(machine, c.EnterGroup("g", "c" * 64, "bob", 2))
     too_much = run(machine, c.AcceptRequest("g", "bob", "ann", 3))
     assert isinstance(too_much, Refused)
@@ -115,7 +163,7 @@ def test_an_admin_grants_the_named_role_even_if_the_request_has_changed(machine:
 
 
 def test_a_user_invited_as_a_reader_cannot_ask_again_as_a_member(machine: StateMachine) -> None:
-    run(machine, c.CreateGroupLink("g", "c" * 64, 1, 100, True, "ann", 2, is_read_only=True))
+    run(machine, group_invite("g", "c" * 64, 1, 100, True, "ann", 2, is_read_only=True))
     for command in (
         c.EnterGroup("g", "c" * 64, "bob", 3),
         c.WithdrawRequest("g", "bob", 4),

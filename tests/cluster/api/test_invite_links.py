@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.api.group_links import DeviceLink, GroupLink, LinkError, TrackerLink, new_secret, parse_link
+from cluster.api.invite_links import InviteLink, LinkError, new_secret, parse_link
 from cluster.api.safe_logs import without_secrets
 
 SECRET, PIN = "BF73RF26jDIfkZalT4mCWg", "KDgWbom4clMjfQJExtHFFg"
@@ -18,36 +18,37 @@ OWN = f"trimaran-join:crew/{WHERE}/{SECRET}/{PIN}"
 
 @given(st.text(min_size=1, max_size=64).filter(lambda name: not any(0xD800 <= ord(c) < 0xE000 for c in name)))
 def test_every_group_name_survives(group: str) -> None:
-    link = GroupLink("https://[::1]:7000", group, new_secret(), PIN)
+    link = InviteLink("group", group, "https://[::1]:7000", new_secret(), PIN)
     assert parse_link(str(link)) == link
     assert re.fullmatch(r"trimaran-join:[\w%~/-]+", str(link), re.ASCII), "nothing looks like a web address"
 
 
 def test_a_link_carries_further_addresses() -> None:
     others = ("https://10.8.0.2:7000", "https://[::1]:7001")
-    link = GroupLink("https://192.168.1.20:7000", "a+b", SECRET, PIN, others)
-    for each in (link, DeviceLink(*link), TrackerLink(link.tracker, SECRET, PIN, others=others)):
+    link = InviteLink("group", "a+b", "https://192.168.1.20:7000", SECRET, PIN, others)
+    for each in (link, link._replace(type="device"), link._replace(type="tracker", subject="")):
         assert "." not in str(each)
         assert parse_link(str(each)) == each
         assert SECRET not in without_secrets(str(each))
+        assert SECRET not in repr(each)
 
 
 def test_a_link_for_a_tracker_is_another_kind() -> None:
-    link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN)
+    link = InviteLink("tracker", "", "https://192.168.1.20:7000", SECRET, PIN)
     assert str(link) == f"trimaran-tracker:{WHERE}/{SECRET}/{PIN}"
     assert parse_link(str(link)) == link
 
 
 @pytest.mark.parametrize("user", ["ana", "n2@host:1", "a.b/ü"])
 def test_a_tracker_link_may_name_its_user(user: str) -> None:
-    link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN, user=user)
+    link = InviteLink("tracker", user, "https://192.168.1.20:7000", SECRET, PIN)
     assert parse_link(str(link)) == link
     assert SECRET not in without_secrets(str(link))
 
 
 @pytest.mark.parametrize("raft", ["host2:7100", "192.168.1.21:7100", "[::1]:7100"])
 def test_a_tracker_link_may_name_its_node(raft: str) -> None:
-    link = TrackerLink("https://192.168.1.20:7000", SECRET, PIN, "n2", raft)
+    link = InviteLink("tracker", "", "https://192.168.1.20:7000", SECRET, PIN, node=("n2", raft))
     assert parse_link(str(link)) == link
     assert SECRET not in without_secrets(str(link))
 

@@ -1,0 +1,214 @@
+"""Rules that create, revoke and prune invites of every type.
+
+A group's admins manage its invites and access keys, a user manages their own device invites, and operators manage account
+and tracker invites. Invites are also revoked when their creator loses that permission (see `revoke_grants`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from state_machine import limits
+from state_machine.commands import CreateInvite, RecoverUser, RevokeAllInvites, RevokeInvite
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.invites import (
+    ALL,
+    GRANTS,
+    NEVER_MS,
+    AnyGrant,
+    DeviceGrant,
+    GroupGrant,
+    Invite,
+    InviteType,
+    KeyGrant,
+    TrackerGrant,
+    subject_of,
+)
+from state_machine.names import ACCESS_KEY_NAME_PATTERN
+from state_machine.state.rows import NO_PASSWORD, Member, Role
+from state_machine.state.state import State
+
+from .audit_log import log_action
+from .operators import is_listed
+from .peers import find_own_peer
+from .permissions import drop_invites, drop_request, require_admin
+from .registry import rule
+from .swarms import lock_out_peers
+from .users import find_user, replace_password
+from .validation import check_hash, check_limit
+
+
+def _invites_max(invite_type: InviteType) -> int:
+    """Return the limit for the invites of one scope."""
+    return {
+        "group": limits.GROUP_INVITES_PER_GROUP_MAX,
+        "key": limits.ACCESS_KEYS_PER_GROUP_MAX,
+        "device": limits.DEVICE_INVITES_PER_USER_MAX,
+        "account": limits.ACCOUNT_INVITES_MAX,
+        "tracker": limits.TRACKER_INVITES_MAX,
+    }[invite_type]
+
+
+def expiry_ms(grant: AnyGrant, now_ms: int, valid_seconds: int | None) -> int:
+    """Return the expiry for a new invite. Raises `RuleError` if its type does not allow that lifetime."""
+    seconds = valid_seconds or grant.default_seconds
+    if seconds is None:
+        return NEVER_MS
+    if seconds > grant.seconds_max:
+        raise RuleError(Error.INVITE_LIFETIME_TOO_LONG, type=grant.type, days=grant.seconds_max // 86_400)
+    if isinstance(grant, KeyGrant):  # Its sessions and tokens expire with it, and count in whole seconds.
+        return (now_ms // 1000 + 1 + seconds) * 1000
+    return now_ms + seconds * 1000
+
+
+def require_manager(state: State, invite_type: InviteType, subject: str, actor: str) -> None:
+    """Raise `RuleError` unless the actor manages the invites of this scope. The actor of an operator is ""."""
+    if invite_type in ("group", "key"):
+        require_admin(state, subject, actor)
+    elif invite_type == "device":
+        find_user(state, actor)  # An access key has devices too, but is not a user.
+        if subject != actor:
+            raise RuleError(Error.USER_NOT_FOUND, user=subject)
+    elif actor:
+        raise RuleError(Error.OPERATOR_NOT_LISTED)
+
+
+@rule
+def create_invite(state: State, command: CreateInvite, draft: Draft) -> Any:
+    """Return the stored invite, so that a repeated request reports the same expiry."""
+    grant, issuer = command.grant, command.issuer
+    require_manager(state, grant.type, grant.subject, command.actor)
+    if issuer is not None and issuer.operator_key is not None and not is_listed(state, issuer.operator_key):
+        raise RuleError(Error.OPERATOR_NOT_LISTED)
+    made_by = command.actor or (issuer.name if issuer else "")
+    invite: Invite[Any] = Invite(
+        command.secret_hash, grant, made_by, command.at_ms, command.expires_ms, draft.revision, issuer
+    )
+    match grant:
+        case GroupGrant():
+            check_limit(grant.uses, "uses", 1, limits.GROUP_INVITE_USES_MAX)
+            draft.emit("invite.added", f"/groups/{grant.group}/invites/{invite.id}", {"id": invite.id})
+            log_action(state, draft, grant.group, command.at_ms, made_by, "create_invite", invite=invite.id)
+        case KeyGrant():
+            _add_key_member(state, draft, invite)
+        case DeviceGrant():
+            invite = _prepare_device_invite(state, draft, invite, command)
+    return _store(state, invite)
+
+
+def _store(state: State, invite: Invite[AnyGrant]) -> Any:
+    """Check a new invite against the limits, and store it. Return it as JSON."""
+    check_hash(invite.secret_hash, "secret_hash")
+    others, invites_max = state.invites.rows(invite.scope), _invites_max(invite.grant.type)
+    if invite.secret_hash in others:
+        raise RuleError(Error.INVITE_EXISTS)
+    if len(others) >= invites_max:
+        raise RuleError(
+            Error.TOO_MANY_INVITES, type=invite.grant.type, subject=invite.grant.subject, limit=invites_max
+        )
+    state.put_invite(invite)
+    if state.credential_counts.get(invite.made_by, 0) > limits.CREDENTIALS_PER_USER_MAX:
+        raise RuleError(Error.TOO_MANY_CREDENTIALS, limit=limits.CREDENTIALS_PER_USER_MAX)
+    return msgspec.json.encode(invite)
+
+
+def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
+    """Add the member as which a new access key acts."""
+    group, name = key.grant.group, key.grant.name
+    if not re.fullmatch(ACCESS_KEY_NAME_PATTERN, name):
+        raise RuleError(Error.INVALID_KEY_NAME, limit=limits.ACCESS_KEY_NAME_CHARS_MAX)
+    if any(other.id == name for other in state.invites_of(KeyGrant, group).values()):
+        raise RuleError(Error.KEY_EXISTS, group=group, name=name)
+    if len(state.ended_keys.rows(key.made_by)) >= limits.ENDED_KEYS_PER_MAKER_MAX:
+        # Revoking a key adds a revocation and must never fail, so creating one does.
+        raise RuleError(Error.TOO_MANY_REVOKED_KEYS)
+    role: Role = "member" if key.grant.write else "reader"
+    member = Member(role, key.made_ms, draft.revision, draft.revision, key_hash=key.secret_hash)
+    state.members.put(group, key.key_user, member)
+    log_action(state, draft, group, key.made_ms, key.made_by, "create_key", name=name, role=role)
+
+
+def _prepare_device_invite(
+    state: State, draft: Draft, invite: Invite[DeviceGrant], command: CreateInvite
+) -> Invite[DeviceGrant]:
+    """Return the invite to store. At the user's limit, drop the invite that expires first."""
+    grant = invite.grant
+    peer = find_own_peer(state, grant.added_by, grant.user)
+    if command.keeps_account_password:
+        state.peers.put(grant.added_by, replace(peer, keeps_account_password=True))
+    others = state.invites_of(DeviceGrant, grant.user).values()
+    if len(others) >= limits.DEVICE_INVITES_PER_USER_MAX:
+        drop_invites(state, draft, [min(others, key=lambda other: (other.expires_ms, other.secret_hash))])
+    tracker_invite = state.invites_of(TrackerGrant).get(invite.secret_hash)
+    if tracker_invite is None:
+        return invite
+    return replace(
+        invite, grant=replace(grant, needs_tracker_invite=True), expires_ms=tracker_invite.expires_ms
+    )
+
+
+@rule
+def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
+    user = find_user(state, command.user)
+    if user.is_disabled:
+        raise RuleError(Error.USER_DISABLED, user=command.user)
+    replace_password(state, draft, command.user, user, NO_PASSWORD, command.token_expiry_ms)
+    lock_out_peers(state, command.user, command.at_ms)
+    grant = DeviceGrant(command.user)
+    return _store(
+        state, Invite(command.secret_hash, grant, "", command.at_ms, command.expires_ms, draft.revision)
+    )
+
+
+@rule
+def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str, int]:
+    subject, wanted_id = subject_of(command.invite_type, command.group, command.actor), command.invite_id
+    require_manager(state, command.invite_type, subject, command.actor)
+    is_all = wanted_id == ALL and command.invite_type != "key"  # A key may have that name.
+    invites = state.invites_of(GRANTS[command.invite_type], subject).values()
+    revoked = [invite for invite in invites if is_all or invite.id == wanted_id]
+    if not revoked and is_all:
+        return {"invites_revoked": 0}
+    if not revoked:
+        raise RuleError(Error.INVITE_NOT_FOUND, type=command.invite_type, subject=subject, id=wanted_id)
+    if command.invite_type == "key":
+        log_action(state, draft, subject, command.at_ms, command.actor, "revoke_key", name=wanted_id)
+    elif command.invite_type == "group":
+        log_action(state, draft, subject, command.at_ms, command.actor, "revoke_invite", invite=wanted_id)
+        revoked_ids = {invite.id for invite in revoked}
+        for user, request in sorted(state.join_requests.rows(subject).items()):
+            if request.invite_id in revoked_ids:
+                drop_request(state, draft, subject, user, "invite_revoked")
+    return {"invites_revoked": drop_invites(state, draft, revoked, command.token_expiry_ms)}
+
+
+@rule
+def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
+    drop_invites(state, draft, state.all_invites(*GRANTS), command.token_expiry_ms)
+
+
+def prune_invites(
+    state: State, draft: Draft, before_ms: int, partitions: Container[int], *, is_clock_new: bool
+) -> int:
+    """Drop expired invites, and return their number. The tokens of an access key have expired with the key.
+
+    A new clock may be wrong. Until it is trusted, only scopes that are half full are pruned, and access keys never.
+    """
+
+    def is_due(invite: Invite[AnyGrant], scope_size: int) -> bool:
+        is_crowded = invite.grant.type != "key" and 2 * scope_size >= _invites_max(invite.grant.type)
+        return is_crowded or not is_clock_new
+
+    expired = [
+        invite
+        for _, invites in state.invites.items_in(partitions)
+        for invite in invites.values()
+        if invite.kept_until_ms < before_ms and is_due(invite, len(invites))
+    ]
+    return drop_invites(state, draft, expired, before_ms)

@@ -1,0 +1,136 @@
+"""Rules that redeem group, device and tracker invites.
+
+`register_user` redeems account invites, and `put_key_peer` binds the devices of access keys. An invite that is used up,
+expired or revoked gets the same error as one that never existed, so the error reveals nothing about a group or user.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from state_machine import limits
+from state_machine.commands import (
+    EnterGroup,
+    PutPeer,
+    RedeemDeviceInvite,
+    RedeemTrackerInvite,
+    RegisterWithInvite,
+)
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.invites import DeviceGrant, GrantT_co, GroupGrant, Invite, TrackerGrant
+from state_machine.state.rows import JoinRequest, OperatorAct
+from state_machine.state.state import State
+
+from .audit_log import log_action
+from .groups.join_requests import add_request
+from .groups.members import add_member
+from .operators import add_act
+from .peers import find_own_peer, put_peer
+from .permissions import drop_invites, drop_request, require_user
+from .registry import rule
+from .tracker_owners import may_invite_newcomers
+from .users import add_user, check_new_user, end_session
+from .validation import check_hash
+
+
+def _require_invite(
+    state: State, grant_type: type[GrantT_co], subject: str, secret_hash: str, at_ms: int
+) -> Invite[GrantT_co]:
+    invite = state.valid_invite(grant_type, subject, secret_hash, at_ms)
+    if invite is None:
+        raise RuleError(Error.INVITE_INVALID)
+    return invite
+
+
+@rule
+def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
+    group, user = command.group, command.actor
+    require_user(state, user)
+    if state.members.get(group, user) is not None:
+        # This is not an error, so that `join` can be repeated with an invite that it has used up.
+        is_void = state.valid_invite(GroupGrant, group, command.secret_hash, command.at_ms) is None
+        return {"asked": False, "is_invite_void": is_void}
+    invite = _require_invite(state, GroupGrant, group, command.secret_hash, command.at_ms)
+    if invite.grant.ask and state.join_requests.get(group, user) is not None:
+        return {"asked": True}
+    return _admit(state, draft, invite, user, command.at_ms)
+
+
+@rule
+def register_with_invite(state: State, command: RegisterWithInvite, draft: Draft) -> Any:
+    invite = _require_invite(state, GroupGrant, command.group, command.secret_hash, command.at_ms)
+    if not may_invite_newcomers(state, invite.made_by):
+        raise RuleError(Error.INVITE_NEEDS_ACCOUNT)
+    check_new_user(state, command.user, command.password_hash)
+    add_user(state, draft, command.user, command.password_hash, command.at_ms)
+    return _admit(state, draft, invite, command.user, command.at_ms)
+
+
+def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at_ms: int) -> Any:
+    """Count one use of a group invite, and add the user as a member or add a join request."""
+    grant, group = invite.grant, invite.grant.group
+    if uses_left := grant.uses - invite.used - 1:
+        state.put_invite(replace(invite, used=invite.used + 1))
+        value = {"id": invite.id, "uses_left": uses_left}
+        draft.emit("invite.used", f"/groups/{group}/invites/{invite.id}", value)
+    else:
+        drop_invites(state, draft, [invite])
+    if grant.ask:
+        request = JoinRequest(at_ms, draft.revision, grant.read_only, invite.id, invite.made_by)
+        add_request(state, draft, group, user, request)
+    else:
+        if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
+            raise RuleError(Error.GROUP_FULL, group=group, limit=limits.MEMBERS_PER_GROUP_MAX)
+        if state.join_requests.get(group, user) is not None:
+            drop_request(state, draft, group, user, "accepted")
+        add_member(state, draft, group, user, at_ms, is_read_only=grant.read_only)
+    action = "ask" if grant.ask else "enter"
+    log_action(state, draft, group, at_ms, user, action, invite=invite.id, invited_by=invite.made_by)
+    return {"asked": grant.ask}
+
+
+@rule
+def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft) -> None:
+    """Bind a device to a user, with a random password of its own. Removing the device revokes that password."""
+    user, peer_id = command.user, command.peer_id
+    _require_invite(state, DeviceGrant, user, command.secret_hash, command.at_ms)
+    check_hash(command.password_hash, "password_hash")
+    before = state.peers.get(peer_id)
+    if before is not None and before.user == user and before.session_id:
+        # The row forgets this session next, and removing the device could then no longer revoke it.
+        end_session(state, draft, user, before.session_id, command.session_expiry_ms)
+    expiries_ms = command.session_expiry_ms, command.token_expiry_ms
+    put_peer(state, PutPeer(peer_id, user, command.at_ms, "", command.name, *expiries_ms), draft)
+    # The origin is read only now, because the new device may just have evicted the one that invited it.
+    invite = state.invites_of(DeviceGrant, user)[command.secret_hash]
+    peer, grant = find_own_peer(state, peer_id, user), invite.grant
+    if before is None:  # Otherwise a thief could hide where a known device came from.
+        peer = replace(
+            peer, copy_of=grant.copy_of, added_by=grant.added_by, added_through=grant.added_through
+        )
+    state.peers.put(peer_id, replace(peer, password_hash=command.password_hash))
+    drop_invites(state, draft, [invite])
+
+
+@rule
+def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Draft) -> None:
+    """Bind an invite to one node key. The same key may redeem it again, because the first response may have been lost."""
+    invite = _require_invite(state, TrackerGrant, "", command.secret_hash, command.at_ms)
+    grant, node = invite.grant, command.node
+    is_taken = grant.used_by is not None and grant.used_by.key_fingerprint != node.key_fingerprint
+    if is_taken or grant.ca_pin != command.ca_pin:
+        raise RuleError(Error.INVITE_INVALID)
+    if grant.only_for is not None and grant.only_for != (node.node_id, node.raft):
+        raise RuleError(Error.INVITE_FOR_OTHER_NODE, node=grant.only_for[0], address=grant.only_for[1])
+    if grant.used_by is None and command.account is not None:
+        check_new_user(state, *command.account)
+        add_user(state, draft, *command.account, command.at_ms)
+    state.put_invite(replace(invite, grant=replace(grant, used_by=node), used=1))
+    parameters = {"invite": invite.id, "invited_by": invite.made_by}
+    who = f"node {node.node_id}"
+    act = OperatorAct(state.next_act, command.at_ms, who, "", command.address, "join_node", parameters)
+    add_act(state, act)
+    state.acts_done.put(str(act.number), True)

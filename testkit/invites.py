@@ -1,0 +1,91 @@
+"""Helpers for invites: a builder of `CreateInvite` commands for each type of grant, and views of the state."""
+
+from __future__ import annotations
+
+import msgspec
+
+from cluster.api.invite_links import hash_of
+from cluster.api.types import TrackerGrantBody
+from cluster.client.client import TrackerClient
+from cluster.client.link_addresses import new_link
+from state_machine.commands import CreateInvite
+from state_machine.invites import (
+    NEVER_MS,
+    AccountGrant,
+    AnyGrant,
+    DeviceGrant,
+    GroupGrant,
+    Invite,
+    Issuer,
+    KeyGrant,
+    TrackerGrant,
+)
+from state_machine.state.state import State
+
+
+def group_invite(
+    group: str,
+    secret_hash: str,
+    uses: int,
+    expires_ms: int,
+    ask: bool,
+    actor: str,
+    at_ms: int,
+    is_read_only: bool = False,
+) -> CreateInvite:
+    return CreateInvite(GroupGrant(group, uses, ask, is_read_only), secret_hash, expires_ms, actor, at_ms)
+
+
+def access_key(
+    group: str, name: str, secret_hash: str, may_write: bool, expires_ms: int, actor: str, at_ms: int
+) -> CreateInvite:
+    """With `expires_ms` 0, the key does not expire."""
+    return CreateInvite(KeyGrant(group, name, may_write), secret_hash, expires_ms or NEVER_MS, actor, at_ms)
+
+
+def device_invite(
+    peer_id: str,
+    secret_hash: str,
+    expires_ms: int,
+    is_for_copy: bool,
+    keeps_account_password: bool,
+    actor: str,
+    at_ms: int,
+) -> CreateInvite:
+    grant = DeviceGrant(actor, added_by=peer_id, copy_of=peer_id if is_for_copy else "")
+    return CreateInvite(grant, secret_hash, expires_ms, actor, at_ms, None, keeps_account_password)
+
+
+def account_invite(secret_hash: str, expires_ms: int) -> CreateInvite:
+    return CreateInvite(AccountGrant(), secret_hash, expires_ms, "", 0, Issuer("operator"))
+
+
+def tracker_invite(
+    secret_hash: str, expires_ms: int, only_for: tuple[str, str] | None = None
+) -> CreateInvite:
+    """The node n1 issues the invite, for the CA with the pin "pin"."""
+    return CreateInvite(
+        TrackerGrant("pin", only_for), secret_hash, expires_ms, "", 0, Issuer("node n1", None, "n1")
+    )
+
+
+async def new_tracker_invite(operator: TrackerClient, node_id: str, raft: str) -> str:
+    """Create a tracker invite for one node through the API, and return its link."""
+    link = (await new_link(operator, "tracker"))._replace(node=(node_id, raft))
+    await operator.create_cluster_invite(TrackerGrantBody(only_for=link.node), hash_of(link.secret))
+    return str(link)
+
+
+def key_user_of(value: bytes) -> str:
+    """Return the member name of an access key, given the value of the command that has created it."""
+    return msgspec.json.decode(value, type=Invite[AnyGrant]).key_user
+
+
+def access_keys_of(state: State, group: str) -> dict[str, Invite[KeyGrant]]:
+    """Return a group's access keys by their member names."""
+    return {key.key_user: key for key in state.invites_of(KeyGrant, group).values()}
+
+
+def group_invites_of(state: State, group: str) -> list[Invite[GroupGrant]]:
+    """Return a group's invites, oldest first."""
+    return sorted(state.invites_of(GroupGrant, group).values(), key=lambda invite: invite.revision)

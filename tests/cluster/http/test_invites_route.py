@@ -1,0 +1,117 @@
+"""Invites through the API: who may manage which type, redeeming one, and the limit on wrong secrets."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from state_machine.commands import ClaimTracker
+from testkit.trackers.in_memory import PASSWORD, Trackers, peer_id, running
+
+SECRET = "x" * 22
+BODY = {
+    "grant": {"type": "group", "group": "boats"},
+    "secret_hash": hashlib.sha256(SECRET.encode()).hexdigest(),
+}
+
+
+@pytest.fixture
+async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
+    async with running(tmp_path, 2) as started:
+        started.anna = await started.user("anna")
+        await started.group("boats", started.anna)
+        yield started
+
+
+async def register(trackers: Trackers, user: str, secret: str, group: str = "boats") -> tuple[int, str]:
+    body = {"user": user, "password": PASSWORD, "secret": secret}
+    reply = await trackers.call("POST", f"/v1/groups/{group}/accounts", body=body)
+    return reply.status, reply.json.get("detail", "")
+
+
+async def test_a_stranger_enters_with_a_link_once_and_the_secret_is_not_in_the_list(
+    trackers: Trackers,
+) -> None:
+    made = await trackers.call("POST", "/v1/invites", body=BODY, session=trackers.anna)
+    assert made.status == 200
+    listed = await trackers.call("GET", "/v1/invites/group?group=boats", session=trackers.anna)
+    assert listed.json["invites"] == [made.json["invite"]]
+    assert SECRET not in listed.body.decode()
+    assert await register(trackers, "ben", SECRET) == (200, "")
+    ben = await trackers.login("ben")
+    assert (await trackers.call("GET", "/v1/groups/boats/members", session=ben)).status == 200
+    used, invented = await register(trackers, "cia", SECRET), await register(trackers, "cia", "y" * 22)
+    assert used == invented == await register(trackers, "cia", SECRET, group="none")
+    assert used[0] == 403
+
+
+@pytest.mark.parametrize("invite_type", ["account", "tracker"])
+async def test_a_session_cannot_reach_the_types_of_operators(trackers: Trackers, invite_type: str) -> None:
+    for method, path, body in (
+        ("POST", "/v1/invites", BODY | {"grant": {"type": invite_type}}),
+        ("GET", f"/v1/invites/{invite_type}", None),
+        ("DELETE", f"/v1/invites/{invite_type}/all", None),
+    ):
+        assert (await trackers.call(method, path, body=body, session=trackers.anna)).code == "invalid"
+
+
+@pytest.mark.parametrize("invite_type", ["group", "key"])
+async def test_a_plain_member_manages_no_invites(trackers: Trackers, invite_type: str) -> None:
+    await trackers.access_key("boats", trackers.anna, "secret")
+    await trackers.call("POST", "/v1/invites", body=BODY, session=trackers.anna)
+    await register(trackers, "ben", SECRET)
+    ben = await trackers.login("ben")
+    grant = {"type": invite_type, "group": "boats"} | ({"name": "own"} if invite_type == "key" else {})
+    for method, path, body in (
+        ("POST", "/v1/invites", BODY | {"grant": grant}),
+        ("GET", f"/v1/invites/{invite_type}?group=boats&consistency=stale", None),
+        ("DELETE", f"/v1/invites/{invite_type}/ci?group=boats", None),
+    ):
+        assert (await trackers.call(method, path, body=body, session=ben)).code == "denied"
+
+
+async def test_device_invites_are_short_lived_and_private(trackers: Trackers) -> None:
+    await trackers.peer("laptop", trackers.anna)
+    ben, body = await trackers.user("ben"), BODY | {"grant": {"type": "device", "peer_id": peer_id("laptop")}}
+
+    async def create(session: str, valid_seconds: int) -> int:
+        request = body | {"valid_seconds": valid_seconds}
+        return (await trackers.call("POST", "/v1/invites", body=request, session=session)).status
+
+    async def count(session: str) -> int:
+        reply = await trackers.call("GET", "/v1/invites/device?group=anna", session=session)
+        return len(reply.json["invites"])
+
+    assert await create(ben, 60) == 403
+    assert await create(await trackers.login("anna"), 60) == 403, "another session of the same user"
+    assert await create(trackers.anna, 86_401) == 422
+    assert await create(trackers.anna, 86_400) == 200
+    await trackers.call("DELETE", "/v1/invites/device/all?group=anna", session=ben)
+    assert (await count(trackers.anna), await count(ben)) == (1, 0)
+    await trackers.call("DELETE", "/v1/invites/device/all", session=trackers.anna)
+    assert await count(trackers.anna) == 0
+
+
+async def test_somebody_who_tries_many_links_must_wait(trackers: Trackers) -> None:
+    tried = [(await register(trackers, "cia", str(number)))[0] for number in range(12)]
+    assert tried == [403] * 10 + [429] * 2
+
+
+async def test_a_removal_says_how_many_links_it_has_ended(trackers: Trackers) -> None:
+    for secret in ("0", "1"):
+        await trackers.call(
+            "POST", "/v1/invites", body=BODY | {"secret_hash": secret * 64}, session=trackers.anna
+        )
+    await trackers.call("POST", "/v1/invites", body=BODY, session=trackers.anna)
+    await register(trackers, "ben", SECRET)
+    reply = await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=trackers.anna)
+    assert reply.json["invites_revoked"] == 2
+
+
+async def test_a_homes_tracker_is_closed_before_its_first_request(trackers: Trackers) -> None:
+    trackers[0].service.claim = ClaimTracker("n1", "anna", True, None)
+    reply = await trackers.call("POST", "/v1/users", body={"user": "mal", "password": PASSWORD})
+    assert reply.status == 403

@@ -1,0 +1,106 @@
+"""The `invite` commands for the types that need an operator's certificate: tracker invites and account invites.
+
+Each function passes its result to `show`, which prints it.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+
+import msgspec
+from msgspec.structs import asdict
+
+from cluster.api.invite_links import hash_of
+from cluster.api.types import ClusterInviteType, TrackerGrantBody
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from cluster.client.link_addresses import new_link, reach_warning
+from cluster.node.config import host_port
+from cluster.node.data_folder import DataFolder
+from peer.errors import sentence
+from peer.home.account import tracker_client
+from peer.verbs.accounts import add_device_grant
+from state_machine.invites import ALL, AccountGrant
+from trimaran.errors import TrimaranError
+from trimaran.hints import command_line
+from trimaran.home import has_tracker, tracker_folder
+from trimaran.processes import restart_peer
+from trimaran.reports import Invite
+from trimaran_cli.common_options import CommonOptions
+from trimaran_cli.operator_access import operator_client
+from trimaran_cli.output import Output
+
+
+def _client(common: CommonOptions, operator: str) -> AbstractAsyncContextManager[TrackerClient]:
+    """Return a client with an operator's certificate. A home's tracker that has none uses its node certificate."""
+    restart_peer(common)
+    if operator or not has_tracker(common.home_folder):
+        return operator_client(common, operator)
+    node = DataFolder(tracker_folder(common.home_folder))
+    if node.operator.exists():
+        return operator_client(common, str(node.path))
+    return tracker_client(common, certificate=(node.certificate, node.key))
+
+
+async def create(
+    common: CommonOptions,
+    operator: str,
+    invite_type: ClusterInviteType,
+    valid_seconds: int | None,
+    node_id: str,
+    raft: str,
+    show: Callable[[Invite], None],
+) -> None:
+    if invite_type == "account":
+        secret = secrets.token_hex(16)  # It never begins with a dash, so it can be the value of an option.
+        async with _client(common, operator) as client:
+            answer = await client.create_cluster_invite(AccountGrant(), hash_of(secret), valid_seconds)
+        show(msgspec.convert(asdict(answer.invite) | {"link": secret}, Invite))
+        return
+    out = Output.of(common)
+    node = (node_id, str(host_port(raft, field="raft", source="--raft"))) if node_id else None
+    async with _client(common, operator) as client:
+        link = (await new_link(client, "tracker"))._replace(node=node)
+        grant = TrackerGrantBody(only_for=node)
+        answer = await client.create_cluster_invite(grant, hash_of(link.secret), valid_seconds)
+        is_second_node = len((await client.status()).nodes) == 1
+    if node is None and has_tracker(common.home_folder):
+        try:
+            link = link._replace(subject=await add_device_grant(common, link.secret))
+        except (TrackerError, TrimaranError) as error:
+            out.note(f"This invite cannot sign the other device in as you. {sentence(error.message)}")
+    details = {"link": str(link), "user": link.subject, "warning": reach_warning(link)}
+    show(msgspec.convert(asdict(answer.invite) | details, Invite))
+    if is_second_node:
+        out.note(
+            "Two nodes are worse than one: if either fails, nothing can be changed. Add a third one soon."
+        )
+
+
+async def list_invites(
+    common: CommonOptions, operator: str, invite_type: ClusterInviteType, show: Callable[[list[Invite]], None]
+) -> None:
+    async with _client(common, operator) as client:
+        invites = (await client.list_cluster_invites(invite_type)).invites
+    show(msgspec.convert(invites, list[Invite], from_attributes=True))
+
+
+async def revoke(
+    common: CommonOptions,
+    operator: str,
+    invite_type: ClusterInviteType,
+    invite_id: str,
+    show: Callable[[int, int], None],
+) -> None:
+    async with _client(common, operator) as client:
+        invites = (await client.list_cluster_invites(invite_type)).invites
+        done = await client.revoke_cluster_invite(invite_type, invite_id)
+    show(done.invites_revoked, done.revision)
+    for invite in invites:
+        if invite.node and invite_id in (ALL, invite.id):
+            Output.of(common).note(
+                f"{invite.node} had used its invite, and has the CA's key. "
+                f"Replace that key: {command_line('cluster rotate-ca')}"
+            )
