@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Literal
-
 from msgspec import Struct
 
 from state_machine.fields import (
@@ -11,23 +9,28 @@ from state_machine.fields import (
     ROLE,
 )
 from state_machine.operations import Answer, Done
+from trimaran import reports
+
+# The library returns these unchanged, so it defines them. It cannot import them from here.
+CopyCount = reports.CopyCount
+GroupView = reports.Group
+OwnPeerView = reports.OwnPeer
+SwarmPeer = reports.SwarmPeer
+QuarantinedPeer = reports.QuarantinedPeer
+UnawarePeer = reports.UnawarePeer
+ComputerView = reports.Computer
+HolderView = reports.Holder
+KeeperView = reports.Keeper
+FollowerView = reports.FollowerStanding
+MemberView = reports.Member
+JoinRequestView = reports.JoinRequest
+LogView = reports.LogEntry
 
 
 class InvitesRevokedAnswer(Done, frozen=True, kw_only=True):
     """`invites_revoked` counts the invites that the request has revoked."""
 
     invites_revoked: int = 0
-
-
-class CopyCount(Struct, frozen=True, kw_only=True):
-    """The computers that have all of a version: `all` of them, those that are `online`, and keepers that hold it (`kept`)
-    of those that should (`wanted`). It is `at_risk` unless two of them have been heard of within a day."""
-
-    all: int
-    online: int
-    kept: int
-    wanted: int
-    at_risk: bool
 
 
 class FileView(Struct, frozen=True, kw_only=True):
@@ -59,14 +62,6 @@ class FileAnswer(Answer, frozen=True, kw_only=True):
     guest_grant: str | None = None
 
 
-class GroupView(Struct, frozen=True, kw_only=True):
-    name: str
-    owner: str
-    members: int
-    role: ROLE | None  # the caller's; None when the caller is not a member
-    requested: bool = False  # the caller has asked to join
-
-
 class UserView(Struct, frozen=True, kw_only=True):
     """A user, as operators see them."""
 
@@ -75,66 +70,6 @@ class UserView(Struct, frozen=True, kw_only=True):
     disabled: bool
     groups: dict[str, ROLE]  # the user's role by group
     peers: dict[str, bool]  # by peer id: whether the peer runs
-
-
-class OwnPeerView(Struct, frozen=True, kw_only=True):
-    peer_id: str
-    since: str  # when it was bound to the user
-    running: bool
-    current: bool  # the request comes from the session of this peer
-    addresses: list[str]
-    name: str | None = None  # of its computer; null until the peer signs in
-    copy_of: str | None = None  # the peer from whose home this one's was copied
-    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
-    added_through: str | None = None  # the name of a removed computer from which it came
-
-
-class SwarmPeer(Struct, frozen=True, kw_only=True):
-    peer_id: str
-    user: str
-    addresses: list[str]
-    pieces: int  # 0 until it is complete
-    complete: bool
-    quarantined: bool = False
-    computer: str = ""  # its name, in a sample, if `user` is an access key
-
-
-class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
-    """`witnesses` are the members whose reports caused the quarantine. Only admins see them."""
-
-    witnesses: list[str] = []
-
-
-class UnawarePeer(Struct, frozen=True, kw_only=True):
-    peer_id: str
-    user: str
-    running: bool
-
-
-class ComputerView(Struct, frozen=True, kw_only=True):
-    """`machine` is the same for all peers on one computer."""
-
-    peer_id: str
-    user: str
-    computer: str  # its name
-    machine: str
-    off_since: str | None
-
-
-class HolderView(ComputerView, frozen=True, kw_only=True):
-    """A peer that has all of a version."""
-
-    counts: bool  # false after a day of silence, while it is locked out, and in quarantine
-    kept: bool  # by a keeper that counts
-
-
-class KeeperView(ComputerView, frozen=True, kw_only=True):
-    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in quarantine."""
-
-    accepted: bool
-    counts: bool
-    full: bool
-    files: int  # that it has claimed
 
 
 class WeakVersion(Struct, frozen=True, kw_only=True):
@@ -162,13 +97,6 @@ class Duty(Struct, frozen=True, kw_only=True):
     surplus: bool
     covered: list[int]
     passing: list[int] = []
-
-
-class FollowerView(ComputerView, frozen=True, kw_only=True):
-    """`why` is the follower's own text."""
-
-    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
-    why: str
 
 
 class RolloutAnswer(Answer, frozen=True, kw_only=True):

@@ -390,7 +390,7 @@ class Group(Struct, frozen=True, kw_only=True):
     owner: str
     members: int
     role: Role | None  # yours; None if you are no member
-    requested: bool  # you have asked to join
+    requested: bool = False  # you have asked to join
 
 
 class Member(Struct, frozen=True, kw_only=True):
@@ -441,7 +441,7 @@ class LogEntry(Struct, frozen=True, kw_only=True):
     at: str
     actor: str
     action: str  # a code, such as "kick" or "create_key"
-    parameters: dict[str, str | int]
+    parameters: dict[str, str | int | bool]
 
 
 class Invite(Struct, frozen=True, kw_only=True):
@@ -509,7 +509,8 @@ class Computer(Struct, frozen=True, kw_only=True):
 class Holder(Computer, frozen=True, kw_only=True):
     """A peer that has all of a version."""
 
-    kept: bool  # by a keeper
+    counts: bool  # False after a day offline, and while the device is locked out or banned.
+    kept: bool  # by a keeper that counts
 
 
 class Keeper(Computer, frozen=True, kw_only=True):
@@ -660,12 +661,12 @@ class SwarmPeer(Struct, frozen=True, kw_only=True):
     addresses: list[str]
     pieces: int  # 0 until it is complete: the trackers do not hear of progress
     complete: bool
-    quarantined: bool
+    quarantined: bool = False
     computer: str = ""  # its name, in `FileInfo`, if `user` is an access key
 
 
 class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
-    witnesses: list[str]  # the members who reported it; only admins see them
+    witnesses: list[str] = []  # the members who reported it; only admins see them
 
 
 class RenamedFile(SharedFile, frozen=True, kw_only=True):

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 import msgspec
 
+from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from peer.page.board import Board
 from peer.verbs import accounts, files, first_steps, groups, members, offline
@@ -185,7 +186,7 @@ class GroupDocuments:
         try:
             file = await files.show_file(self._host, shared)
             with suppress(TrimaranError):  # The file is shown even if its replicas cannot be counted.
-                counted = await groups.read(self._host, lambda at: at.list_copies(file.group, file.name))
+                counted = await self._host.read(t.ListCopies(file.group, file.name))
                 file = msgspec.structs.replace(file, copies=counted.copies)
             self._board.put(f"file/{shared}", self._describers[file.group](file))
         except (DeniedError, NotFoundError):

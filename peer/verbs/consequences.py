@@ -27,7 +27,7 @@ NOT_COUNTED: Final = "The trackers could not count the last copies."
 async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequences:
     if act == "unkeep":
         return _report(last=await _last_copies(host, group, whom or "this"))
-    listed = await groups.read(host, lambda at: at.list_members(group))
+    listed = await host.read(t.ListMembers(group))
     user = whom or (await accounts.saved(host)).user or ""
     role = next((member.role for member in listed.members if member.user == user), None)
     # The change revokes nothing if it is a no-op, or if the trackers will reject it.

@@ -14,9 +14,11 @@ import msgspec
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from peer.errors import translated_errors
 from peer.home.records import GroupKey
 from peer.verbs import groups
 from peer.verbs.host import Host, performs
+from state_machine import commands as c
 from state_machine.names import is_peer_id
 from trimaran import reports as r
 from trimaran.client import Client
@@ -51,13 +53,14 @@ async def keep(
     host: Host, group: str, folder: Path | None, quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
 ) -> r.KeepReport:
     engine = await host.engine()
-    await groups.read(host, lambda _: engine.agent.ensure_token(group))
+    with translated_errors():
+        await engine.agent.ensure_token(group)
     key = GroupKey(group, engine.agent.credentials.require_group_id(group))
     folder = folder or engine.keepers.folder_of(key) or Path(f"~/Trimaran/{group}-kept").expanduser()
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
     await engine.keepers.check_folder(key, folder)
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)  # before the group counts on it
-    await groups.write(host, ("keep", group), lambda at: at.put_keeper(group, engine.peer_id))
+    await host.write(c.PutKeeper(group, engine.peer_id))
     if quota_bytes is None:
         before = engine.keepers.by_group.get(group)
         quota_bytes = before.keeping.room_bytes if before is not None else 0
@@ -68,8 +71,7 @@ async def keep(
 async def remove_replica(host: Host, group: str, device: str | None) -> None:
     if device is not None:
         peer_id = await _find_keeper(host, group, device)
-        action = ("remove-keeper", group, peer_id)
-        await groups.write(host, action, lambda at: at.remove_keeper(group, peer_id))
+        await host.write(c.RemoveKeeper(group, peer_id))
         return
     engine = await host.engine()
     if group not in engine.keepers.by_group:
@@ -79,7 +81,7 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
             hint=f"See what it keeps: {command_line('replica list')}",
         )
     with suppress(NotFoundError, DeniedError):  # the trackers have ended it already
-        await groups.write(host, ("unkeep", group), lambda at: at.remove_keeper(group, engine.peer_id))
+        await host.write(c.RemoveKeeper(group, engine.peer_id))
     await engine.keepers.unkeep(group)
 
 
@@ -93,7 +95,7 @@ async def kept(host: Host) -> list[r.KeepReport]:
 
 @performs(Replicas.list)
 async def keepers(host: Host, group: str) -> t.KeepersAnswer:
-    return await groups.read(host, lambda at: at.list_keepers(group))
+    return await host.read(t.ListKeepers(group))
 
 
 async def _find_keeper(host: Host, group: str, typed: str) -> str:
@@ -119,8 +121,7 @@ async def _find_keeper(host: Host, group: str, typed: str) -> str:
 @performs(Replicas.approve)
 async def accept_keeper(host: Host, group: str, device: str) -> t.Done:
     peer_id = await _find_keeper(host, group, device)
-    action = ("accept-keeper", group, peer_id)
-    return await groups.write(host, action, lambda at: at.accept_keeper(group, peer_id))
+    return await host.write(c.AcceptKeeper(group, peer_id))
 
 
 def _name(keeper: t.KeeperView | t.HolderView) -> str:
@@ -136,9 +137,7 @@ async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
         computer = (await (await host.session()).status()).peer_id
     elif computer != "all" and not is_peer_id(computer):
         computer = await _find_keeper(host, group, computer)
-    last = await groups.read(
-        host, lambda at: at.count_last_copies(group, None if computer == "all" else computer)
-    )
+    last = await host.read(t.CountLastCopies(group, None if computer == "all" else computer))
     return r.LastCopies(
         group=group,
         files=last.files,
@@ -377,9 +376,7 @@ async def wait_for_keepers(
                 waiting = msgspec.structs.replace(waiting, message="no keeper has it yet")
             while True:
                 with suppress(UnavailableError):
-                    answer = await groups.read(
-                        host, lambda at: at.list_copies(group, name, version=shared.version)
-                    )
+                    answer = await host.read(t.ListCopies(group, name, version=shared.version))
                     if _is_kept(shared, answer, engine.agent.announcer.machine):
                         return msgspec.structs.replace(shared, keepers=answer.copies.kept)
                     waiting = await _progress(host, shared, answer)
@@ -471,9 +468,7 @@ async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -
 
 @performs(Files.deleted)
 async def removed(host: Host, group: str) -> list[t.RemovedView]:
-    return [
-        each for each in (await groups.read(host, lambda at: at.list_removed(group))).files if not each.purged
-    ]
+    return [each for each in (await host.read(t.ListRemoved(group))).files if not each.purged]
 
 
 async def restore_deleted(
@@ -482,8 +477,7 @@ async def restore_deleted(
     if orphaned:
         own = (await host.engine()).keepers
         return await own.publish_forgotten(own.forgotten(group, name))
-    action = ("restore", group, f"{name}/{file_id}")
-    return (await groups.write(host, action, lambda at: at.restore_file(group, name, file_id=file_id))).file
+    return (await host.write(c.RestoreFile(group, name, file_id=file_id))).file
 
 
 @performs(Client.purge)
@@ -495,9 +489,5 @@ async def purge(
         own = (await host.engine()).keepers
         await own.delete_forgotten(own.forgotten(group, name))
         return r.Done(revision=None)
-    done = await groups.write(
-        host,
-        ("purge", group, f"{name}/{file_id}"),
-        lambda at: at.purge_file(group, name, file_id=file_id),
-    )
+    done = await host.write(c.PurgeFile(group, name, file_id=file_id))
     return r.Done(revision=done.revision)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
-
 from cluster.api import types as t
 from peer.background.tracker import node_id_of
 from peer.verbs import members
@@ -44,6 +42,6 @@ async def after_removal(host: Host) -> r.AfterRemoval:
     here = await asyncio.to_thread(node_id_of, host.options.home_folder)
     unaware = await members.unaware_peers_in(host, own_groups, account.user)
     return r.AfterRemoval(
-        unaware=msgspec.convert(unaware, r.UnawarePeers, from_attributes=True),
+        unaware=unaware,
         trackers={node: url for node, url in trackers.items() if node != here},
     )

@@ -23,6 +23,7 @@ from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.secret_files import secrets_found, why_secret
 from peer.verbs import copies, groups, offline
 from peer.verbs.host import Host, performs
+from state_machine import commands as c
 from state_machine.names import is_key_user, message_fault
 from trimaran import reports as r
 from trimaran.client import Client
@@ -123,7 +124,7 @@ async def unshare(host: Host, shared: str, force: bool) -> r.Done:
 async def forget(host: Host, group: str) -> int:
     engine = await host.engine()
     is_member = any(each.name == group and each.role for each in await groups.list_groups(host, own=True))
-    token = await groups.read(host, lambda at: at.issue_token(group, engine.peer_id)) if is_member else None
+    token = await host.read(t.IssueToken(group, engine.peer_id)) if is_member else None
     count = await engine.forget(group, lambda group_id: token is None or group_id != token.group_id)
     if not count:
         raise usage_error(
@@ -135,7 +136,7 @@ async def forget(host: Host, group: str) -> int:
 
 async def find_file(host: Host, group: str, name: str) -> t.FileView | None:
     try:
-        return (await groups.read(host, lambda at: at.show_file(group, name))).file
+        return (await host.read(t.ShowFile(group, name))).file
     except NotFoundError:
         return None
 
@@ -145,10 +146,8 @@ async def remove(host: Host, shared: str) -> t.Done:
     group, typed = parse_shared_name(shared)
     name, version = split_version(typed)
     if version is None:
-        action = ("remove", group, name)
-        return await groups.write(host, action, lambda at: at.remove_file(group, name))
-    action = ("remove-version", group, f"{name}@{version}")
-    return await groups.write(host, action, lambda at: at.remove_version(group, name, version))
+        return await host.write(c.RemoveFile(group, name))
+    return await host.write(c.RemoveVersion(group, name, version))
 
 
 async def announce_all_versions(host: Host, group: str, name: str) -> None:
@@ -163,7 +162,7 @@ async def announce_all_versions(host: Host, group: str, name: str) -> None:
 async def versions(host: Host, shared: str) -> list[t.FileView]:
     group, name = parse_shared_name(shared)
     await announce_all_versions(host, group, name)
-    return (await groups.read(host, lambda at: at.list_versions(group, name, copies=True))).versions
+    return (await host.read(t.ListVersions(group, name, copies=True))).versions
 
 
 @performs(Client.ls)
@@ -174,11 +173,12 @@ async def list_or_recall(host: Host, group: str) -> Sequence[t.FileView | r.Shar
 
 
 async def list_files(host: Host, group: str) -> list[t.FileView]:
-    return (await groups.read(host, lambda at: at.list_files(group, copies=True))).files
+    async with host.account() as account:
+        return (await account.trackers.list_files(group, copies=True)).files
 
 
 async def show_file(host: Host, shared: str) -> t.FileView:
-    return (await groups.read(host, lambda at: at.show_file(*parse_shared_name(shared)))).file
+    return (await host.read(t.ShowFile(*parse_shared_name(shared)))).file
 
 
 @performs(Files.info)
@@ -191,8 +191,8 @@ async def info_or_recall(host: Host, shared: str) -> r.FileInfo:
 
 async def info(host: Host, shared: str) -> r.FileInfo:
     file = await show_file(host, shared)
-    peers = (await groups.read(host, lambda at: at.show_swarm(file.group, file.name))).peers
-    counted = await groups.read(host, lambda at: at.list_copies(file.group, file.name))
+    peers = (await host.read(t.ShowSwarm(file.group, file.name))).peers
+    counted = await host.read(t.ListCopies(file.group, file.name))
     found = msgspec.to_builtins(file) | {"peers": peers, "copies": counted.copies, "holders": counted.holders}
     return msgspec.convert(found, r.FileInfo, from_attributes=True)
 

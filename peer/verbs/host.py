@@ -121,10 +121,11 @@ class Host(SessionEvents, ABC):
                 async with signed_in(self.options) as account:
                     yield account
 
-    async def read(self, operation: Operation[R]) -> R:
+    async def read(self, operation: Operation[R], *, timeout_seconds: float | None = None) -> R:
         """Send a query to the trackers as the logged-in user. Raises `TrimaranError`."""
         async with self.account() as account:
-            return await account.trackers.send(operation)
+            trackers = account.trackers.within(timeout_seconds) if timeout_seconds else account.trackers
+            return await trackers.send(operation)
 
     async def write(self, operation: Operation[R]) -> R:
         """Send a write to the trackers as the logged-in user. Raises `TrimaranError`.

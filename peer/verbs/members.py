@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Literal
 
-import msgspec
-
 from cluster.api import types as t
 from peer.home.account import stored_sign_in
 from peer.verbs.groups import remove_member_or_request
@@ -25,12 +23,18 @@ CONFIRM_PAUSES_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.5)  # Online peers confirm a rem
 async def list_members(host: Host, group: str) -> r.MemberList:
     async with host.account() as account:
         shown = await account.trackers.show_group(group)
-        fields = msgspec.structs.asdict(shown)
-        if shown.role is not None:
-            fields["banned"] = (await account.trackers.list_quarantine(group)).peers
-        if shown.role in ("owner", "admin"):
-            fields["requests"] = (await account.trackers.list_join_requests(group)).requests
-    return msgspec.convert(fields, r.MemberList, from_attributes=True)
+        banned = (await account.trackers.list_quarantine(group)).peers if shown.role else []
+        is_admin = shown.role in ("owner", "admin")
+        requests = (await account.trackers.list_join_requests(group)).requests if is_admin else []
+    return r.MemberList(
+        name=shown.name,
+        owner=shown.owner,
+        role=shown.role,
+        member_count=shown.member_count,
+        members=shown.members,
+        requests=requests,
+        banned=banned,
+    )
 
 
 @performs(Members.accept)
@@ -54,11 +58,11 @@ async def reject_all(host: Host, group: str) -> t.Done:
 
 
 @performs(Members.unaware_peers)
-async def unaware_peers(host: Host, group: str, user: str) -> t.UnawareAnswer:
+async def unaware_peers(host: Host, group: str, user: str) -> r.UnawarePeers:
     return await unaware_peers_in(host, [group], user)
 
 
-async def unaware_peers_in(host: Host, groups: list[str], user: str) -> t.UnawareAnswer:
+async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.UnawarePeers:
     """Return the peers of these groups that have not confirmed the revocation of the user's tokens."""
     answers: dict[str, t.UnawareAnswer] = {}
     async with host.account() as account:
@@ -71,7 +75,7 @@ async def unaware_peers_in(host: Host, groups: list[str], user: str) -> t.Unawar
                 break
     peers = {peer.peer_id: peer for answer in answers.values() for peer in answer.peers}
     until = max((answer.until for answer in answers.values() if answer.until), default=None)
-    return t.UnawareAnswer(peers=list(peers.values()), until=until)
+    return r.UnawarePeers(peers=list(peers.values()), until=until)
 
 
 @performs(Members.unban)

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from peer.verbs import groups
+from cluster.api import types as t
 from peer.verbs.host import Host, performs
 from state_machine.names import ACCESS_KEY_NAME_PATTERN
 from trimaran import reports as r
@@ -63,7 +63,7 @@ async def rollout(
 
 async def _ask(host: Host, group: str, name: str, version: int | None, key: str) -> r.Rollout:
     """Raises TrimaranError."""
-    answer = await groups.read(host, lambda at: at.show_rollout(group, name, version=version, key_name=key))
+    answer = await host.read(t.ShowRollout(group, name, version=version, key_name=key))
     return msgspec.structs.replace(msgspec.convert(answer, r.Rollout, from_attributes=True), key=key)
 
 

@@ -21,9 +21,10 @@ from peer.sharing.publisher import other_version
 from peer.storage.index import TrashRow, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
-from peer.verbs import copies, groups
+from peer.verbs import copies
 from peer.verbs.files import announce_all_versions, check_message
 from peer.verbs.host import Host, performs
+from state_machine import commands as c
 from state_machine.timestamps import rfc3339
 from trimaran import reports as r
 from trimaran.client import Client
@@ -48,11 +49,7 @@ async def restore_share(
         )
     check_message(message)
     await announce_all_versions(host, group, name)
-    answer = await groups.write(
-        host,
-        ("revert", group, f"{name}@{version}"),
-        lambda at: at.revert_file(group, name, version, message=message),
-    )
+    answer = await host.write(c.RevertFile(group, name, version, message=message))
     warnings = await _take_watched_back(host, answer.file)
     return replace(msgspec.convert(answer.file, r.RestoredFile, from_attributes=True), warnings=warnings)
 
@@ -113,11 +110,10 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
             "Choose another.",
             code="bad-name",
         ) from error
-    action = ("rename", group, f"{name}/{new_name}")
     before: list[t.FileView] = []
     with suppress(NotFoundError):  # the rename says so itself, unless it repeats one that has taken effect
         before = await _history(host, group, name)
-    answer = await groups.write(host, action, lambda at: at.rename_file(group, name, new_name))
+    answer = await host.write(c.RenameFile(group, name, new_name))
     try:
         after = await _history(host, group, new_name)
     except TrimaranError:  # the rename has taken effect, and must not look as if it had failed
@@ -131,7 +127,7 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
 
 
 async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
-    answer = await groups.read(host, lambda at: at.list_versions(group, name))
+    answer = await host.read(t.ListVersions(group, name))
     return sorted(answer.versions, key=lambda each: each.version)
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Annotated
 
-import msgspec
 from cyclopts import App, Parameter
 
 from trimaran.errors import usage_error
@@ -70,7 +69,7 @@ def list_groups(
         from trimaran_cli.operator_access import operator_client  # noqa: PLC0415 - slow to load
 
         async with operator_client(common, operator) as client:
-            show(msgspec.convert((await client.list_all_groups()).groups, list[Group], from_attributes=True))
+            show((await client.list_all_groups()).groups)
 
     if as_operator:
         return list_as_operator()

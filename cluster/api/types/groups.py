@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from state_machine.commands import GroupSettings
 from state_machine.fields import (
     ROLE,
 )
 from state_machine.operations import Answer, Operation, Page, Route
-from state_machine.views import GroupView
+from state_machine.views import GroupView, JoinRequestView, LogView, MemberView
 
 
 class GroupsAnswer(Page, frozen=True, kw_only=True):
@@ -25,12 +25,6 @@ class ListGroups(Operation[GroupsAnswer]):
     own: Annotated[
         bool, Meta(description="Only the groups in which the caller is a member or asks to join")
     ] = False
-
-
-class MemberView(Struct, frozen=True, kw_only=True):
-    user: str
-    role: ROLE
-    since: str
 
 
 class GroupAnswer(Page, frozen=True, kw_only=True):
@@ -69,12 +63,6 @@ class ShowGroupSettings(Operation[GroupSettingsAnswer]):
     group: str
 
 
-class JoinRequestView(Struct, frozen=True, kw_only=True):
-    user: str
-    requested_at: str
-    role: Literal["member", "reader"]  # the highest role with which the request can be accepted
-
-
 class JoinRequestsAnswer(Page, frozen=True, kw_only=True):
     requests: list[JoinRequestView]
 
@@ -84,14 +72,6 @@ class ListJoinRequests(Operation[JoinRequestsAnswer]):
     """List the requests to join."""
 
     group: str
-
-
-class LogView(Struct, frozen=True, kw_only=True):
-    revision: int
-    at: str
-    actor: str
-    action: str  # a code, like kick or create_key
-    parameters: dict[str, str | int | bool]
 
 
 class LogAnswer(Page, frozen=True, kw_only=True):

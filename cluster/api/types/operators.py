@@ -12,9 +12,9 @@ from state_machine.fields import (
     Password,
 )
 from state_machine.operations import Access, Answer, Done, Operation, Page, Route
-from state_machine.views import FileView, OwnPeerView, UserView
+from state_machine.views import FileView, LogView, OwnPeerView, UserView
 
-from .groups import GroupsAnswer, LogView
+from .groups import GroupsAnswer
 
 
 class OperatorAnswer(Answer, frozen=True, kw_only=True):
