@@ -43,7 +43,6 @@ class DropReason(StrEnum):
     """Why a fact of an announcement was not accepted."""
 
     INVALID_ADDRESSES = auto()
-    INVALID_PIECE_COUNT = auto()
     NOT_A_MEMBER = auto()
     VERSION_NOT_LISTED = auto()
     TOO_MANY_FACTS = auto()
@@ -55,7 +54,6 @@ class DropReason(StrEnum):
 
 DROP_MESSAGES: Final[dict[str, str]] = {
     DropReason.INVALID_ADDRESSES: "too many addresses, or one that is too long",
-    DropReason.INVALID_PIECE_COUNT: "the version has fewer pieces than were announced",
     DropReason.NOT_A_MEMBER: "not a member of the group",
     DropReason.VERSION_NOT_LISTED: "the group no longer lists this version under this name",
     DropReason.TOO_MANY_FACTS: "too many facts in one announcement",

@@ -659,7 +659,6 @@ class SwarmPeer(Struct, frozen=True, kw_only=True):
     peer_id: str
     user: str
     addresses: list[str]
-    pieces: int  # 0 until it is complete: the trackers do not hear of progress
     complete: bool
     quarantined: bool = False
     computer: str = ""  # its name, in `FileInfo`, if `user` is an access key

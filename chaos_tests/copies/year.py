@@ -157,7 +157,7 @@ class Year:
 
     def _announce(self, computer: Computer, versions: Iterable[Version], *, whole: bool = False) -> None:
         facts = tuple(
-            c.Fact(GROUP, each.name, each.manifest_id, 0, True, not computer.has(each), computer.keeps(each))
+            c.Fact(GROUP, each.name, each.manifest_id, True, not computer.has(each), computer.keeps(each))
             for each in versions
         )
         machine = computer.peer_id.encode().hex()[:32]

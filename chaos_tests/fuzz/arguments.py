@@ -282,7 +282,6 @@ _SOURCES: Final[dict[str, Source]] = {
     "ChangeClaims.peer_id AcceptKeeper.peer_id": _key_in_group("keepers", _PEERS),
     "Fact.name ReportPeer.name RevertFile.name": _key_in_group("files", _NAMES),
     "RestoreFile.name PurgeFile.name": lambda a: a.pick(a.removed_names() or _NAMES),
-    "Fact.pieces": _one_of(0, 1),
     "Fact.kept": _one_of(True, True, False),
 }
 _SOURCE_BY_FIELD: Final = {field: source for fields, source in _SOURCES.items() for field in fields.split()}

@@ -70,7 +70,7 @@ class Device:
     ) -> None:
         """Claim to have exactly these versions, given as (name, manifest id). Nothing listens on the default port."""
         facts = [
-            t.FactBody(group=group, name=name, manifest_id=manifest_id, pieces=0, complete=True, kept=kept)
+            t.FactBody(group=group, name=name, manifest_id=manifest_id, complete=True, kept=kept)
             for name, manifest_id in versions
         ]
         machine = self.peer_id.encode().hex()[:32]

@@ -3,7 +3,7 @@
 A tracker sends it (`cluster/http/nodes.py`), `trimaran cluster snapshot` keeps it, and `trimaran tracker restore`
 begins a new cluster with it.
 
-    trimaran snapshot 2       the format
+    trimaran snapshot 3       the format
     {"cluster_id": ...}       `SnapshotDescription`, in one line
     ...                       the state, in the format of `state_machine/state/snapshot.py`
     32 bytes                  SHA-256 of everything before
@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 _MAGIC_PREFIX = b"trimaran snapshot "
-MAGIC = _MAGIC_PREFIX + b"2\n"
+MAGIC = _MAGIC_PREFIX + b"3\n"
 DESCRIPTION_BYTES_MAX = 1 << 20
 _DIGEST_BYTES = 32
 _PART_BYTES = 1 << 20

@@ -259,7 +259,6 @@ def _fact(key: ShareKey, held: Offered | None) -> t.FactBody:
         group=group,
         name=name,
         manifest_id=manifest_id,
-        pieces=0,
         complete=held is not None and held.complete,
         gone=held is None,
         kept=held is not None and held.kept,

@@ -175,7 +175,7 @@ class TrackerCache:
         self.setting.mark_changed()
         if peer.quarantined or not peer.addresses:
             return
-        in_group[peer.peer_id] = msgspec.structs.replace(peer, pieces=0, complete=False)
+        in_group[peer.peer_id] = msgspec.structs.replace(peer, complete=False)
         if len(in_group) > PEERS_PER_GROUP_MAX:
             del in_group[_oldest_of_largest_user(in_group)]
 

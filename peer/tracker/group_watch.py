@@ -401,7 +401,7 @@ class GroupWatch:
 
     def _peer_offers_many(self, event: GroupEvent) -> None:
         if "addresses" in event.value:
-            peer = msgspec.convert({**event.value, "pieces": 0, "complete": False}, t.SwarmPeer)
+            peer = msgspec.convert({**event.value, "complete": False}, t.SwarmPeer)
             self._cache.put_group_peer(event.group, peer)
         self._swarm_listeners.outdate(event.group)
         self._events.swarms_changed(event.group)

@@ -102,7 +102,7 @@ class PeerSearch:
         known = self.peers.get(peer_id)
         addresses = [*(known.addresses if known else ()), address]
         self.peers[peer_id] = SwarmPeer(
-            peer_id=peer_id, user=user_of(peer_id), addresses=addresses, pieces=0, complete=False
+            peer_id=peer_id, user=user_of(peer_id), addresses=addresses, complete=False
         )
         self.found.set()
         self._has_ever_found.set()

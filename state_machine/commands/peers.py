@@ -77,7 +77,6 @@ class Fact(msgspec.Struct, frozen=True, array_like=True):
     group: str
     name: str
     manifest_id: str
-    pieces: int
     complete: bool
     gone: bool = False
     kept: bool = False  # it is complete in the folder of a keeper

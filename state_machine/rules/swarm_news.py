@@ -60,7 +60,6 @@ def tell_of_offers(
             assert holding is not None
             value = who | {
                 "manifest_id": manifest_id,
-                "pieces": holding.pieces,
                 "complete": holding.complete,
                 "first": count == 1,
             }

@@ -46,7 +46,7 @@ class FakeSeeder:
             replace=True,
         )
         await self._trackers.publish_file(version)
-        fact = t.FactBody(group=GROUP, name=name, manifest_id=manifest.id, pieces=0, complete=True)
+        fact = t.FactBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
         await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
 
     async def answer(self, request: web.Request) -> web.Response:

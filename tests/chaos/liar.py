@@ -37,7 +37,7 @@ class Liar:
         await site.start()
         self.address = f"https://127.0.0.1:{self._runner.addresses[0][1]}"
         fact = t.FactBody(
-            group=self.group, name=self.name, manifest_id=self.manifest.id, pieces=self.manifest.pieces, complete=True
+            group=self.group, name=self.name, manifest_id=self.manifest.id, complete=True
         )  # fmt: skip
         body = t.AnnounceBody(addresses=[self.address], facts=[fact], whole=True)
         answer = await self.member.trackers.announce(self.member.peer_id, body)

@@ -36,7 +36,7 @@ def fleet() -> Followers:
 def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     fleet.ok(fleet.put("two"))
     assert fleet.stand(1) == ["done"], "there may be no room for its holding"
-    fetches = c.Announcement(fleet.peer["two"], "two", (), (c.Fact("g", "f", M0, 0, False),), False)
+    fetches = c.Announcement(fleet.peer["two"], "two", (), (c.Fact("g", "f", M0, False),), False)
     fleet.ok(c.AnnouncePeers((fetches,), 9))
     assert fleet.stand(1) == ["fetching"]
     fleet.has("two", M0)

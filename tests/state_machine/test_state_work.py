@@ -64,9 +64,7 @@ class World:
 
     def hold(self, peers: list[str], name: str, version: int = 1) -> None:
         for peer in peers:
-            self.state.holdings.put(
-                swarm_key("g", name, manifest(version)), peer, Holding(1, True, kept=True)
-            )
+            self.state.holdings.put(swarm_key("g", name, manifest(version)), peer, Holding(True, kept=True))
 
     def replicate(self, peers: list[str], name: str, versions: int) -> None:
         for peer in peers:
@@ -135,14 +133,14 @@ def test_an_announcement_scans_a_bounded_number_of_offline_peers(
     world.hold(world.add_peers("offline", 1_000, online=False), "f")
     world.hold(world.add_peers("online", 10), "f")
     (peer,) = world.add_peers("eve", 1)
-    assert world.cost(announce(peer, [c.Fact("g", "f", manifest(1), 0, False)] * 100)) < 15_000
+    assert world.cost(announce(peer, [c.Fact("g", "f", manifest(1), False)] * 100)) < 15_000
 
 
 def test_a_seeder_that_joins_a_large_offline_swarm_is_announced_without_a_full_scan(world: World) -> None:
     world.add_file("f")
     world.hold(world.add_peers("offline", 8_000, online=False), "f")
     (peer,) = world.add_peers("eve", 1)
-    assert world.cost(announce(peer, [c.Fact("g", "f", manifest(1), 1, True)])) < 3_000
+    assert world.cost(announce(peer, [c.Fact("g", "f", manifest(1), True)])) < 3_000
     assert [event.type for event in world.changes[-1].events] == ["swarm.changed"]
 
 

@@ -59,12 +59,11 @@ class RemovePeer(Operation[Done]):
 
 class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """A peer has all or a part of one version of a file. With `gone`, it no longer offers any. With `kept`, a keeper
-    has all of it in its own folder. Peers send 0 for `pieces`, because the trackers do not track progress."""
+    has all of it in its own folder. The trackers do not track progress."""
 
     group: GroupName
     name: FileName
     manifest_id: ManifestId
-    pieces: Annotated[int, Meta(ge=0, le=limits.PIECES_PER_FILE_MAX)]
     complete: bool
     gone: bool = False
     kept: bool = False

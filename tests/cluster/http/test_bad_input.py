@@ -279,20 +279,19 @@ async def test_an_announcement_of_thousands_of_facts_is_taken_whole(trackers: Tr
             "group": "boats",
             "name": "n" * 200 + str(n),
             "manifest_id": "0" * 64,
-            "pieces": 0,
             "complete": False,
         }
         for n in range(3_000)
     ]
     for whole in (True, True):
-        facts = [{**fact, "pieces": 2}, *unknown]
+        facts = [fact, *unknown]
         reply = await trackers.announce(peer, trackers.anna, whole=whole, facts=facts)
         assert reply.status == 200, reply.body[:500]
         assert len(reply.json["dropped"]) == 3_000
         assert not reply.json["whole_wanted"]
     swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", session=trackers.anna)
     assert [peer["complete"] for peer in swarm.json["peers"]] == [True]
-    too_many = [{**fact, "pieces": 2}] * (limits.FACTS_PER_ANNOUNCE_MAX + 1)
+    too_many = [fact] * (limits.FACTS_PER_ANNOUNCE_MAX + 1)
     reply = await trackers.announce(peer, trackers.anna, facts=too_many)
     assert (reply.status, reply.json["field"]) == (400, "facts")
 
@@ -302,7 +301,6 @@ async def test_the_longest_announcement_fits_into_a_body(trackers: Trackers) -> 
         "group": "\N{ROCKET}" * limits.GROUP_NAME_CHARS_MAX,
         "name": '"' * limits.FILE_NAME_BYTES_MAX,
         "manifest_id": "0" * 64,
-        "pieces": limits.PIECES_PER_FILE_MAX,
         "complete": False,
         "gone": False,
         "kept": False,

@@ -31,7 +31,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
             state = node.machine.state
             for peer in map(peer_id, map(str, range(1_000))):
                 state.peers.put(peer, Peer("offline", (), True, 1, 1))
-                state.holdings.put(swarm_key("crew", "f", MANIFEST), peer, Holding(1, True))
+                state.holdings.put(swarm_key("crew", "f", MANIFEST), peer, Holding(True))
         yield started
 
 
@@ -67,7 +67,7 @@ async def test_announcements_that_are_only_planned_are_charged_and_heartbeats_st
     trackers: Trackers,
 ) -> None:
     peer = await trackers.peer("laptop", trackers.eve)
-    facts = [{"group": "crew", "name": "gone", "manifest_id": MANIFEST, "pieces": 1, "complete": True}] * 150
+    facts = [{"group": "crew", "name": "gone", "manifest_id": MANIFEST, "complete": True}] * 150
     assert (await trackers.announce(peer, trackers.eve)).status == 200
     logged = trackers[0].service.announcer.logged
     replies = await asyncio.gather(*(trackers.announce(peer, trackers.eve, facts=facts) for _ in range(10)))

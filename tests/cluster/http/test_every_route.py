@@ -35,7 +35,7 @@ class Sample:
     secret: str = ""  # what no stranger may find in the answer
 
 
-FACT = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a"), "pieces": 2, "complete": True}
+FACT = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a"), "complete": True}
 ANNOUNCEMENT = {"addresses": ["http://h:1"], "facts": []}
 
 REPORT = {"name": "hull.bin", "manifest_id": manifest_id("a"), "peer_id": ANNAS, "fault": "bad_piece"}

@@ -34,7 +34,7 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
     assert reply.json["file"]["shared_by"] == "anna"
 
     peer = await trackers.peer("anna's", anna, node=2)
-    fact = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a"), "pieces": 2}
+    fact = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a")}
     reply = await trackers.announce(peer, anna, whole=True, facts=[{**fact, "complete": True}], node=1)
     assert reply.status == 200, reply.body
     assert reply.json["dropped"] == []
@@ -46,7 +46,6 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
             "peer_id": peer,
             "user": "anna",
             "addresses": ["http://127.0.0.1:9000"],
-            "pieces": 2,
             "complete": True,
             "quarantined": False,
             "computer": "",

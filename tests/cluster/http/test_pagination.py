@@ -89,7 +89,6 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
                 "group": "boats",
                 "name": file,
                 "manifest_id": manifest_id(file),
-                "pieces": 0,
                 "complete": True,
                 "kept": True,
             }
@@ -171,7 +170,7 @@ async def test_counting_seeders_ends_a_page_early_and_is_charged(trackers: Track
         state.peers.put(peer, Peer("ana", (), True, 1, 1))
         state.leases.put(peer, 1)
         for name in names:
-            state.holdings.put(swarm_key("boats", name, manifest_id(name)), peer, Holding(1, True))
+            state.holdings.put(swarm_key("boats", name, manifest_id(name)), peer, Holding(True))
     before = METER.accesses
     first = await trackers.call("GET", FILES, session=trackers.ana)
     assert METER.accesses - before < 110_000

@@ -374,7 +374,7 @@ async def swarm(trackers: Trackers, user: str = "carl") -> list[dict[str, Any]]:
 async def test_several_witnesses_quarantine_a_peer_one_liar_does_not_and_an_admin_lifts_it(
     trackers: Trackers,
 ) -> None:
-    fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "pieces": 2, "complete": True}
+    fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "complete": True}
     assert (await trackers.announce(BENS, trackers.ben, whole=True, facts=[fact])).status == 200
     for _ in range(5):
         await report(trackers, "carl")
@@ -393,7 +393,7 @@ async def test_several_witnesses_quarantine_a_peer_one_liar_does_not_and_an_admi
 
 
 async def test_an_unreachable_peer_is_hidden_until_it_announces(trackers: Trackers) -> None:
-    fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "pieces": 2, "complete": True}
+    fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "complete": True}
     peer = BENS
     await trackers.announce(peer, trackers.ben, whole=True, facts=[fact])
     await report(trackers, "carl", "unreachable")

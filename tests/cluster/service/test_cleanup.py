@@ -52,7 +52,7 @@ async def write(trackers: Trackers, *commands: c.Command) -> None:
 
 async def add_group(trackers: Trackers, group: str) -> None:
     """Create a group of the user ann with one file, which all of her peers seed."""
-    fact = c.Fact(group, "x", manifest_id("x"), 1, True)
+    fact = c.Fact(group, "x", manifest_id("x"), True)
     await write(
         trackers,
         c.CreateGroup(group, "ann", NOW_MS),

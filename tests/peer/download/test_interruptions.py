@@ -393,7 +393,7 @@ async def test_background_work_continues_on_a_full_disk(
     await until(lambda: database.setting("known") is not None and database.setting("rights") is not None)
     set_full(database, True)
     peer = SwarmPeer(
-        peer_id="p" * 64, user="ben", addresses=["http://127.0.0.1:1" + "0" * 400], pieces=1, complete=True
+        peer_id="p" * 64, user="ben", addresses=["http://127.0.0.1:1" + "0" * 400], complete=True
     )
     for number in range(200):  # more than fits into the existing pages
         agent.cache.set_peers("boats", f"{number:064}", [peer])

@@ -37,9 +37,7 @@ def file(name: str, number: int) -> t.FileView:
 
 
 def peer(name: str) -> t.SwarmPeer:
-    return t.SwarmPeer(
-        peer_id=name, user=name, addresses=["https://a:1"], pieces=1, complete=True, quarantined=False
-    )
+    return t.SwarmPeer(peer_id=name, user=name, addresses=["https://a:1"], complete=True, quarantined=False)
 
 
 def empty_cache() -> TrackerCache:
