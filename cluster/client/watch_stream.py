@@ -54,7 +54,6 @@ _DIVERGED = Problem(
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
     tracker: str  # URL of the node that sent it
-    arrived_at: float  # the client's clock, monotonic seconds
     revision: int = 0  # up to which all messages were yielded
 
 
@@ -212,12 +211,11 @@ class WatchStream:
                 raise _StreamEndedError("the tracker ended it")
             for event in parser.feed(chunk):
                 if event.comment == "hb":
-                    now = self._clock()
-                    deadline = now + self._silence_seconds
+                    deadline = self._clock() + self._silence_seconds
                     if not self._has_heartbeat:
                         self._has_heartbeat = True
                         self._candidates.answered(url)
-                    yield Heartbeat(url, now, self._revision)
+                    yield Heartbeat(url, self._revision)
                 elif event.data is not None:
                     message = _message(event.data)
                     if message.reason == "diverged":

@@ -133,7 +133,7 @@ def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
     )
 
 
-def no_room(copy: Copy, trash_bytes: int) -> TrimaranError:
+def no_room(trash_bytes: int) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     trash = (
         f"; {format_size(trash_bytes)} of it are in the trash, see: {command_line('trash list')}"

@@ -55,9 +55,9 @@ def fit_into_room(
     if (excess_bytes := used_bytes + added_bytes - room_bytes) > 0:
         expendable_bytes = sum(disk_bytes(row.size_bytes) for row in context.trash.expendable(trash))
         if plan.puts and expendable_bytes < excess_bytes:
-            raise errors.no_room(copy, trash_bytes)
+            raise errors.no_room(trash_bytes)
         if context.trash.make_room(copy.group, trash, excess_bytes) < excess_bytes and plan.puts:
-            raise errors.no_room(copy, trash_bytes)
+            raise errors.no_room(trash_bytes)
     return max(0, added_bytes)
 
 

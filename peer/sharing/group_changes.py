@@ -51,7 +51,6 @@ class GroupChanges:
         self._catalog = context.catalog
         self._on_renamed = on_renamed
         self._on_unlisted = on_unlisted
-        self._history_slots = asyncio.Semaphore(HISTORY_REQUESTS_MAX)
         self._in_order = asyncio.Lock()
         self._to_ask: set[tuple[str, str]] = set()  # files whose history is being asked for
 

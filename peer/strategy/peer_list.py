@@ -128,7 +128,7 @@ class PeerList:
             source.is_listed = False
             self._remove_if_unused(source)
 
-    def on_connected(self, event: ev.Connected, now: float) -> None:
+    def on_connected(self, event: ev.Connected) -> None:
         """Use a new connection, or replace what an earlier connection said."""
         if event.peer_id == self._own_peer_id:
             return

@@ -173,7 +173,7 @@ class PieceScheduler:
     # ---- events: connections ---------------------------------------------------------------------------------
 
     def _on_connected(self, event: ev.Connected, now: float) -> None:
-        self.peers.on_connected(event, now)
+        self.peers.on_connected(event)
         self._find_peers_seconds = FIND_PEERS_SECONDS
 
     def _on_disconnected(self, event: ev.Disconnected, now: float) -> None:

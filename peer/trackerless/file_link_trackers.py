@@ -80,7 +80,7 @@ class FileLinkTrackers:
                     told[peer_id] = peer
                     events = [_joined(self.files[name], peer) for name in self._wanted]
                     yield t.WatchMessage(revision=0, events=events)
-            yield Heartbeat("", time.monotonic())
+            yield Heartbeat("")
             with suppress(TimeoutError):
                 async with asyncio.timeout(HEARTBEAT_SECONDS):
                     await self._search.found.wait()

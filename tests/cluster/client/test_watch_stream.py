@@ -84,7 +84,6 @@ async def test_silence_makes_it_move_on(tracker: StartTracker, client: MakeClien
     async with aclosing(client(silent, living).watch(["/"], 0)) as changes:
         async for item in changes:
             if isinstance(item, Heartbeat) and item.tracker == living.url:
-                assert begin <= item.arrived_at <= time.monotonic()
                 break
     assert time.monotonic() - begin > 0.9
 
