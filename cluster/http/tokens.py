@@ -66,13 +66,8 @@ async def list_revocations(
         ),
         is_urgent=True,  # a member who inflates other lists must not use up the quota that this one needs
     )
-    settings = service.group_settings(args.group)
     return t.RevocationsAnswer(
-        revocations=revocations,
-        next=cursor,
-        editors=settings.editors,
-        guest_links=settings.public_links,
-        offline_seconds=settings.token_lifetime_seconds,
+        revocations=revocations, next=cursor, settings=service.group_settings(args.group)
     )
 
 

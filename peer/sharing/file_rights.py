@@ -32,7 +32,9 @@ class FileRights(Struct, frozen=True):
         quick = trackers.within(ASK_SECONDS_MAX)
         try:
             return cls(
-                user, (await quick.show_group(group)).role, (await quick.list_revocations(group)).editors
+                user,
+                (await quick.show_group(group)).role,
+                (await quick.list_revocations(group)).settings.editors,
             )
         except TrackerError:
             return cls(user)

@@ -236,7 +236,7 @@ class GroupWatch:
             self._lost_groups.discard(group)
             self.groups.add(group)
             self._events.group_regained(group)
-        self._events.guest_links_allowed(group, listed.guest_links)
+        self._events.guest_links_allowed(group, listed.settings.public_links)
         if epochs := [revocation.epoch for revocation in listed.revocations if revocation.user]:
             self._run_in_background(self._confirm(max(epochs)))
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from state_machine.commands import GroupSettings
 from state_machine.fields import (
-    EDITORS,
     PeerId,
     Version,
 )
@@ -60,12 +60,10 @@ class RevocationView(Struct, frozen=True, kw_only=True):
 
 
 class RevocationsAnswer(Page, frozen=True, kw_only=True):
-    """`guest_links`: whether members may give files to people outside the group."""
+    """Includes the group's `settings`, because turning `public_links` off revokes links too."""
 
     revocations: list[RevocationView]
-    guest_links: bool = False
-    editors: EDITORS = "sharers"
-    offline_seconds: int = 1800  # how long the group's new tokens last
+    settings: GroupSettings = GroupSettings()
 
 
 @Route("GET", "/v1/groups/{group}/revocations", role="member", allows_keys=True)
