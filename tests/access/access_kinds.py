@@ -257,7 +257,7 @@ async def _new_operator(world: World, name: str) -> TrackerClient:
     async with TrackerClient(
         [world.url], ca=world.ca, client_certificate=(node.certificate, node.key)
     ) as client:
-        made = await client.create_operator(t.OperatorBody(name=name, csr_pem=request))
+        made = await client.create_operator(name, request)
     certificate.write_text(made.certificate_pem)
     world.revokers.append(lambda: world.operator.revoke_operator(made.key))
     operators = TrackerClient([world.url], ca=world.ca, client_certificate=(certificate, key))

@@ -32,6 +32,8 @@ def before_call(context: object, case: schemathesis.Case, kwargs: dict[str, Any]
     path = case.meta.components.get("path")
     if (path is None or path.mode.is_positive) and name not in DELETING and next(names_what_exists):
         case.path_parameters = {key: EXISTING.get(key, value) for key, value in case.path_parameters.items()}
+        if name == "rename_file":  # The other routes need "film" under its name.
+            case.path_parameters["name"] = "spare"
         if isinstance(case.body, dict) and case.meta.generation.mode.is_positive:
             case.body = {key: USABLE.get(key, value) for key, value in case.body.items()}
     # For a future revision the tracker waits, and then answers 503, as intended.

@@ -64,7 +64,8 @@ async def populate(trackers: Trackers) -> dict[str, str]:
     peer_id = certificates.peer_id_of_key(key.public_key())
     await ana.put_peer(peer_id, certificates.make_request(key, peer_id))
     await ana.create_group("crew")
-    await ana.publish_file(PublishVersion("crew", "film", **file_body()))
+    for name in ("film", "spare"):
+        await ana.publish_file(PublishVersion("crew", name, **file_body()))
     await client.as_session(of_ben).request_join("crew")
     return {
         "SESSION": session,
