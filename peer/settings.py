@@ -49,6 +49,10 @@ class Timings(Struct, frozen=True, kw_only=True):
     debounce_seconds: float = 0.2  # Changes to a synced group within this time are handled together.
     settle_seconds: float = 10.0  # A watched file is published when it has not changed for this long.
     rescan_seconds: float = 60.0  # Between the periodic checks that find what no event has reported.
+    peer_retry_seconds: float = 1.0  # Before the known peers are asked for a manifest again.
+    reachability_check_seconds: float = 2.0  # Between checks of whether this device's addresses have changed.
+    reachability_retry_seconds: float = 60.0  # After a tracker could not connect to this device.
+    certify_seconds: float = 60.0  # Between requests for a new certificate and session.
     conflict_recheck_seconds: float = 20.0  # Between checks of whether the user has resolved a conflict.
     flush_seconds: float = 2.0  # Between fsyncs of an unfinished download.
     stall_seconds: float = 2.0  # A download without progress and without a source then frees its slot.

@@ -190,6 +190,8 @@ class PsRow(Struct, frozen=True, kw_only=True):
     manifest_id: str = ""
     path: str = ""
     # As in `Progress`. For a watched directory with unpublished changes: an error's code, or "unpublished".
+    # For a share that waits for a tracker: "share-pending". For a failed download or share: an error's code.
+    # For a copy that may not be offered: "session-ended" or "quarantined".
     reason_code: str = ""
     reason: str = ""
     uploaded_bytes: int = 0
@@ -221,7 +223,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     message: str = ""
     arriving_bytes: int = 0  # received of pieces that are not complete yet
     # Why a download waits: "no-peers", "unreachable", "quarantined", "missing-pieces", "busy", "token-rejected",
-    # "token-expired", "queued" or "directory-missing". `message` says it in words.
+    # "token-expired", "wrong-pieces", "queued" or "directory-missing". `message` says it in words.
     reason_code: str = ""
 
 

@@ -32,8 +32,7 @@ from peer.follow.reporter import FileStanding, Findings, Reporter
 from peer.home.home import Home
 from peer.home.records import ShareKey
 from peer.session.accounts import AccountSession
-from peer.settings import PeerSettings, Timings
-from peer.sharing.fetcher import RETRY_SECONDS
+from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
 from peer.sharing.listener import LimitedServer
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
@@ -203,7 +202,7 @@ class Computer:
                     lambda: self._client.show_swarm(GROUP, key.name, manifest_id=key.manifest_id)
                 )
                 self._discovery.add_peers(cast(DownloadDriver, driver), swarm.peers)
-                await asyncio.sleep(0.0 if driver.has_peers else RETRY_SECONDS)
+                await asyncio.sleep(0.0 if driver.has_peers else DEFAULT_TIMINGS.peer_retry_seconds)
             self._agent.announcer.announce(key, complete=False)
             self._discovery.find(cast(DownloadDriver, driver))
             await patiently(self._agent.announcer.flush)

@@ -141,7 +141,7 @@ class Download:
         if not self.is_ended:
             await self.close_staging()
             self.manifest, self.error = None, error or self.error
-            self.set_state(state, reason)
+            self.set_state(state, reason, error.code if error else "")
             await self.save()
 
     async def _end_run(self) -> None:

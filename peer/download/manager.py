@@ -482,9 +482,11 @@ class DownloadManager:
         if not refusal and row.state is State.COMPLETE:
             if context.agent.credentials.session_error is not None:
                 refusal = "not offered: the session has ended; sign in again"
+                row = replace(row, reason_code="session-ended")
             elif context.authorizer.is_quarantined(group, context.peer_id):
                 error = in_quarantine(group, context.peer_id)
                 refusal = f"not offered: {error.message} {error.hint}"
+                row = replace(row, reason_code=error.code)
         return replace(row, state=State.WAITING, reason=refusal) if refusal else row
 
 

@@ -60,6 +60,8 @@ def progress_of(download: Download) -> Progress:
             state = State.QUEUED
         elif driver.waiting is not None:
             state, code, reason = State.WAITING, _WAIT_CODES[driver.waiting], driver.wait_message
+            if code == "no-peers" and driver.swarm.banned and not driver.scheduler.has_listed_peers:
+                code = "wrong-pieces"
             if reason == NOBODY_RUNS and download.is_own_copy and not download.update.mode.is_automatic:
                 reason += share_again(download.copy.path)
     elif state is State.VERIFYING:

@@ -44,12 +44,12 @@ ASKED_BEFORE_SEEDERS: Final = ASKED_AT_ONCE - 1  # if they are all silent, a see
 # after a turn, and all do after a round. Both double with each slow round, so that a true answer fits on any link.
 TURN_SECONDS: Final = 3.0
 TURNS_PER_ROUND: Final = t.SWARM_SAMPLE_PEERS
-RETRY_SECONDS: Final = 1.0  # until the known peers are tried again
-NEWS_SECONDS_MIN: Final = 0.25  # the same after news
-# The time between requests to the trackers doubles up to this. The group watch tells of a new seeder at once.
-FIND_SECONDS_MAX: Final = 30.0
+NEWS_SECONDS_MIN: Final = 0.25  # until the known peers are tried again after an event
+# The time between requests to the trackers doubles up to this many retry intervals.
+# The group watch reports a new seeder at once.
+FIND_INTERVALS_MAX: Final = 30
 # The least patience with a peer that is busy.
-BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2 * RETRY_SECONDS
+BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2.0
 UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they count as unreachable
 FAILURES_SHOWN_MAX: Final = 3  # of connections, in one message
 NOBODY_RUNS: Final = "no peer that has this file is running"
@@ -215,7 +215,8 @@ class Fetcher:
         if (found := await self._round(asking_order(self.answered.all()), ask)) is not None:
             return found
         known: dict[str, t.SwarmPeer] = {}
-        find_at, find_seconds = started_at, RETRY_SECONDS
+        retry_seconds = context.timings.peer_retry_seconds
+        find_at, find_seconds = started_at, retry_seconds
         with context.agent.swarm_listeners.listen(asked.group.name, asked.name, asked.manifest_id) as news:
             while True:
                 news.has_news.clear()
@@ -223,7 +224,11 @@ class Fetcher:
                     news.is_outdated = False
                     found_peers, is_fresh = await self._find_peers(is_stuck=bool(known))
                     known = {peer.peer_id: peer for peer in found_peers if peer.peer_id != context.peer_id}
-                    find_seconds = min(2 * find_seconds, FIND_SECONDS_MAX) if is_fresh else RETRY_SECONDS / 2
+                    find_seconds = (
+                        min(2 * find_seconds, FIND_INTERVALS_MAX * retry_seconds)
+                        if is_fresh
+                        else retry_seconds / 2
+                    )
                     find_at = loop.time() + find_seconds * _jitter()
                 known, news.peers = known | news.peers, {}
                 others = list(known.values())
@@ -242,7 +247,7 @@ class Fetcher:
                     raise self._no_peers(reason)
                 asked.on_waiting(code, reason)
                 await asyncio.sleep(NEWS_SECONDS_MIN)
-                await news.wait(RETRY_SECONDS * _jitter() - NEWS_SECONDS_MIN)
+                await news.wait(retry_seconds * _jitter() - NEWS_SECONDS_MIN)
 
     async def _round(
         self, peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]

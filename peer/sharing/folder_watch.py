@@ -217,7 +217,7 @@ class FolderWatch:
             new = await asyncio.to_thread(_new_rows, found, rows, state.hashed, busy)
             if loss := await asyncio.to_thread(_loss, rows, new, found):
                 again = command_line("share", copy.path, group=copy.group.name, replace=True)
-                return f"{loss}. If that is right: {again}"
+                raise ConflictError(f"{loss}.", code="mass-deletion", hint=f"If that is right: {again}")
             found.files.clear()  # its memory is needed for the manifest
             await self._publish(copy, found, new, version)
         if busy:

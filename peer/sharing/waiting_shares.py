@@ -50,6 +50,7 @@ class ShareRequest(Struct):
     size_bytes: int = 0
     known_manifest_id: str | None = None  # of the version that the user meant to replace
     refusal: str = ""
+    code: str = "share-pending"  # of the error, once the request has been rejected
 
     @property
     def setting(self) -> str:
@@ -173,6 +174,7 @@ class WaitingShares:
                 request.refusal = (
                     f"{error.message} {error.hint}" if isinstance(error, TrimaranError) else str(error)
                 )
+                request.code = error.code if isinstance(error, TrimaranError) else "unexpected"
                 await self._save(request)
                 outcome = error
         del self.tasks[request.setting]
@@ -185,7 +187,9 @@ class WaitingShares:
             with translated_errors():
                 token = await context.client.issue_token(group, context.peer_id)
             if token.group_id != request.group_id:
-                raise ConflictError(f"{group} was deleted, and another group has its name.", code="conflict")
+                raise ConflictError(
+                    f"{group} was deleted, and another group has its name.", code="group-replaced"
+                )
             current = await self._publisher.file_in_group(group, request.name or "")
             own = [copy.publishing for copy in context.catalog.find(group, request.name or "")]
             if current and current.manifest_id not in (request.known_manifest_id, *own):
@@ -235,6 +239,7 @@ def waiting_rows(database: StateDatabase) -> list[PsRow]:
             rate_bytes_per_second=0.0,
             peers=0,
             path=each.path,
+            reason_code=each.code,
             reason=f"not shared (to give up: `{command_line('unshare', f'{each.group}/{each.name}')}`). {each.refusal}"
             if each.refusal
             else "not shared yet; it is shared when a tracker answers",

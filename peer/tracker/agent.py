@@ -62,7 +62,9 @@ class TrackerAgent:
         self.rights = rights = SavedRights(database, user, authorizer)
         self.cache = TrackerCache(database, user)
         self.swarm_listeners = SwarmListeners()
-        self.credentials = Credentials(client, identity, rights, clock, events, self._run_in_background)
+        self.credentials = Credentials(
+            client, identity, rights, clock, events, self._run_in_background, timings
+        )
         self.announcer = Announcer(client, identity.peer_id, self.credentials, events, self._heard)
         self._relayed_address = RelayedAddress(client, identity.peer_id, self.announcer, events)
         self.reachability = Reachability(
@@ -90,7 +92,7 @@ class TrackerAgent:
             self._watch.keep_watching(),
             self._watch.keep_fetching_keys(),
             self._keep_renewing(),
-            self.reachability.keep_checking(),
+            self.reachability.keep_checking(self.timings),
             self._keep_checking_silence(),
             *(setting.keep_saving() for setting in self._saved_settings),
         ):

@@ -18,6 +18,7 @@ from cluster.api.computer import computer_name
 from cluster.client.errors import TrackerError
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.identity import Identity
+from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_rights import SavedRights, SavedToken
@@ -30,7 +31,6 @@ log = logging.getLogger("trimaran.peer.trackers")
 RENEW_SECONDS_MAX: Final = 2.0  # how long a caller waits for a new token while the old one is still valid
 # A token is renewed at this age at the latest, so that it has nearly all of its time left when the trackers go away.
 TOKEN_AGE_MS_MAX: Final = 15 * 60_000
-CERTIFY_SECONDS: Final = 60.0  # between requests for a new certificate and session
 
 NOT_A_MEMBER: Final = "this user is no longer a member of the group"
 
@@ -46,6 +46,7 @@ class Credentials:
         clock: ClusterClock,
         events: TrackerEvents,
         run_in_background: Callable[[Coroutine[Any, Any, None]], object],
+        timings: Timings,
     ) -> None:
         self._client = client
         self._identity = identity
@@ -57,7 +58,8 @@ class Credentials:
         self._issued: set[str] = set()  # groups whose token was issued since the start
         self._expired: set[str] = set()  # groups whose expiry was reported to `events`
         self._renewing: set[str] = set()  # groups whose token is being renewed
-        self._certify_at = 0.0  # not earlier; see `CERTIFY_SECONDS`
+        self._certify_at = 0.0  # the earliest time for the next request for a certificate
+        self._certify_seconds = timings.certify_seconds
         self._is_session_due = False
         self.session_error: TrackerError | None = None  # set when the trackers have ended the session
 
@@ -90,7 +92,7 @@ class Credentials:
     def renew_session_soon(self) -> None:
         """A signing key was retired, perhaps because its node was removed. A session that it signed would end with it."""
         self._is_session_due = True
-        self._certify_at = time.monotonic() + random.uniform(0, CERTIFY_SECONDS)  # noqa: S311 - not all peers at once
+        self._certify_at = time.monotonic() + random.uniform(0, self._certify_seconds)  # noqa: S311 - not all peers at once
 
     # --- tokens ---------------------------------------------------------------------------------
 
@@ -236,7 +238,7 @@ class Credentials:
             and now >= self._certify_at
             and (self._is_session_due or self._identity.renewal_in_seconds() <= 0)
         ):
-            self._certify_at = now + CERTIFY_SECONDS
+            self._certify_at = now + self._certify_seconds
             self._run_in_background(self.try_to_certify())
 
     def seconds_to_next_expiry(self) -> float:

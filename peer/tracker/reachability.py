@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
+from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
 from peer.tracker.relayed_address import RelayedAddress
@@ -24,9 +25,7 @@ from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
 
-LOOK_SECONDS: Final = 2.0  # between looks at the addresses; a short command ends before the first one
-RETRY_SECONDS: Final = 60.0  # until the next check, after one without success
-AGAIN_SECONDS: Final = 600.0  # the same after a success
+AGAIN_SECONDS: Final = 600.0  # until the next check, after a successful one
 ANSWER_SECONDS_MAX: Final = 10.0
 # Peers' certificates begin a day before they are made, and are renewed two to three days before they end.
 CERTIFICATE_BEHIND_MS_MAX: Final = 86_400_000
@@ -79,16 +78,17 @@ class Reachability:
             return f"It is not known whether other peers can reach this one: {self._error.removesuffix('.')}."
         return "" if self._checks is None else _describe(self._checks, self._relayed_address)
 
-    async def keep_checking(self) -> None:
+    async def keep_checking(self, timings: Timings) -> None:
         checked: list[str] | None = None
         next_at = 0.0
         while True:
-            await asyncio.sleep(LOOK_SECONDS * random.uniform(0.7, 1.3))  # noqa: S311 - jitter
+            await asyncio.sleep(timings.reachability_check_seconds * random.uniform(0.7, 1.3))  # noqa: S311 - jitter
             addresses = self._announcer.direct_addresses
             if addresses == checked and time.monotonic() < next_at:
                 continue
             is_reached = await self._check(addresses)
-            checked, next_at = addresses, time.monotonic() + (AGAIN_SECONDS if is_reached else RETRY_SECONDS)
+            pause_seconds = AGAIN_SECONDS if is_reached else timings.reachability_retry_seconds
+            checked, next_at = addresses, time.monotonic() + pause_seconds
 
     async def _check(self, addresses: list[str]) -> bool:
         """Have a tracker connect to this peer. Return whether it succeeded."""

@@ -32,7 +32,7 @@ from peer.home.records import GroupKey
 from peer.manifest import piece_bytes_for
 from peer.settings import DEFAULT_TIMINGS
 from peer.sharing import listener
-from peer.sharing.fetcher import RETRY_SECONDS, asking_order
+from peer.sharing.fetcher import asking_order
 from peer.sharing.server import QUEUE_SECONDS_MAX
 from peer.strategy import events as ev
 from peer.strategy.events import Failure
@@ -334,7 +334,7 @@ class Swarm:
                 self._dial(peer, other, ask_next)  # type: ignore[arg-type]
             else:
                 self.at(
-                    self.now + RETRY_SECONDS * self.rng.uniform(0.75, 1.25),
+                    self.now + DEFAULT_TIMINGS.peer_retry_seconds * self.rng.uniform(0.75, 1.25),
                     self._fetch_manifest,
                     peer,
                     sample,
