@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+import threading
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
+from peer.chunks import ChunkList, cut
 from testkit.waiting import until
 
 
@@ -62,6 +65,24 @@ def corrupt(path: Path) -> None:
     with path.open("r+b") as file:
         file.write(os.urandom(before.st_size))
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+@contextmanager
+def paused_hashing() -> Iterator[Callable[[], bool]]:
+    """Hold up the next file that is hashed for a share until the block ends. Yields a check of whether it is held."""
+    is_held, may_continue = threading.Event(), threading.Event()
+
+    def cut_slowly(*arguments: Any) -> ChunkList:
+        if not is_held.is_set():
+            is_held.set()
+            may_continue.wait()
+        return cut(*arguments)
+
+    with mock.patch("peer.storage.hasher.cut", cut_slowly):
+        try:
+            yield is_held.is_set
+        finally:
+            may_continue.set()
 
 
 @contextmanager

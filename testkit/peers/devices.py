@@ -27,13 +27,13 @@ from peer.session.engine import Engine
 from peer.session.local import LocalSession
 from peer.settings import PeerSettings, Timings
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
-from testkit.waiting import eventually
+from testkit.waiting import eventually, until
 from trimaran.client import Client
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection, connect_to_peer
 from trimaran.errors import TrimaranError
 from trimaran.protocol import Lifetime
-from trimaran.reports import FollowReport, PsRow
+from trimaran.reports import FollowReport, PsRow, SharedFile
 from trimaran.settings import HomeOptions
 from trimaran.verbs.files import Files, Links, Transfers, Trash
 from trimaran.verbs.replicas import Replicas
@@ -208,7 +208,9 @@ class Device(_AsyncView[Client]):
     rm = _awaitable(Client.rm)
     rollout = _awaitable(Client.rollout)
     share = _awaitable(Client.share)
+    share_stream = _awaitable(Client.share_stream)
     status = _awaitable(Client.status)
+    ui = _awaitable(Client.ui)
     unshare = _awaitable(Client.unshare)
     verify = _awaitable(Client.verify)
 
@@ -244,6 +246,19 @@ class Device(_AsyncView[Client]):
             thread.shutdown(wait=False)
             if not result.done():
                 await asyncio.gather(result, return_exceptions=True)
+
+    async def call_stopped(self, use: Callable[[Client], R]) -> R:
+        """Like `call`, for a stopped device. The client starts a real process, which is stopped afterwards."""
+        assert not self.is_running, f"the daemon of {self.user} runs"
+
+        def run() -> R:
+            with Client(Clusters(Connection(_home_options(self.settings)), has_others=False)) as client:
+                try:
+                    return use(client)
+                finally:
+                    client.stop()
+
+        return await asyncio.to_thread(run)
 
     @property
     def is_running(self) -> bool:
@@ -290,6 +305,42 @@ class Device(_AsyncView[Client]):
         )
         self.settings = self.internals.host.settings  # The limits outlast a restart.
 
+    async def login(self, password: str) -> None:
+        """Sign in again. This is the daemon's part of `account.login`, whose other part manages processes."""
+        await self.call(lambda client: client.account._sign_in(self.user, password))
+        self.address = self.internals.engine.listen_address
+
+    async def configure_group(self, **changes: Any) -> None:
+        """Change settings of `GROUP`."""
+        await self.call(lambda client: client.groups.config(GROUP, changes))
+
+    async def file_paths(self, shared: str) -> list[str]:
+        """Return the paths of all files in a shared directory."""
+        listing = await self.files.browse(shared, recursive=True)
+        return [entry.path for entry in listing.entries if entry.kind == "file"]
+
+    # The next three methods have no public counterpart. They keep that dependency on the daemon in one place.
+
+    def set_clock_ahead(self, seconds: int) -> None:
+        """Make the daemon's time run ahead of the real time, until it next hears from a tracker."""
+        self.internals.engine.agent.clock.ahead_ms = -seconds * 1000
+
+    async def until_cached(self, name: str, *, seeder: Device | None = None) -> None:
+        """Wait until the daemon knows a share of `GROUP`, and this seeder of it, without asking a tracker."""
+        cache = self.internals.engine.agent.cache
+
+        def is_cached() -> bool:
+            if (file := cache.file(GROUP, name)) is None:
+                return False
+            seeders = [peer.peer_id for peer in cache.peers(GROUP, file.manifest_id) if peer.complete]
+            return seeder is None or seeder.peer_id in seeders
+
+        await until(is_cached, what=f"{self.user} knows {name}")
+
+    async def until_offline(self) -> None:
+        """Wait until the daemon has noticed that no tracker answers."""
+        await until(lambda: self.internals.engine.agent.trackers_unreachable, what=f"{self.user} is offline")
+
     async def until_transfers(self, condition: Callable[[list[PsRow]], object]) -> list[PsRow]:
         """Wait until the list of transfers satisfies a condition, and return it."""
         return await eventually(self.transfers.list, condition)
@@ -317,7 +368,7 @@ class Devices:
         self.trackers = trackers
         self.directory = directory
         self.owner_session = ""  # for direct requests to the trackers
-        self._devices: list[Device] = []
+        self.cleanup = AsyncExitStack()  # runs at the end of the test, while the trackers still answer
         self._probe_token = ""
 
     async def add(self, user: str, *, machine: str = "", **settings: Any) -> Device:
@@ -352,13 +403,28 @@ class Devices:
             timings=FAST,
         )
         device = Device(replace(defaults, **settings), user, password, machine or user)
-        self._devices.append(device)
+        self.cleanup.push_async_callback(device.stop)
         await device.start()
         return device
 
     async def promote(self, user: str) -> None:
         """Make a member an admin of `GROUP`."""
         await self.trackers.member(GROUP, user, "promote", self.owner_session)
+
+    async def ban(self, device: Device, file: SharedFile) -> None:
+        """Have three new members report a device for sending bad pieces of a share that it seeds."""
+        report = {
+            "name": file.name,
+            "manifest_id": file.manifest_id,
+            "peer_id": device.peer_id,
+            "fault": "bad_piece",
+        }
+        for reporter in ("wim", "wanda", "wes"):
+            session = await self.register(reporter)
+            reply = await self.trackers.call(
+                "POST", f"/v1/groups/{GROUP}/reports", body=report, session=session
+            )
+            assert reply.status == 200, reply.body
 
     async def request_manifest(self, device: Device, manifest_id: str) -> bytes | None:
         """Ask a device for a manifest over the peer protocol, as the group's owner. Return None if it is not served."""
@@ -377,18 +443,11 @@ class Devices:
         """Wait until a device has stopped serving a version."""
         await eventually(lambda: self.request_manifest(device, manifest_id), lambda body: body is None)
 
-    async def stop(self) -> None:
-        async with AsyncExitStack() as stack:  # so that one failure leaves no other daemon running
-            for device in reversed(self._devices):
-                stack.push_async_callback(device.stop)
-
 
 @asynccontextmanager
 async def running_devices(directory: Path, nodes: int = 3, **tracker_settings: Any) -> AsyncIterator[Devices]:
     """Run in-memory trackers, and stop all devices at the end. The `devices` fixture calls this with the defaults."""
     async with running(directory / "trackers", nodes, changes=tracker_settings) as trackers:
         devices = Devices(trackers, directory)
-        try:
+        async with devices.cleanup:
             yield devices
-        finally:
-            await devices.stop()

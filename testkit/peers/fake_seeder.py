@@ -12,6 +12,7 @@ from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.chunks import ChunkList
 from peer.manifest import Manifest
+from peer.swarm.messages import ListsBody
 from state_machine.commands import PublishVersion
 from testkit.peers.devices import GROUP, Devices
 
@@ -24,17 +25,19 @@ class FakeSeeder:
         self.sent_manifests: set[str] = set()  # their ids
         self._trackers = trackers
         self._peer_id = peer_id
-        self._answers: dict[tuple[str, str], bytes] = {}  # by manifest id and resource
+        self._manifests: dict[str, bytes] = {}  # by id
+        self._lists: dict[str, list[bytes]] = {}  # by manifest id and file number; empty if unknown
 
     async def publish(
         self, name: str, manifest: Manifest, lists: Sequence[ChunkList] = (), *, size_bytes: int | None = None
     ) -> None:
         """Publish a manifest as the next version of a share.
 
-        `lists` answer every request for chunk lists. `size_bytes` is a false size for the trackers' entry.
+        `lists` are the chunk lists that it can send. `size_bytes` is a false size for the trackers' entry.
         """
-        self._answers[manifest.id, "manifest"] = manifest.encode()
-        self._answers[manifest.id, "lists"] = msgspec.msgpack.encode([each.encoded for each in lists])
+        self._manifests[manifest.id] = manifest.encode()
+        by_hash = {chunks.file_hash: chunks.encoded for chunks in lists}
+        self._lists[manifest.id] = [by_hash.get(file.file_hash, b"") for file in manifest.files]
         version = PublishVersion(
             GROUP,
             name,
@@ -51,11 +54,15 @@ class FakeSeeder:
 
     async def answer(self, request: web.Request) -> web.Response:
         manifest_id, resource = request.match_info["manifest_id"], request.match_info["resource"]
-        if (body := self._answers.get((manifest_id, resource))) is None:
+        if manifest_id not in self._manifests or resource not in ("manifest", "lists"):
             return web.Response(status=404)
         if resource == "manifest":
             self.sent_manifests.add(manifest_id)
-        return web.Response(body=body)
+            return web.Response(body=self._manifests[manifest_id])
+        numbers = msgspec.msgpack.decode(await request.read(), type=ListsBody).files
+        return web.Response(
+            body=msgspec.msgpack.encode([self._lists[manifest_id][number] for number in numbers])
+        )
 
 
 @asynccontextmanager

@@ -8,7 +8,14 @@ from pathlib import Path
 import pytest
 
 from testkit.peers.sessions import Peers
+from testkit.peers.tls_devices import TlsDevices, running_tls_devices
 from testkit.trackers.in_memory import running
+
+
+@pytest.fixture
+async def tls_devices(tmp_path: Path) -> AsyncIterator[TlsDevices]:
+    async with running_tls_devices(tmp_path) as started:
+        yield started
 
 
 @pytest.fixture

@@ -1,0 +1,78 @@
+"""Devices with mutual TLS around three tracker processes, for scenarios that in-memory trackers cannot play."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from cluster.api import certificates
+from peer.home.identity import load_sign_in
+from peer.settings import PeerSettings
+from testkit.peers.devices import FAST, GROUP, Device
+from testkit.trackers.in_memory import PASSWORD
+from testkit.trackers.processes import Trackers
+
+
+class TlsDevices:
+    """The first user owns `GROUP`, and later users are members."""
+
+    def __init__(self, trackers: Trackers, directory: Path, cleanup: AsyncExitStack) -> None:
+        self.trackers = trackers
+        self.sessions: dict[str, str] = {}  # by user, for direct requests to the trackers
+        self._directory = directory
+        self._cleanup = cleanup
+
+    async def add(self, user: str, *, first: str = "n1", **settings: Any) -> Device:
+        """Register a member, and start a device that prefers the tracker `first`. `settings` are of `PeerSettings`."""
+        await self._register(user)
+        nodes = sorted(self.trackers.nodes.values(), key=lambda node: node.node_id != first)
+        defaults = PeerSettings(
+            home=self._directory / user,
+            trackers=tuple(node.url for node in nodes),
+            ca=self.trackers.ca,
+            listen="127.0.0.1:0",
+            timings=FAST,
+        )
+        device = Device(replace(defaults, **settings), user, PASSWORD, user)
+        self._cleanup.push_async_callback(device.stop)
+        await device.start()
+        return device
+
+    async def _register(self, user: str) -> None:
+        client = self.trackers.client()
+        await client.register(user, PASSWORD)
+        session = (await client.login(user, PASSWORD)).session
+        if owner_session := next(iter(self.sessions.values()), None):
+            await client.as_session(session).request_join(GROUP)
+            await client.as_session(owner_session).accept_request(GROUP, user)
+        else:
+            await client.as_session(session).create_group(GROUP)
+        self.sessions[user] = session
+
+    async def token(self, device: Device, *node_ids: str) -> str:
+        """Get a token for `GROUP` with the session in a device's home, from these trackers or from any."""
+        sign_in = load_sign_in(device.home)
+        assert sign_in is not None
+        client = self.trackers.client(*node_ids).as_session(sign_in.session)
+        return (await client.issue_token(GROUP, device.peer_id)).token
+
+    def client_context(self, device: Device) -> ssl.SSLContext:
+        """Return a TLS context that presents the certificate in a device's home."""
+        assert self.trackers.ca is not None
+        return certificates.peer_client_context(
+            self.trackers.ca, device.home / "peer.pem", device.home / "peer.key"
+        )
+
+
+@asynccontextmanager
+async def running_tls_devices(directory: Path) -> AsyncIterator[TlsDevices]:
+    async with AsyncExitStack() as cleanup:
+        trackers = Trackers(directory / "trackers")
+        cleanup.push_async_callback(trackers.close)
+        await trackers.start()
+        yield TlsDevices(trackers, directory, cleanup)
