@@ -20,9 +20,8 @@ from peer.page import browsing
 from peer.paths import with_folders
 from peer.sharing import fetcher
 from peer.verbs import browse
-from peer.verbs.perform import perform
+from testkit.peers.devices import Devices, fails, fast
 from testkit.peers.manifests import write_content
-from testkit.peers.sessions import Peers, Session, host_of, share
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
@@ -97,56 +96,45 @@ def test_long_paths_are_not_kept_for_each_folder_on_their_way() -> None:
         tracemalloc.stop()
 
 
-async def call(session: Session, verb: str, shared: str, **more: Any) -> Any:
-    return await perform(host_of(session), f"files.{verb}", {"shared": shared, **more}, print)
-
-
-async def refusal(session: Session, verb: str, shared: str, **more: Any) -> str:
-    with pytest.raises(TrimaranError) as raised:
-        await call(session, verb, shared, **more)
-    return raised.value.code
-
-
 async def test_a_member_looks_into_a_version_and_needs_its_sharer_only_once(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     photos = write_content(tmp_path / "photos", {"day/a": b"12", "day/b": b"3", "hollow": None, "to": "day"})
     os.utime(photos / "day/b", (4e9, 4e9))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, photos)
-    await share(ada, photos / "day/a", "unseen")
-    day = await call(ben, "stat", "boats/photos/day/")
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(give_up_seconds=2.0))
+    await ada.share(photos, "boats")
+    await ada.share(photos / "day/a", "boats", name="unseen")
+    day = await ben.files.stat("boats/photos/day/")
     assert (day.shared, day.size_bytes, day.modified_at[:4]) == ("boats/photos@1/day", 3, "2096")
-    await peers.close(ada)
+    await ada.stop()
 
-    found = await call(ben, "browse", "boats/photos@1", offset=1, limit=5)
+    found = await ben.files.browse("boats/photos@1", offset=1, limit=5)
     assert [(each.path, each.kind, each.target) for each in found.entries] == [
         ("hollow", "folder", ""),
         ("to", "link", "day"),
     ]
     assert found.total == 3
-    assert await refusal(ben, "stat", "boats/photos/day/a/b") == "no-such-path"
-    assert await refusal(ben, "browse", "boats/photos/day/a") == "not-a-folder"
-    assert await refusal(ben, "browse", "boats/photos", offset=-1) == "usage"
+    await fails("no-such-path", ben.files.stat("boats/photos/day/a/b"))
+    await fails("not-a-folder", ben.files.browse("boats/photos/day/a"))
+    await fails("usage", ben.files.browse("boats/photos", offset=-1))
     monkeypatch.setattr(browse, "ENTRIES_MAX", 2)
-    assert await refusal(ben, "browse", "boats/photos") == "too-many-entries"
-    peers.set_timings(give_up_seconds=0)
-    assert await refusal(ben, "stat", "boats/unseen") == "no-peers"
+    await fails("too-many-entries", ben.files.browse("boats/photos"))
+    await fails("no-peers", ben.files.stat("boats/unseen"))
 
-    await until(lambda: ben.engine.agent.cache.file("boats", "photos") is not None)
-    await unreachable(peers.trackers)
-    await until(lambda: ben.engine.agent.trackers_unreachable)
-    assert (await call(ben, "browse", day.shared)).total == 2
-    assert (await call(ben, "stat", "boats/photos@1/day")).shared == day.shared
+    await ben.until_cached("photos")
+    await unreachable(devices.trackers)
+    await ben.until_offline()
+    assert (await ben.files.browse(day.shared)).total == 2
+    assert (await ben.files.stat("boats/photos@1/day")).shared == day.shared
 
 
 async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ada, ben = await devices.add("ada"), await devices.add("ben")
     for name in ("slow", "other", "unseen"):
-        await share(ada, write_content(tmp_path / name, {name: b"1"}))
-    client, is_sent, asked = (await ben.start_engine()).peer_client, asyncio.Event(), []
+        await ada.share(write_content(tmp_path / name, {name: b"1"}), "boats")
+    client, is_sent, asked = ben.internals.engine.peer_client, asyncio.Event(), []
     request = client.request
 
     async def trickle(*arguments: Any) -> Any:
@@ -156,7 +144,7 @@ async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
 
     async def on_page(name: str) -> str:
         try:
-            await browsing.list_shared(host_of(ben), browsing.BrowseArguments(f"boats/{name}"))
+            await browsing.list_shared(ben.internals.host, browsing.BrowseArguments(f"boats/{name}"))
         except TrimaranError as error:
             return error.code
         return "listed"
@@ -172,8 +160,7 @@ async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
     monkeypatch.setattr(fetcher, "TURN_SECONDS", 0.02)
     while len(asked) < 2:  # the first round was too short
         assert await on_page("slow") == "still-fetching"
-    with pytest.raises(TrimaranError, match="has not arrived yet"):
-        await browsing.diff(host_of(ben), browsing.DiffArguments("boats/slow@1"))
+    await fails("still-fetching", browsing.diff(ben.internals.host, browsing.DiffArguments("boats/slow@1")))
     is_sent.set()
     assert await in_the_end("slow") == "listed"
 
@@ -186,13 +173,13 @@ async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
         return find(self, manifest, *more)
 
     monkeypatch.setattr(Listings, "find", find_slowly)
-    held = asyncio.gather(*(call(ben, "browse", "boats/slow") for _ in range(6)))
+    held = asyncio.gather(*(ben.files.browse("boats/slow") for _ in range(6)))
     try:
         await until(has_begun.is_set)
-        assert (await call(ben, "browse", "boats/other")).total == 1
+        assert (await ben.files.browse("boats/other")).total == 1
     finally:
         may_end.set()
         await held
     monkeypatch.setattr(fetcher, "TURN_SECONDS", 3.0)
-    await peers.close(ada)
+    await ada.stop()
     assert await in_the_end("unseen") == "no-peers"

@@ -8,11 +8,10 @@ from typing import Any
 
 import pytest
 
-from peer.settings import FollowOptions
 from peer.storage import atomic
-from peer.verbs import conflicts, versions
+from testkit.peers.devices import Device, Devices
 from testkit.peers.manifests import Content, read_content, write_content
-from testkit.peers.sessions import Peers, Session, get, host_of, share
+from testkit.peers.web_ui import web_ui
 from testkit.waiting import until
 
 LINK = "a/b/c/d/notes"
@@ -24,9 +23,9 @@ def escaping_links(folder: Path) -> list[Path]:
     return [link for link in links if not link.resolve().is_relative_to(folder.resolve())]
 
 
-async def publish(session: Session, source: Path, content: Content) -> None:
+async def publish(device: Device, source: Path, content: Content) -> None:
     shutil.rmtree(source, ignore_errors=True)
-    await share(session, write_content(source, {"readme": b"text", **content}), replace=True)
+    await device.share(write_content(source, {"readme": b"text", **content}), "boats", replace=True)
 
 
 @pytest.mark.parametrize(
@@ -35,26 +34,26 @@ async def publish(session: Session, source: Path, content: Content) -> None:
     ids=["nothing", "file", "link", "folder", "file-above"],
 )
 async def test_a_replaced_link_stays_inside_in_the_trash_and_can_be_restored(
-    peers: Peers, tmp_path: Path, successor: Content
+    devices: Devices, tmp_path: Path, successor: Content
 ) -> None:
-    mal, ana, folder = await peers.open("mal"), await peers.open("ana"), tmp_path / "crew"
+    mal, ana, folder = await devices.add("mal"), await devices.add("ana"), tmp_path / "crew"
     for content in ({LINK: TARGET}, successor):
         await publish(mal, tmp_path / "docs", content)
-        await get(ana, "docs", folder, replace=True)
+        await ana.get("boats/docs", folder, replace=True)
     assert escaping_links(folder) == []
 
-    await versions.restore(host_of(ana), folder / "docs", tmp_path / "restored")
+    await ana.trash.restore(folder / "docs", tmp_path / "restored")
     assert read_content(tmp_path / "restored") == {f"docs/{LINK}": TARGET}
     assert list((folder / ".trimaran/trash").iterdir()) == []
 
 
 async def test_a_new_link_stays_inside_at_every_step_of_an_update(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The peer can be killed at any step, and then the link stays where it is."""
-    mal, ana, folder = await peers.open("mal"), await peers.open("ana"), tmp_path / "crew"
+    mal, ana, folder = await devices.add("mal"), await devices.add("ana"), tmp_path / "crew"
     await publish(mal, tmp_path / "docs", {LINK: b"a file"})
-    await get(ana, "docs", folder)
+    await ana.get("boats/docs", folder)
     await publish(mal, tmp_path / "docs", {LINK: TARGET})
     escaped: list[Path] = []
     rename = atomic._rename
@@ -64,25 +63,26 @@ async def test_a_new_link_stays_inside_at_every_step_of_an_update(
         return rename(*arguments)
 
     monkeypatch.setattr(atomic, "_rename", check_and_rename)
-    await get(ana, "docs", folder, replace=True)
+    await ana.get("boats/docs", folder, replace=True)
     assert (folder / "docs" / LINK).is_symlink()
     assert escaped == []
 
 
-async def test_the_losing_side_of_a_conflict_stays_inside(peers: Peers, tmp_path: Path) -> None:
-    mal, ana, folder = await peers.open("mal"), await peers.open("ana"), tmp_path / "crew"
+async def test_the_losing_side_of_a_conflict_stays_inside(devices: Devices, tmp_path: Path) -> None:
+    mal, ana, folder = await devices.add("mal"), await devices.add("ana"), tmp_path / "crew"
     await publish(mal, tmp_path / "docs", {LINK: b"a file"})
-    await ana.follow("boats", folder, FollowOptions())
-    (await ana.start_engine()).follower.start()
+    await ana.sync.add("boats", folder)
     await until((folder / "docs" / LINK).exists)
     (folder / "docs" / LINK).write_text("edited by ana")
     await publish(mal, tmp_path / "docs", {LINK: TARGET})
     await until((folder / "docs" / f"{LINK}.conflict").is_symlink)
 
-    await conflicts.settle(host_of(ana), "boats", "docs", f"docs/{LINK}", "mine")
+    async with web_ui(ana) as ui:
+        arguments = {"group": "boats", "name": "docs", "path": f"docs/{LINK}", "keep": "mine"}
+        assert (await ui.ask("POST", "/api/do/page.settle", json=arguments))[0] == 200
     assert escaping_links(folder) == []
-    (trashed,) = await versions.list_trash(host_of(ana), None)
-    await versions.restore(host_of(ana), Path(trashed.id), tmp_path / "restored")
+    (trashed,) = await ana.trash.list()
+    await ana.trash.restore(trashed.id, tmp_path / "restored")
     assert escaping_links(tmp_path / "restored") == []
-    await versions.empty(host_of(ana), None)
+    await ana.trash.empty()
     assert list((folder / ".trimaran/trash").iterdir()) == []

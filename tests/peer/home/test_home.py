@@ -17,8 +17,13 @@ from cluster.api.durable_files import write_durably
 from peer.home.home import Home
 from peer.home.records import Copy, GroupKey, Mode, Offer, Update, Version
 from peer.home.state_db import StateDatabase
-from testkit.peers.sessions import full
 from trimaran.errors import Exit, TrimaranError
+
+
+def full(database: StateDatabase, is_full: bool) -> None:
+    """Stop the database from growing, as a full disk does, or let it grow again."""
+    (pages,) = database.connection.execute("PRAGMA page_count").fetchone()
+    database.connection.execute(f"PRAGMA max_page_count={pages if is_full else 1 << 30}")
 
 
 def test_the_database_keeps_its_content(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from cluster.client.idempotency import new_key
 from peer.home.pending_writes import KEY_SECONDS_MAX, PendingWrites
 from peer.home.state_db import StateDatabase
 from state_machine import limits
-from testkit.peers.sessions import Peers
+from testkit.peers.devices import Devices
 from testkit.trackers.in_memory import PASSWORD
 from trimaran.errors import Exit
 
@@ -79,19 +79,19 @@ async def command(home: Path, trackers: str, *argv: str) -> asyncio.subprocess.P
     )
 
 
-async def _nothing(peers: Peers) -> None:
+async def _nothing(devices: Devices) -> None:
     """There is all that it needs."""
 
 
-async def _asks(peers: Peers) -> None:
-    session = await peers.trackers.user("zoe")
-    reply = await peers.trackers.call("POST", "/v1/groups/boats/join-requests", session=session)
+async def _asks(devices: Devices) -> None:
+    session = await devices.trackers.user("zoe")
+    reply = await devices.trackers.call("POST", "/v1/groups/boats/join-requests", session=session)
     assert reply.status == 200
 
 
-async def _is_member(peers: Peers) -> None:
-    await _asks(peers)
-    await peers.trackers.member("boats", "zoe", "accept", peers.owner)
+async def _is_member(devices: Devices) -> None:
+    await _asks(devices)
+    await devices.trackers.member("boats", "zoe", "accept", devices.owner_session)
 
 
 @pytest.mark.parametrize(
@@ -109,12 +109,12 @@ async def _is_member(peers: Peers) -> None:
     ids=lambda each: "-".join(each[:2]) if isinstance(each, tuple) else "",
 )
 async def test_a_killed_command_that_is_repeated_gets_the_first_answer(
-    peers: Peers, tmp_path: Path, argv: tuple[str, ...], before: Callable[[Peers], Awaitable[None]]
+    devices: Devices, tmp_path: Path, argv: tuple[str, ...], before: Callable[[Devices], Awaitable[None]]
 ) -> None:
-    ada = await peers.open("ada")
-    await before(peers)
-    await peers.close(ada)
-    way = Withholding(peers.trackers[0].port)
+    ada = await devices.add("ada")
+    await before(devices)
+    await ada.stop()
+    way = Withholding(devices.trackers[0].port)
     home = tmp_path / ("yan" if argv == ("register", "yan") else "ada")  # a home belongs to one user
     first = await command(home, await way.start(), *argv)
     try:
@@ -124,7 +124,7 @@ async def test_a_killed_command_that_is_repeated_gets_the_first_answer(
         first.send_signal(signal.SIGKILL)
         await first.wait()
         await way.stop()
-    again = await command(home, peers.trackers[1].url, *argv)
+    again = await command(home, devices.trackers[1].url, *argv)
     printed, errors = await again.communicate()
     assert again.returncode == Exit.DONE, errors
     assert orjson.loads(printed)
@@ -204,13 +204,13 @@ async def test_a_saved_key_that_the_trackers_refuse_is_replaced(tmp_path: Path, 
 
 
 async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_key(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 2)
     database = StateDatabase(tmp_path / "state.db")
     database.put_pending("ada/create/hulls", new_key(), b"")
-    session = await peers.trackers.user("ada")
-    urls = [node.url for node in peers.trackers.nodes]
+    session = await devices.trackers.user("ada")
+    urls = [node.url for node in devices.trackers.nodes]
     async with TrackerClient(urls, insecure=True, session=session, write_deadline_seconds=5) as client:
         for number in range(4):
             await client.create_group(f"g{number}")

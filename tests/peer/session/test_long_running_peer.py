@@ -14,37 +14,35 @@ from unittest.mock import Mock
 import pytest
 
 from peer.home.home import Home
-from peer.home.identity import Identity, SignIn
+from peer.home.identity import Identity, SignIn, load_sign_in
 from peer.sharing.inspection import Inspection, inspect
-from testkit.peers.sessions import Peers, get, share
-from testkit.trackers.in_memory import running
-from testkit.waiting import until
+from testkit.files import random_file
+from testkit.peers.devices import Device, Devices, fails, fast, running_devices
+from testkit.waiting import eventually, until
 from trimaran.reports import State
+
+
+def session_of(device: Device) -> str:
+    sign_in = load_sign_in(device.home)
+    assert sign_in is not None
+    return sign_in.session
 
 
 async def test_a_peer_stays_signed_in_for_longer_than_a_session_lasts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.tracker.credentials.CERTIFY_SECONDS", 0.0)
     monkeypatch.setattr("peer.home.identity.RENEW_AT_SHARE", 0.1)  # so that a slow machine has enough time
-    async with running(tmp_path / "trackers", changes={"session_seconds": 6.0}) as trackers:
-        peers = Peers(trackers, tmp_path)
-        peers.set_timings(tracker_check_seconds=0.05)
-        ada = await peers.open("ada")
-        signed_in = ada.identity.sign_in
-        assert signed_in is not None
-        (tmp_path / "hull.bin").write_bytes(b"hull")
-        await share(ada, tmp_path / "hull.bin")
-        async with asyncio.timeout(30):
-            while (
-                await trackers.call("GET", "/v1/sessions/current", session=signed_in.session)
-            ).status == 200:
-                await asyncio.sleep(0.1)
-        await share(ada, tmp_path / "hull.bin", "again.bin")
-        await peers.close_all()
-        ada = await peers.add("ada")  # a session for the user that the home belongs to
-        assert (await ada.whoami()).user == "ada"
-        await peers.close_all()
+    async with running_devices(tmp_path, 1, session_seconds=6.0) as devices:
+        ada = await devices.add("ada", timings=fast(certify_seconds=0.0, tracker_check_seconds=0.05))
+        first = session_of(ada)
+        await ada.share(random_file(tmp_path / "hull.bin", 4))
+        await eventually(
+            lambda: devices.trackers.call("GET", "/v1/sessions/current", session=first),
+            lambda reply: reply.status != 200,
+        )
+        await ada.share(tmp_path / "hull.bin", name="again.bin")
+        await ada.restart()
+        assert (await ada.call(lambda client: client.account.whoami())).user == "ada"
 
 
 def test_the_session_of_a_user_who_signed_out_is_not_renewed(tmp_path: Path) -> None:
@@ -60,56 +58,50 @@ def test_the_session_of_a_user_who_signed_out_is_not_renewed(tmp_path: Path) -> 
     assert Identity(Home(tmp_path), None, insecure=True).sign_in is None
 
 
-async def test_unneeded_manifests_are_deleted(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    peers.set_timings(rescan_seconds=0.1)
-    ada = await peers.open("ada")
+async def test_unneeded_manifests_are_deleted(devices: Devices, tmp_path: Path) -> None:
+    ada = await devices.add("ada", timings=fast(rescan_seconds=0.1))
     source = tmp_path / "log.txt"
     versions = []
     for day in range(5):
         source.write_text(f"day {day}")
         if day == 1:  # this peer notices the change before it is shared
-            await ada.verify("boats", "log.txt")
-        versions.append((await share(ada, source, replace=True)).manifest_id)
+            await fails("integrity", ada.verify("boats/log.txt"))
+        versions.append((await ada.share(source, "boats", replace=True)).manifest_id)
     manifests = tmp_path / "ada" / "manifests"
     assert {each.name for each in manifests.iterdir()} == set(versions)  # manifests are deleted after a day
     for each in manifests.iterdir():
         os.utime(each, (0, 0))
-    await peers.close(ada)
-    ada = await peers.open("ada")
-    await share(ada, source, "again.txt")  # starts the engine
+    await ada.stop()
+    await ada.start()
+    await ada.share(source, "boats", name="again.txt")
     await until(lambda: [each.name for each in manifests.iterdir()] == versions[-1:])
-    assert [row.state.value for row in await ada.ps()] == ["complete", "complete"]
+    assert [row.state.value for row in await ada.transfers.list()] == ["complete", "complete"]
 
 
 async def test_the_manifest_of_an_unfinished_download_is_not_deleted(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path
 ) -> None:
     """Without its manifest, the download would start from the beginning."""
-    peers.set_timings(rescan_seconds=0.1)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(rescan_seconds=0.1))
     (tmp_path / "hull.bin").write_bytes(os.urandom(3_000_000))
-    needed = (await share(ada, tmp_path / "hull.bin")).manifest_id
-    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "got", down=1_000_000))
-    async with asyncio.timeout(10):
-        while not any(row.done_bytes for row in await ben.ps()):
-            await asyncio.sleep(0.01)
-    await ben.pause("boats", "hull.bin")
+    needed = (await ada.share(tmp_path / "hull.bin", "boats")).manifest_id
+    getting = asyncio.create_task(
+        ben.get("boats/hull.bin", tmp_path / "got", down_bytes_per_second=1_000_000)
+    )
+    await ben.until_transfers(lambda rows: any(row.done_bytes for row in rows))
+    await ben.transfers.pause("boats/hull.bin")
     await asyncio.gather(getting, return_exceptions=True)
-    await peers.close(ben)
+    await ben.stop()
     manifests = tmp_path / "ben" / "manifests"
     (manifests / "unneeded").write_bytes(b"")
     for each in manifests.iterdir():
         os.utime(each, (0, 0))
-    ben = await peers.open("ben")
-    (tmp_path / "other.bin").write_bytes(b"other")
-    await share(ben, tmp_path / "other.bin")  # starts the engine
+    await ben.start()
     await until(lambda: not (manifests / "unneeded").exists())
     assert (manifests / needed).exists()
-    await peers.close(ben)
-    ben = await peers.open("ben")
-    assert (await get(ben, "hull.bin", tmp_path / "got")).received_bytes < 3_000_000
+    await ben.stop()
+    await ben.start()
+    assert (await ben.get("boats/hull.bin", tmp_path / "got")).received_bytes < 3_000_000
 
 
 def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
@@ -124,31 +116,26 @@ def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
     assert {each.name for each in home.manifests.iterdir()} == {"needed", "fresh"}
 
 
-async def test_a_share_is_offered_again_when_its_disk_is_back(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    peers.set_timings(rescan_seconds=0.1)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+async def test_a_share_is_offered_again_when_its_disk_is_back(devices: Devices, tmp_path: Path) -> None:
+    ada, ben = await devices.add("ada", timings=fast(rescan_seconds=0.1)), await devices.add("ben")
     disk = tmp_path / "disk"
     disk.mkdir()
     (disk / "hull.bin").write_bytes(b"hull")
-    await share(ada, disk / "hull.bin")
+    await ada.share(disk / "hull.bin", "boats")
 
     async def state_is(state: State) -> None:
-        async with asyncio.timeout(10):
-            while [row.state for row in await ada.ps()] != [state]:
-                await asyncio.sleep(0.01)
+        await ada.until_transfers(lambda rows: [row.state for row in rows] == [state])
 
     disk.rename(tmp_path / "elsewhere")
     await state_is(State.MISSING)
     (tmp_path / "elsewhere").rename(disk)
     await state_is(State.COMPLETE)
-    await get(ben, "hull.bin", tmp_path / "got")
+    await ben.get("boats/hull.bin", tmp_path / "got")
     assert (tmp_path / "got" / "hull.bin").read_bytes() == b"hull"
 
 
 async def test_a_slow_look_at_the_files_is_followed_by_a_longer_pause(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sleep = Mock(wraps=asyncio.sleep)
 
@@ -156,24 +143,22 @@ async def test_a_slow_look_at_the_files_is_followed_by_a_longer_pause(
         time.sleep(0.1)  # like a disk that was in standby
         return inspect(*given)
 
-    peers.set_timings(rescan_seconds=0.02)
     monkeypatch.setattr("peer.sharing.source_watch.inspect", slowly)
     monkeypatch.setattr("peer.sharing.source_watch.asyncio", Mock(wraps=asyncio, sleep=sleep))
-    ada = await peers.open("ada")
+    ada = await devices.add("ada", timings=fast(rescan_seconds=0.02))
     (tmp_path / "hull.bin").write_bytes(b"hull")
-    await share(ada, tmp_path / "hull.bin")
+    await ada.share(tmp_path / "hull.bin", "boats")
     await until(lambda: any(call.args[0] >= 1.0 for call in sleep.call_args_list))
 
 
 async def test_a_start_with_many_shares_uses_few_calls_to_threads(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ada = await peers.open("ada")
+    ada = await devices.add("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
     for number in range(40):
-        await share(ada, tmp_path / "hull.bin", f"{number}.bin")
-    await peers.close(ada)
-    ada = await peers.open("ada")
+        await ada.share(tmp_path / "hull.bin", "boats", name=f"{number}.bin")
+    await ada.stop()
     submit, jobs = ThreadPoolExecutor.submit, 0
 
     def counted(*given: Any, **named: Any) -> Any:
@@ -182,54 +167,45 @@ async def test_a_start_with_many_shares_uses_few_calls_to_threads(
         return submit(*given, **named)
 
     monkeypatch.setattr(ThreadPoolExecutor, "submit", counted)
-    await share(ada, tmp_path / "hull.bin", "new.bin")
+    await ada.start()
+    await ada.share(tmp_path / "hull.bin", "boats", name="new.bin")
     assert jobs < 40
-    assert [row.state for row in await ada.ps()] == [State.COMPLETE] * 41
+    assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE] * 41
 
 
 async def test_ps_reports_that_nothing_is_offered_after_the_session_has_ended(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
-    ada = await peers.open("ada")
+    ada = await devices.add("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
-    await share(ada, tmp_path / "hull.bin")
-    signed_in = ada.identity.sign_in
-    assert signed_in is not None
+    await ada.share(tmp_path / "hull.bin", "boats")
     # A new password would also end the session.
-    await peers.trackers.call("DELETE", "/v1/sessions/current", session=signed_in.session)
-    async with asyncio.timeout(20):
-        while (row := (await ada.ps())[0]).state is State.COMPLETE:
-            await asyncio.sleep(0.05)
-    assert (row.state, row.reason) == (
-        State.WAITING,
-        "not offered: the session has ended; sign in again",
-    )
+    await devices.trackers.call("DELETE", "/v1/sessions/current", session=session_of(ada))
+    (row,) = await ada.until_transfers(lambda rows: rows[0].state is not State.COMPLETE)
+    assert (row.state, row.reason_code) == (State.WAITING, "session-ended")
 
 
-async def test_the_lock_of_a_started_download_is_freed(peers: Peers, tmp_path: Path) -> None:
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+async def test_the_lock_of_a_started_download_is_freed(devices: Devices, tmp_path: Path) -> None:
+    ada, ben = await devices.add("ada"), await devices.add("ben")
     (tmp_path / "hull.bin").write_bytes(b"hull")
-    await share(ada, tmp_path / "hull.bin")
-    await get(ben, "hull.bin", tmp_path / "got")
-    assert ben.engine is not None
+    await ada.share(tmp_path / "hull.bin", "boats")
+    await ben.get("boats/hull.bin", tmp_path / "got")
     gc.collect()
-    assert not ben.engine.catalog._locks
+    assert not ben.internals.engine.catalog._locks
 
 
 async def test_seeders_close_surplus_connections_to_each_other(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.swarm.connections.MAINTENANCE_SECONDS", 0.1)
     monkeypatch.setattr("peer.swarm.connections.SEEDER_CONNECTIONS_MAX", 2)
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ada, ben = await devices.add("ada"), await devices.add("ben")
     for number in range(6):
         source = tmp_path / f"{number}.bin"
         source.write_bytes(os.urandom(1000))
-        await share(ada, source)
-        await get(ben, source.name, tmp_path / "got")
+        await ada.share(source, "boats")
+        await ben.get(f"boats/{source.name}", tmp_path / "got")
 
-    async with asyncio.timeout(10):
-        while sum(row.peers for row in await ada.ps()) > 2:
-            await asyncio.sleep(0.05)
-    cara = await peers.open("cara")
-    await get(cara, "0.bin", tmp_path / "caras")
+    await ada.until_transfers(lambda rows: sum(row.peers for row in rows) <= 2)
+    cara = await devices.add("cara")
+    await cara.get("boats/0.bin", tmp_path / "caras")

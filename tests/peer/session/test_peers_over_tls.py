@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path
 
@@ -15,79 +14,29 @@ import pytest
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import PEER_DAYS, PeerAuthority, utc_now
-from peer.settings import PeerSettings
 from testkit.peers.piece_requester import WHOLE_PIECE, PieceRequester
-from testkit.peers.sessions import Session, get, open_session, share
-from testkit.trackers.in_memory import PASSWORD
-from testkit.trackers.processes import Trackers
+from testkit.peers.tls_devices import TlsDevices
 from testkit.waiting import until
 
 
-class Cluster:
-    def __init__(self, trackers: Trackers, folder: Path) -> None:
-        self.trackers = trackers
-        self.folder = folder
-        self.sessions: dict[str, Session] = {}
-
-    async def peer(self, user: str, *, first: str = "n1", up: int = 0) -> Session:
-        """A signed-in member of `boats` that prefers one tracker."""
-        order = sorted(self.trackers.nodes, key=lambda node: (node != first, node))
-        settings = PeerSettings(
-            home=self.folder / user, trackers=tuple(self.trackers.nodes[node].url for node in order), ca=self.trackers.ca,
-            listen="127.0.0.1:0", up_bytes_per_second=up,
-        )  # fmt: skip
-        session = await open_session(settings)
-        assert isinstance(session, Session)
-        self.sessions[user] = session
-        await session.register(user, PASSWORD)
-        await session.login(user, PASSWORD)
-        client = self.trackers.client().as_session(self.token(user))
-        if user == "ada":
-            await client.create_group("boats")
-        else:
-            await client.request_join("boats")
-            await self.trackers.client().as_session(self.token("ada")).accept_request("boats", user)
-        return session
-
-    def token(self, user: str) -> str:
-        sign_in = self.sessions[user].identity.sign_in
-        assert sign_in is not None
-        return sign_in.session
-
-
-@pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
-    trackers = Trackers(tmp_path / "trackers")
-    made = Cluster(trackers, tmp_path)
-    try:
-        await trackers.start()
-        yield made
-    finally:
-        for session in made.sessions.values():
-            await asyncio.wait_for(session.close(), 20)
-        await trackers.close()
-
-
-async def test_a_stolen_token_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_stolen_token_is_refused(tls_devices: TlsDevices, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 << 20))
-    ada, ben, cleo = await cluster.peer("ada"), await cluster.peer("ben"), await cluster.peer("cleo")
-    shared = await share(ada, source)
-    report = await get(ben, "hull.bin", tmp_path / "there")
+    ada, ben, cleo = [await tls_devices.add(user) for user in ("ada", "ben", "cleo")]
+    shared = await ada.share(source, "boats")
+    report = await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
     assert report.received_bytes == 3 << 20
-    await get(cleo, "hull.bin", tmp_path / "cleos")
-    url = f"https://{ada.listen_address}/v2/swarms/{shared.manifest_id}/pieces/0"
-    engine = ben.engine
-    assert engine is not None
-    bens = engine.agent.credentials.token("boats")
+    await cleo.get("boats/hull.bin", tmp_path / "cleos")
+    url = f"https://{ada.address}/v2/swarms/{shared.manifest_id}/pieces/0"
+    bens = await tls_devices.token(ben)
     async with aiohttp.ClientSession() as http:
-        own, adas = ben.identity.client_context(), ada.identity.peer_id
+        own, adas = tls_devices.client_context(ben), ada.peer_id
         async with http.post(
             url, data=WHOLE_PIECE, ssl=own, server_hostname=adas, headers={"Authorization": f"Bearer {bens}"}
         ) as answer:
             assert answer.status == 200
-        stolen = cleo.identity.client_context()
+        stolen = tls_devices.client_context(cleo)
         async with http.post(
             url,
             data=WHOLE_PIECE,
@@ -108,15 +57,17 @@ async def test_a_stolen_token_is_refused(cluster: Cluster, tmp_path: Path) -> No
                 pass
 
 
-async def test_a_certificate_is_renewed_while_the_peer_serves(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_certificate_is_renewed_while_the_peer_serves(
+    tls_devices: TlsDevices, tmp_path: Path
+) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(12 << 20))
-    ada, ben = await cluster.peer("ada", up=4 << 20), await cluster.peer("ben")
-    await share(ada, source)
-    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there"))
-    await until(lambda: ada.engine is not None and len(ada.engine.server.uploads))
-    identity = ada.identity
-    folder = cluster.trackers.nodes["n1"].config.folder
+    ada, ben = await tls_devices.add("ada", up_bytes_per_second=4 << 20), await tls_devices.add("ben")
+    await ada.share(source, "boats")
+    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
+    await ada.until_transfers(lambda rows: rows[0].uploaded_bytes)
+    identity = ada.internals.session.identity
+    folder = tls_devices.trackers.nodes["n1"].config.folder
     authority = PeerAuthority.load(folder.peer_authority, folder.peer_authority_key)
     long_ago = utc_now() - timedelta(days=PEER_DAYS * 0.9)
     await identity.set_certificate(
@@ -124,11 +75,11 @@ async def test_a_certificate_is_renewed_while_the_peer_serves(cluster: Cluster, 
     )
     assert identity.renewal_in_seconds() == 0
     # New connections soon get the new certificate, and the running download continues.
-    host, _, port = ada.listen_address.rpartition(":")
+    host, _, port = ada.address.rpartition(":")
     shown = None
     async with asyncio.timeout(20):
         while shown is None or shown.not_valid_before_utc < long_ago + timedelta(days=PEER_DAYS * 0.5):
-            tls = ben.identity.client_context()
+            tls = tls_devices.client_context(ben)
             _, writer = await asyncio.open_connection(
                 host, int(port), ssl=tls, server_hostname=identity.peer_id
             )
@@ -141,31 +92,29 @@ async def test_a_certificate_is_renewed_while_the_peer_serves(cluster: Cluster, 
 
 
 async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
-    cluster: Cluster, tmp_path: Path
+    tls_devices: TlsDevices, tmp_path: Path
 ) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(40 << 20))
-    leader = await cluster.trackers.leader()
-    near = next(node for node in sorted(cluster.trackers.nodes) if node != leader)  # the seeder's tracker
-    process = cluster.trackers.nodes[near].process
+    leader = await tls_devices.trackers.leader()
+    near = next(node for node in sorted(tls_devices.trackers.nodes) if node != leader)  # the seeder's tracker
+    process = tls_devices.trackers.nodes[near].process
     assert process is not None
-    ada = await cluster.peer("ada", first=near, up=4 << 20)
-    shared = await share(ada, source)
+    ada = await tls_devices.add("ada", first=near, up_bytes_per_second=4 << 20)
+    shared = await ada.share(source, "boats")
     others = {"none": "ben", "paused": "cleo", "killed": "dora"}
-    for user in others.values():
-        await cluster.peer(user, first=leader)
-    kicker = cluster.trackers.client(leader).as_session(cluster.token("ada"))
+    members = {user: await tls_devices.add(user, first=leader) for user in others.values()}
+    kicker = tls_devices.trackers.client(leader).as_session(tls_devices.sessions["ada"])
     for trouble, user in others.items():
-        other = cluster.sessions[user]
-        engine = await other.start_engine()
-        token = await engine.agent.ensure_token("boats")
+        other = members[user]
+        token = await tls_devices.token(other, leader)
         asker = PieceRequester(
-            ada.listen_address,
+            ada.address,
             shared.manifest_id,
             shared.pieces,
             lambda token=token: token,  # type: ignore[misc]
-            other.identity.client_context(),
-            peer_id=ada.identity.peer_id,
+            tls_devices.client_context(other),
+            peer_id=ada.peer_id,
         )
         await until(lambda asker=asker: asker.bytes > 1 << 20)
         if trouble == "paused":  # the tracker stands still when the right is withdrawn

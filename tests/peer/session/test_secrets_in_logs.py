@@ -14,7 +14,7 @@ import pytest
 from cluster.node.process import configure_log
 from peer.settings import GuestAddress
 from peer.verbs.errors import user_error
-from testkit.peers.sessions import Peers, host_of, share
+from testkit.peers.devices import Devices
 from trimaran_cli.log import log_to_home
 
 SECRET = secrets.token_urlsafe(16)
@@ -31,17 +31,17 @@ MALFORMED = [
 
 @pytest.mark.parametrize("server", ["guests", "pieces", "page", "tracker"])
 async def test_malformed_requests_leave_nothing_in_the_log(
-    peers: Peers, tmp_path: Path, caplog: pytest.LogCaptureFixture, server: str
+    devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture, server: str
 ) -> None:
-    ana = await peers.open("ana", guests=GuestAddress(listen="127.0.0.1:0"))
-    await (await ana.account()).trackers.update_group_settings("boats", public_links=True)
+    ana = await devices.add("ana", guests=GuestAddress(listen="127.0.0.1:0"))
+    await ana.configure_group(public_links=True)
     (tmp_path / "note").write_text("text")
-    await share(ana, tmp_path / "note")
+    await ana.share(tmp_path / "note", "boats")
     urls = {
-        "guests": (await ana.make_guest_link("boats", "note", 60)).url,
-        "pieces": f"http://{ana.listen_address}",
-        "page": await host_of(ana).open_page(),
-        "tracker": peers.trackers[0].url,
+        "guests": (await ana.links.create("boats/note", valid_seconds=60)).url,
+        "pieces": f"http://{ana.address}",
+        "page": await ana.ui(),
+        "tracker": devices.trackers[0].url,
     }
     caplog.set_level(logging.DEBUG)
     caplog.clear()

@@ -9,18 +9,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import pytest
-
-from peer.sharing.choices import Given
-from peer.sharing.waiting_shares import ShareRequest
-from peer.strategy.events import WaitReason
-from peer.verbs import files
-from peer.verbs.perform import perform
-from testkit.peers.sessions import Peers, Session, get, host_of, ignore, share
+from testkit.files import random_file
+from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import Trackers, reachable, unreachable
 from testkit.waiting import until
-from trimaran.errors import TrimaranError
-from trimaran.reports import Limits, Progress, PsRow, ShareReport, State
+from trimaran.reports import Progress, PsRow, State
 
 
 async def all_gone(trackers: Trackers) -> None:
@@ -29,112 +22,101 @@ async def all_gone(trackers: Trackers) -> None:
         await node.runner.cleanup()
 
 
-def known(session: Session, name: str, seeder: Session) -> bool:
-    """Return whether a peer has the file in its cache, with this seeder."""
-    engine = session.engine
-    assert engine is not None
-    file = engine.agent.cache.file("boats", name)
-    if file is None:
-        return False
-    peers = engine.agent.cache.peers("boats", file.manifest_id)
-    return any(peer.peer_id == seeder.identity.peer_id and peer.complete for peer in peers)
-
-
-async def test_a_new_download_starts_from_the_cache(peers: Peers, tmp_path: Path) -> None:
+async def test_a_new_download_starts_from_the_cache(devices: Devices, tmp_path: Path) -> None:
     before, after, small = tmp_path / "before.bin", tmp_path / "after.bin", tmp_path / "small.bin"
     for path, size in ((before, 3 << 20), (after, 3 << 20), (small, 1000)):
         path.write_bytes(os.urandom(size))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, before)
-    await share(ben, small)  # ben's peer watches the group, but has not downloaded the other files
-    await share(ada, after)  # ben's peer learns of this file from an event
-    await until(lambda: known(ben, "before.bin", ada) and known(ben, "after.bin", ada))
-    await all_gone(peers.trackers)
-    engine = ben.engine
-    assert engine is not None
-    await until(lambda: engine.agent.trackers_unreachable)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(before, "boats")
+    await ben.share(small, "boats")  # ben's peer watches the group, but has not downloaded the other files
+    await ada.share(after, "boats")  # ben's peer learns of this file from an event
+    for name in ("before.bin", "after.bin"):
+        await ben.until_cached(name, seeder=ada)
+    await all_gone(devices.trackers)
+    await ben.until_offline()
     for path in (before, after):
-        report = await get(ben, path.name, tmp_path / "there")
+        report = await ben.get(f"boats/{path.name}", tmp_path / "there")
         assert (tmp_path / "there" / path.name).read_bytes() == path.read_bytes()
         assert report.received_bytes == 3 << 20
     # The cache has only files that exist in the group.
-    assert engine.agent.cache.file("boats", "never.bin") is None
+    assert {file.name for file in await ben.ls("boats")} == {"before.bin", "after.bin", "small.bin"}
 
 
-async def test_whoami_answers_soon_without_trackers(peers: Peers) -> None:
-    ada = await peers.open("ada")
-    await all_gone(peers.trackers)
+async def test_whoami_answers_soon_without_trackers(devices: Devices) -> None:
+    ada = await devices.add("ada")
+    await all_gone(devices.trackers)
     async with asyncio.timeout(6):  # `peer run` asks it before it serves
-        assert (await ada.whoami()).user == "ada"
+        assert (await ada.call(lambda client: client.account.whoami())).user == "ada"
 
 
-async def test_the_cache_survives_a_restart_of_the_peer(peers: Peers, tmp_path: Path) -> None:
+async def test_the_cache_survives_a_restart_of_the_peer(devices: Devices, tmp_path: Path) -> None:
     source, small = tmp_path / "hull.bin", tmp_path / "small.bin"
     source.write_bytes(os.urandom(3 << 20))
     small.write_bytes(b"x")
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await share(ben, small)
-    await until(lambda: known(ben, "hull.bin", ada))
-    await peers.close(ben)
-    await all_gone(peers.trackers)
-    ben = await peers.open("ben")
-    await get(ben, "hull.bin", tmp_path / "there")
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source, "boats")
+    await ben.share(small, "boats")
+    await ben.until_cached("hull.bin", seeder=ada)
+    await ben.stop()
+    await all_gone(devices.trackers)
+    await ben.start()
+    await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_a_dead_seeder_is_replaced_by_one_from_peer_exchange(peers: Peers, tmp_path: Path) -> None:
+async def test_a_dead_seeder_is_replaced_by_one_from_peer_exchange(devices: Devices, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(12 << 20))
-    ada, ben, cho = await peers.open("ada"), await peers.open("ben"), await peers.open("cho")
-    await share(ada, source)
-    await get(ben, "hull.bin", tmp_path / "bens")
-    getting = asyncio.create_task(get(cho, "hull.bin", tmp_path / "chos", down=3 << 20))
-    engine = cho.engine
-    while engine is None or not list(engine.drivers):
-        await asyncio.sleep(0.01)
-        engine = cho.engine
-    driver = next(iter(engine.drivers))
-    await until(lambda: driver.received_bytes)
-    await all_gone(peers.trackers)
-    await peers.close(ada)
+    ada, ben, cho = await devices.add("ada"), await devices.add("ben"), await devices.add("cho")
+    await ada.share(source, "boats")
+    await ben.get("boats/hull.bin", tmp_path / "bens")
+    getting = asyncio.create_task(cho.get("boats/hull.bin", tmp_path / "chos", down_bytes_per_second=3 << 20))
+    await row_when(cho, lambda row: row.done_bytes > 0)
+    await all_gone(devices.trackers)
+    await ada.stop()
     await getting
     assert (tmp_path / "chos/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_a_file_removed_from_its_group_is_removed_from_the_cache(peers: Peers, tmp_path: Path) -> None:
+async def test_a_file_removed_from_its_group_is_removed_from_the_cache(
+    devices: Devices, tmp_path: Path
+) -> None:
     source, small = tmp_path / "hull.bin", tmp_path / "small.bin"
     source.write_bytes(b"hull")
     small.write_bytes(b"x")
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
-    await share(ben, small)
-    await until(lambda: known(ben, "hull.bin", ada))
-    reply = await peers.trackers.call("DELETE", "/v1/groups/boats/files/hull.bin", session=peers.owner)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source, "boats")
+    await ben.share(small, "boats")
+    await ben.until_cached("hull.bin", seeder=ada)
+    reply = await devices.trackers.call(
+        "DELETE", "/v1/groups/boats/files/hull.bin", session=devices.owner_session
+    )
     assert reply.status == 200
-    engine = ben.engine
-    assert engine is not None
-    await until(lambda: engine.agent.cache.file("boats", "hull.bin") is None)
+    await ada.share(small, name="later.bin")
+    await ben.until_cached("later.bin")
+    await all_gone(devices.trackers)
+    await ben.until_offline()
+    assert {file.name for file in await ben.ls("boats")} == {"small.bin", "later.bin"}
 
 
 @asynccontextmanager
-async def download_without_trackers(peers: Peers, folder: Path) -> AsyncIterator[tuple[Session, Session]]:
+async def download_without_trackers(devices: Devices, folder: Path) -> AsyncIterator[tuple[Device, Device]]:
     """Yield a seeder and a peer that downloads slowly from it, while no tracker can be reached.
 
     Afterwards the trackers return, and the download must come to its end by itself.
     """
     source = folder / "hull.bin"
     source.write_bytes(os.urandom(40 << 20))
-    ada, ben = await peers.open("ada", up_bytes_per_second=1 << 20), await peers.open("ben")
-    await share(ada, source)
-    getting = asyncio.create_task(get(ben, "hull.bin", folder / "there"))
+    ada, ben = await devices.add("ada", up_bytes_per_second=1 << 20), await devices.add("ben")
+    await ada.share(source, "boats")
+    getting = asyncio.create_task(ben.get("boats/hull.bin", folder / "there"))
     try:
         await row_when(ben, lambda row: row.done_bytes > 0)
-        await unreachable(peers.trackers)
+        await unreachable(devices.trackers)
         yield ada, ben
         assert not getting.done()
-        await reachable(peers.trackers)
-        (await ada.start_engine()).set_limits(Limits())
+        await reachable(devices.trackers)
+        await ada.limit(upload=0)
         await asyncio.wait_for(getting, 60)
         assert (folder / "there/hull.bin").read_bytes() == source.read_bytes()
     finally:
@@ -142,111 +124,103 @@ async def download_without_trackers(peers: Peers, folder: Path) -> AsyncIterator
         await asyncio.gather(getting, return_exceptions=True)
 
 
-async def row_when(session: Session, holds: Callable[[PsRow], bool]) -> PsRow:
-    async with asyncio.timeout(30):
-        while not (rows := await session.ps()) or not holds(rows[0]):
-            await asyncio.sleep(0.02)
-    return rows[0]
+async def row_when(device: Device, holds: Callable[[PsRow], bool]) -> PsRow:
+    return (await device.until_transfers(lambda rows: rows and holds(rows[0])))[0]
 
 
-async def test_a_download_continues_while_the_tokens_are_valid(peers: Peers, tmp_path: Path) -> None:
-    async with download_without_trackers(peers, tmp_path) as (_, ben):
-        agent = (await ben.start_engine()).agent
-        await until(lambda: agent.trackers_unreachable)
-        (before,) = await ben.ps()
+async def test_a_download_continues_while_the_tokens_are_valid(devices: Devices, tmp_path: Path) -> None:
+    async with download_without_trackers(devices, tmp_path) as (_, ben):
+        await ben.until_offline()
+        (before,) = await ben.transfers.list()
         await row_when(ben, lambda row: row.state is State.DOWNLOADING and row.done_bytes > before.done_bytes)
 
 
-async def test_a_download_waits_while_its_token_cannot_be_renewed(peers: Peers, tmp_path: Path) -> None:
-    async with download_without_trackers(peers, tmp_path) as (ada, ben):
-        for session in (ada, ben):  # an hour passes
-            (await session.start_engine()).agent.clock.ahead_ms = -3_600_000
-        waiting = await row_when(ben, lambda row: WaitReason.TOKEN_EXPIRED.value in row.reason)
+async def test_a_download_waits_while_its_token_cannot_be_renewed(devices: Devices, tmp_path: Path) -> None:
+    async with download_without_trackers(devices, tmp_path) as (ada, ben):
+        for device in (ada, ben):
+            device.set_clock_ahead(3600)
+        waiting = await row_when(ben, lambda row: row.reason_code == "token-expired")
         # A new `get` can follow the existing download without a tracker and without a token.
         told: list[Progress] = []
-        follower = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", on_progress=told.append))
+        follower = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", on_progress=told.append))
         await until(lambda: any(progress.state is State.WAITING for progress in told))
-        said = {progress.message for progress in told if progress.state is State.WAITING}
-        assert said == {WaitReason.TOKEN_EXPIRED.value}
+        said = {progress.reason_code for progress in told if progress.state is State.WAITING}
+        assert said == {"token-expired"}
         assert told[-1].done_bytes == waiting.done_bytes, "it got pieces without a token"
     await follower
 
 
 async def test_a_download_says_so_when_the_token_of_its_seeder_ends_first(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
-    async with download_without_trackers(peers, tmp_path) as (ada, ben):
-        seeder = await ada.start_engine()
+    async with download_without_trackers(devices, tmp_path) as (ada, ben):
+        seeder = ada.internals.engine
         # As at the end of a token: the seeder has none, and its connections close.
         seeder.agent.credentials.forget_group("boats")
         for swarm in seeder.swarms:
             seeder.connections.reopen(swarm)
-        waiting = await row_when(ben, lambda row: ada.listen_address in row.reason)
+        waiting = await row_when(ben, lambda row: ada.address in row.reason)
         assert "it needs a new token from a tracker" in waiting.reason
 
 
-async def share_verb(session: Session, path: Path, **options: object) -> ShareReport:
-    arguments = {"path": str(path), "group": "boats", **options}
-    report: ShareReport = await perform(host_of(session), "client.share", arguments, lambda *_: None)
-    return report
+async def rejected_shares(device: Device) -> dict[str, str]:
+    """Wait until no share waits for a tracker any more. Return the error codes of the rejected ones, by name."""
+    rows = await device.until_transfers(lambda rows: "share-pending" not in [row.reason_code for row in rows])
+    return {row.name: row.reason_code for row in rows if not row.manifest_id}
 
 
 async def test_waiting_shares_are_published_unless_the_user_could_not_have_meant_it(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path
 ) -> None:
-    peers.set_timings(tracker_probe_seconds=0.1)
     for name in ("plan", "new", "withdrawn", "gone", "ada/plan", "keys/.env"):
         (tmp_path / "files" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "files" / name).write_text(name)
     folder = tmp_path / "files"
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ben, folder / "plan")
-    await until(lambda: known(ben, "plan", ben))
-    await unreachable(peers.trackers)
-    agent = (await ben.start_engine()).agent
-    await until(lambda: agent.trackers_unreachable)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ben.share(folder / "plan", "boats")
+    await ben.until_cached("plan")
+    await unreachable(devices.trackers)
+    await ben.until_offline()
 
-    with pytest.raises(TrimaranError, match="secret"):
-        await share_verb(ben, folder / "keys")
+    await fails("secrets", ben.share(folder / "keys", "boats"))
     (folder / "plan").write_text("ben's second plan")
     for name in ("plan", "new", "withdrawn", "gone"):
-        assert (await share_verb(ben, folder / name, replace=True)).is_waiting
-    await ben.unshare("boats", "withdrawn")
+        assert (await ben.share(folder / name, "boats", replace=True)).is_waiting
+    await ben.unshare("boats/withdrawn", force=True)
     (folder / "gone").unlink()
     (folder / "new").write_text("changed meanwhile")
-    await peers.close(ben)
-    await reachable(peers.trackers)
-    adas = await share(ada, folder / "ada/plan", replace=True)
+    await ben.stop()
+    await reachable(devices.trackers)
+    adas = await ada.share(folder / "ada/plan", "boats", replace=True)
 
-    ben = await peers.open("ben")
-    engine = await ben.start_engine()
-    await until(lambda: not engine.waiting_shares.tasks, 30)
-    listed = {file.name: file for file in await files.list_files(host_of(ada), "boats")}
+    await ben.start()
+    assert (await rejected_shares(ben)).keys() == {"plan", "gone"}
+    listed = {file.name: file for file in await ada.ls("boats")}
     assert listed.keys() == {"plan", "new"}
     assert (listed["plan"].manifest_id, listed["new"].size_bytes) == (
         adas.manifest_id,
         len("changed meanwhile"),
     )
-    assert {row.name for row in await ben.ps() if row.reason.startswith("not shared (")} == {"plan", "gone"}
-    await share_verb(ben, folder / "plan", force=True)
-    assert {row.name for row in await ben.ps() if row.reason.startswith("not shared (")} == {"gone"}
+    await ben.share(folder / "plan", "boats", force=True)
+    assert await rejected_shares(ben) == {"gone": "no-such-path"}
 
 
 async def test_a_waiting_share_does_not_go_to_another_group_of_the_same_name(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
     (source := tmp_path / "plan").write_text("for the old group")
-    ada = await peers.open("ada")
-    engine = await ada.start_engine()
-    await engine.agent.ensure_token("boats")
-    await unreachable(peers.trackers)
-    request = ShareRequest(str(source), "boats", None, False, False, "", Given())
-    assert (await engine.waiting_shares.share(request, ignore, is_offline=True)).is_waiting
-    await peers.close(ada)
-    await reachable(peers.trackers)
-    assert (await peers.trackers.call("DELETE", "/v1/groups/boats", session=peers.owner)).status == 200
-    await peers.trackers.group("boats", peers.owner)
-    ada = await peers.open("ada")
-    await ada.start_engine()
-    await row_when(ada, lambda row: "another group has its name" in row.reason)
-    assert not await files.list_files(host_of(ada), "boats")
+    ada = await devices.add("ada")
+    await ada.share(random_file(tmp_path / "earlier", 10))
+    await ada.until_cached("earlier")
+    await unreachable(devices.trackers)
+    await ada.until_offline()
+    assert (await ada.share(source, "boats")).is_waiting
+    await ada.stop()
+    await reachable(devices.trackers)
+    assert (
+        await devices.trackers.call("DELETE", "/v1/groups/boats", session=devices.owner_session)
+    ).status == 200
+    await devices.trackers.group("boats", devices.owner_session)
+    await ada.start()
+    assert await rejected_shares(ada) == {"plan": "group-replaced"}
+    assert not await ada.ls("boats")

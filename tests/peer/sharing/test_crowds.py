@@ -19,7 +19,7 @@ from peer.strategy.head_start import MANIFEST, SECONDS_MAX, HeadStart
 from peer.swarm.peer_exchange import PeerExchange, PexFrame, encode
 from state_machine import queries
 from state_machine.views import SwarmPeer
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.devices import Devices, fast
 from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
 
@@ -56,7 +56,7 @@ def test_two_downloaders_are_asked_for_a_manifest_before_the_seeders() -> None:
 
 
 async def test_in_a_crowd_the_manifest_the_lists_and_the_pieces_are_passed_on(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The head start does not end here, so the second download can only get its parts from the first."""
     for name in ("SECONDS_MAX", "SECONDS_PER_DOWNLOADER", "CROWD_SECONDS"):
@@ -64,21 +64,21 @@ async def test_in_a_crowd_the_manifest_the_lists_and_the_pieces_are_passed_on(
     monkeypatch.setattr("peer.sharing.server.HEAD_START_BYTES_MIN", 0)
     source, content = tmp_path / "hull.bin", os.urandom(1_000_000)
     source.write_bytes(content)
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
-    await share(ada, source)
-    (swarm,) = (await ada.start_engine()).swarms
+    ada, ben, cleo = await devices.add("ada"), await devices.add("ben"), await devices.add("cleo")
+    await ada.share(source, "boats")
+    (swarm,) = ada.internals.engine.swarms
     for other in ("dan", "eve"):
         swarm.head_start.count(other, asyncio.get_running_loop().time())
     async with asyncio.timeout(60):
         await asyncio.gather(
-            get(ben, "hull.bin", tmp_path / "bens"), get(cleo, "hull.bin", tmp_path / "cleos")
+            ben.get("boats/hull.bin", tmp_path / "bens"), cleo.get("boats/hull.bin", tmp_path / "cleos")
         )
     assert (tmp_path / "bens/hull.bin").read_bytes() == (tmp_path / "cleos/hull.bin").read_bytes() == content
     assert swarm.uploaded_bytes < 1.5 * len(content)
 
 
 async def test_a_fetch_without_patience_waits_for_a_sharer_that_is_only_busy(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """To share what the group has already, a peer compares the manifests."""
     monkeypatch.setattr("peer.sharing.server.HEAD_START_BYTES_MIN", 0)
@@ -88,8 +88,10 @@ async def test_a_fetch_without_patience_waits_for_a_sharer_that_is_only_busy(
     adas.write_bytes(b"planks")
     bens.write_bytes(b"planks")
     os.utime(bens, (1e9, 1e9))
-    first = await share(await peers.open("ada"), adas)
-    assert (await share(await peers.open("ben"), bens, "hull.bin")).manifest_id == first.manifest_id
+    first = await (await devices.add("ada")).share(adas, "boats")
+    assert (
+        await (await devices.add("ben")).share(bens, "boats", name="hull.bin")
+    ).manifest_id == first.manifest_id
     assert next(answers, None) is None
 
 
@@ -119,19 +121,19 @@ async def test_the_idle_connections_of_a_fleet_close_no_connection_that_is_in_us
 
 @pytest.mark.parametrize("withheld", ["manifest", "pieces"])
 async def test_invented_seeders_and_one_that_sends_nothing_hold_no_download(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, withheld: str
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, withheld: str
 ) -> None:
     """The trackers name the true seeder only to a download that says that it is stuck."""
     monkeypatch.setattr("peer.download.peer_discovery.SAMPLE_SECONDS", 0.05)
     monkeypatch.setattr("peer.strategy.scheduler.FIND_PEERS_SECONDS", 0.1)
     monkeypatch.setattr(fetcher, "TURN_SECONDS", 0.02)
-    monkeypatch.setattr(fetcher, "RETRY_SECONDS", 0.3)
     monkeypatch.setattr(PeerExchange, "_pex_frame", lambda *_: encode(PexFrame([])))
     (source := tmp_path / "hull.bin").write_bytes(os.urandom(200_000))
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
-    version = "boats", "hull.bin", (await share(ada, source)).manifest_id
-    await get(ben, "hull.bin", tmp_path / "bens")
-    state = peers.trackers[0].machine.state
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    cleo = await devices.add("cleo", timings=fast(peer_retry_seconds=0.3))
+    version = "boats", "hull.bin", (await ada.share(source, "boats")).manifest_id
+    await ben.get("boats/hull.bin", tmp_path / "bens")
+    state = devices.trackers[0].machine.state
     await until(lambda: sum(each.complete for each in queries.swarm_peers(state, *version)) == 2)
     real = {each.user: each for each in queries.swarm_peers(state, *version)}
     invented = [
@@ -145,7 +147,7 @@ async def test_invented_seeders_and_one_that_sends_nothing_hold_no_download(
     async def be_busy(*_: object, **__: object) -> None:
         raise server._Refusal(429, "busy", "busy", 0.2)
 
-    client = (await cleo.start_engine()).peer_client
+    client = cleo.internals.engine.peer_client
     request = client.request
 
     async def never_end(endpoint: Any, asked: Any) -> Any:  # as with a byte now and then
@@ -153,9 +155,9 @@ async def test_invented_seeders_and_one_that_sends_nothing_hold_no_download(
             await asyncio.Event().wait()
         return await request(endpoint, asked)
 
-    monkeypatch.setattr((await ben.start_engine()).server, "_upload_piece", be_busy)
+    monkeypatch.setattr(ben.internals.engine.server, "_upload_piece", be_busy)
     monkeypatch.setattr(client, "request", never_end)
-    for node in peers.trackers.nodes:
+    for node in devices.trackers.nodes:
         monkeypatch.setattr(node.service.samples, "sample", sample)
     async with asyncio.timeout(120):
-        await get(cleo, "hull.bin", tmp_path / "cleos")
+        await cleo.get("boats/hull.bin", tmp_path / "cleos")

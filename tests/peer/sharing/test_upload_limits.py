@@ -8,9 +8,10 @@ import pytest
 from one_seeder import PIECE, Line, Seeder
 
 from peer.settings import peer_settings
-from testkit.peers.sessions import Peers, options_of
+from testkit.peers.devices import Device, Devices
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Limits
+from trimaran.settings import HomeOptions
 from trimaran.values import RATE_MAX
 
 
@@ -26,34 +27,33 @@ async def test_the_upload_limit_holds_for_all_downloaders_together(seeder: Seede
     assert loop.time() - began >= 0.9 * (4 * PIECE - (64 << 10)) / (1 << 20)
 
 
-async def test_limits_are_saved_for_the_next_start(peers: Peers) -> None:
-    ada = await peers.open("ada")
-    said = Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
-    assert await ada.limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20) == said
-    assert peer_settings(options_of(peers.settings("ada"))).limits == said
-    engine = await ada.start_engine()
-    assert await ada.limits() == said
-    assert engine.server.uploads.limiter.bytes_per_second == 3 << 20
-    await ada.limits(up_bytes_per_second=0)
-    assert engine.server.uploads.limiter.bytes_per_second == 0
+async def limits(device: Device) -> Limits:
+    return await device.call(lambda client: client.limits())
 
 
-@pytest.mark.parametrize("running", [False, True])
-async def test_two_changes_at_once_do_not_undo_each_other(peers: Peers, running: bool) -> None:
-    ada = await peers.open("ada")
-    if running:
-        await ada.start_engine()
-    await asyncio.gather(
-        ada.limits(up_bytes_per_second=3 << 20),
-        ada.limits(down_bytes_per_second=5 << 20),
-    )
-    assert await ada.limits() == Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
+async def test_limits_are_saved_and_reach_the_running_daemon(devices: Devices) -> None:
+    ada = await devices.add("ada")
+    await ada.limit(upload=3 << 20, download=5 << 20)
+    expected = Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
+    assert await limits(ada) == expected
+    assert peer_settings(HomeOptions(home=str(ada.home), trackers="https://unused:1")).limits == expected
+    await ada.restart()
+    limiter = ada.internals.engine.server.uploads.limiter
+    assert limiter.bytes_per_second == 3 << 20
+    await ada.limit(upload=0)
+    assert limiter.bytes_per_second == 0
 
 
-@pytest.mark.parametrize("bad", [{"up_bytes_per_second": -1}, {"down_bytes_per_second": RATE_MAX + 1}])
-async def test_invalid_limits_are_refused(peers: Peers, bad: dict[str, int]) -> None:
-    ada = await peers.open("ada")
+async def test_two_changes_at_once_do_not_undo_each_other(devices: Devices) -> None:
+    ada = await devices.add("ada")
+    await asyncio.gather(ada.limit(upload=3 << 20), ada.limit(download=5 << 20))
+    assert await limits(ada) == Limits(up_bytes_per_second=3 << 20, down_bytes_per_second=5 << 20)
+
+
+@pytest.mark.parametrize("bad", [{"upload": -1}, {"download": RATE_MAX + 1}])
+async def test_invalid_limits_are_refused(devices: Devices, bad: dict[str, int]) -> None:
+    ada = await devices.add("ada")
     with pytest.raises(TrimaranError) as refused:
-        await ada.limits(**bad)
+        await ada.limit(**bad)
     assert refused.value.exit_code is Exit.USAGE
-    assert await ada.limits() == Limits()
+    assert await limits(ada) == Limits()

@@ -11,7 +11,7 @@ import pytest
 
 from cluster.api.network.addresses import host_and_port
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.devices import Devices
 from testkit.waiting import until
 
 
@@ -91,7 +91,7 @@ async def test_an_encrypted_client_sends_nothing_to_an_address_without_encryptio
 
 
 async def test_connections_go_to_no_url_that_a_member_invents(
-    peers: Peers, tmp_path: Path, servers: list[Server]
+    devices: Devices, tmp_path: Path, servers: list[Server]
 ) -> None:
     """A member names a URL with a path, and a server that answers with a redirect."""
     redirecting, victim = servers
@@ -100,13 +100,13 @@ async def test_connections_go_to_no_url_that_a_member_invents(
     )
     source = tmp_path / "hull.bin"
     source.write_bytes(bytes(1000))
-    ada = await peers.open("ada")
-    await share(ada, source)
-    engine = await ada.start_engine()
+    ada = await devices.add("ada")
+    await ada.share(source, "boats")
+    engine = ada.internals.engine
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
     engine.connections.open(swarm, "boats", Endpoint("a" * 52, invented))
     await until(lambda: any(each.startswith(b"GET /v2/swarms/") for each in redirecting.requests), 5)
     await until(lambda: swarm.connect_failures, 5)
     assert victim.requests == []
-    await get(await peers.open("ben"), "hull.bin", tmp_path / "there")
+    await (await devices.add("ben")).get("boats/hull.bin", tmp_path / "there")

@@ -13,9 +13,11 @@ import pytest
 from peer.chunks import hash_of
 from peer.manifest import FORMAT, FileEntry, LinkEntry, Manifest, _Wire
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
-from testkit.peers.bait import publish_bait
-from testkit.peers.sessions import Peers, Session, get, share, silently_other_bytes
-from trimaran.errors import Exit, TrimaranError
+from testkit.files import corrupt
+from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.manifests import Shared
+from trimaran.errors import Exit
 
 Start = Callable[[asyncio.Transport, int], Awaitable[None]]
 
@@ -54,10 +56,9 @@ async def sends_no_piece(transport: asyncio.Transport, length: int) -> None:
     transport.close()
 
 
-def misbehave(session: Session, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+def misbehave(device: Device, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace how one peer sends pieces."""
-    assert session.engine is not None
-    uploads = session.engine.server.uploads
+    uploads = device.internals.engine.server.uploads
     send_honestly = uploads.send
 
     async def send(request, claims, swarm, body, headers):  # type: ignore[no-untyped-def]
@@ -71,39 +72,37 @@ def misbehave(session: Session, start: Start, monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.parametrize("behaviour", [None, disconnects, sends_nothing, sends_too_much])
 async def test_a_download_completes_from_an_honest_seeder_beside_a_hostile_one(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, behaviour: Start | None
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, behaviour: Start | None
 ) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(6 << 20))
     (tmp_path / "twin").mkdir()
     twin = tmp_path / "twin/hull.bin"
     twin.write_bytes(source.read_bytes())
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
-    await share(ada, twin)
-    await share(ben, source)
+    ada, ben, cleo = await devices.add("ada"), await devices.add("ben"), await devices.add("cleo")
+    await ada.share(twin, "boats")
+    await ben.share(source, "boats")
     if behaviour is None:
-        silently_other_bytes(twin)
+        corrupt(twin)
     else:
         misbehave(ada, behaviour, monkeypatch)
     async with asyncio.timeout(40):
-        report = await get(cleo, "hull.bin", tmp_path / "there")
+        report = await cleo.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
     assert [each.user for each in report.sources] == ["ben"]
 
 
 @pytest.mark.parametrize("behaviour", [sends_wrong_bytes, sends_no_piece])
 async def test_nothing_is_written_when_the_only_seeder_sends_wrong_pieces(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, behaviour: Start
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, behaviour: Start
 ) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source, "boats")
     misbehave(ada, behaviour, monkeypatch)  # a seeder with a damaged disk would leave the chunk out
-    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there"))
-    async with asyncio.timeout(10):
-        while not (rows := await ben.ps()) or "sent wrong pieces" not in rows[0].reason:
-            await asyncio.sleep(0.02)
+    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
+    rows = await ben.until_transfers(lambda rows: rows and rows[0].reason_code == "wrong-pieces")
     assert rows[0].done_bytes == 0
     assert not (tmp_path / "there/hull.bin").exists()
     getting.cancel()
@@ -123,54 +122,31 @@ async def test_nothing_is_written_when_the_only_seeder_sends_wrong_pieces(
     ],
 )
 async def test_a_manifest_with_a_dangerous_path_is_refused(
-    peers: Peers, tmp_path: Path, path: str, link: LinkEntry | None
+    devices: Devices, tmp_path: Path, path: str, link: LinkEntry | None
 ) -> None:
     """Its author can publish and serve it. Only the downloader can refuse it."""
-    ada, ben = await peers.open("ada"), await peers.open("ben")
+    ben = await devices.add("ben")
     wire = _Wire(FORMAT, "folder", (FileEntry(path, 1, hash_of(b"x")),), (), (link,) if link else ())
-    await publish_bait(
-        ada, "bad", Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
-    )
+    manifest = Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
     before = sorted(tmp_path.rglob("*"), key=str)
-    assert ben.engine is None
-    with pytest.raises(TrimaranError) as refused:
-        await get(ben, "bad", tmp_path / "there")
-    assert refused.value.exit_code is Exit.INTEGRITY
+    async with fake_seeder(devices, "ada") as seeder:
+        await seeder.publish("bad", manifest)
+        assert (
+            await fails("bad-manifest", ben.get("boats/bad", tmp_path / "there"))
+        ).exit_code is Exit.INTEGRITY
     assert not (tmp_path / "there").exists()
     outside = [each for each in before if "ben" not in each.parts]
     assert [each for each in sorted(tmp_path.rglob("*"), key=str) if "ben" not in each.parts] == outside
 
 
 async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_refused(
-    peers: Peers, tmp_path: Path
+    devices: Devices, tmp_path: Path
 ) -> None:
-    source = tmp_path / "hull.bin"
-    source.write_bytes(os.urandom(1 << 20))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    shared = await share(ada, source)
-    reply = await peers.trackers.call(
-        "PUT",
-        "/v1/groups/boats/files/other.bin",
-        body={
-            "kind": "file",
-            "size_bytes": (1 << 20) - 1,
-            "pieces": 4,
-            "piece_bytes": 262_144,
-            "manifest_id": shared.manifest_id,
-        },
-        session=peers.owner,
-    )
-    assert reply.status == 200, reply.body
-    engine = ada.engine
-    assert engine is not None
-    (swarm,) = engine.swarms
-    assert swarm is not None
-    swarm.names.add("other.bin")
-    engine.catalog.announce(swarm)
-    await engine.agent.announcer.flush()
-    with pytest.raises(TrimaranError) as refused:
-        await get(ben, "other.bin", tmp_path / "there")
-    assert refused.value.exit_code is Exit.INTEGRITY
+    ben, shared = await devices.add("ben"), Shared({"": os.urandom(1 << 20)})
+    async with fake_seeder(devices, "ada") as seeder:
+        await seeder.publish("hull.bin", shared.manifest, shared.lists, size_bytes=(1 << 20) - 1)
+        error = await fails("bad-manifest", ben.get("boats/hull.bin", tmp_path / "there"))
+    assert error.exit_code is Exit.INTEGRITY
 
 
 MALFORMED_ANSWERS = [

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from peer.swarm.connection import FRAMES_WAITING_MAX, SwarmConnection
 from peer.swarm.messages import Hello, encode
-from testkit.peers.sessions import Peers, get, share
+from testkit.peers.devices import Devices
+from testkit.peers.raw_member import raw_member
 from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
 
@@ -89,25 +90,25 @@ async def test_the_connection_to_a_peer_that_never_reads_is_closed() -> None:
 
 
 async def test_connected_peers_and_newcomers_are_told_of_each_other(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.swarm.connections.MAINTENANCE_SECONDS", 0.1)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(100_000))
-    ada, ben, cleo = await peers.open("ada"), await peers.open("ben"), await peers.open("cleo")
-    await share(ada, source)
+    ada, ben, cleo = await devices.add("ada"), await devices.add("ben"), await devices.add("cleo")
+    await ada.share(source, "boats")
     heard: dict[str, set[str]] = {"ben": set(), "cleo": set()}
     for name, who in (("ben", ben), ("cleo", cleo)):
         monkeypatch.setattr(
-            await who.start_engine(),
+            who.internals.engine,
             "on_pex",
             lambda swarm, connection, told, to=name: heard[to].update(each.peer_id for each in told),
         )
-    bens, cleos = (await ben.whoami()).peer_id, (await cleo.whoami()).peer_id
-    await get(ben, "hull.bin", tmp_path / "bens")
-    (swarm,) = (await ada.start_engine()).swarms
+    bens, cleos = ben.peer_id, cleo.peer_id
+    await ben.get("boats/hull.bin", tmp_path / "bens")
+    (swarm,) = ada.internals.engine.swarms
     await until(lambda: bens in swarm.connections and swarm.connections[bens].is_introduced)
-    await get(cleo, "hull.bin", tmp_path / "cleos")
+    await cleo.get("boats/hull.bin", tmp_path / "cleos")
     await until(lambda: bens in heard["cleo"], 5)
     await until(lambda: cleos in heard["ben"], 5)
 
@@ -120,24 +121,22 @@ async def test_connected_peers_and_newcomers_are_told_of_each_other(
     ],
 )
 async def test_a_connection_that_is_being_accepted_counts_toward_the_limit(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str, connections: int
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str, connections: int
 ) -> None:
     """Many peers may come at once. (Ben also has a connection to ada, who is a seeder.)"""
     monkeypatch.setattr(bound, connections)
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3_000_000))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    manifest_id = (await share(ada, source)).manifest_id
-    getting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "bens", down=100_000))
-    engine = await ben.start_engine()
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    manifest_id = (await ada.share(source, "boats")).manifest_id
+    getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "bens", down_bytes_per_second=100_000))
+    engine = ben.internals.engine
     await until(lambda: any(swarm.connections for swarm in engine.swarms))
     tokens = []
     for name in ("cleo", "dan"):
-        agent = (await (await peers.open(name)).start_engine()).agent
-        await agent.ensure_token("boats")
-        tokens.append(agent.credentials.token("boats"))
-    (address,) = engine.agent.announcer.addresses
-    url = f"{address}/v2/swarms/{manifest_id}/link"
+        await devices.register(name)
+        tokens.append((await raw_member(devices, name)).token)
+    url = f"http://{ben.address}/v2/swarms/{manifest_id}/link"
     async with aiohttp.ClientSession() as session:
         cleos, dans = ({"Authorization": f"Bearer {token}"} for token in tokens)
         silent = await session.ws_connect(url, headers=cleos)
@@ -151,27 +150,26 @@ async def test_a_connection_that_is_being_accepted_counts_toward_the_limit(
     await asyncio.gather(getting, return_exceptions=True)
 
 
-async def test_a_peer_that_floods_a_connection_with_pings_is_banned(peers: Peers, tmp_path: Path) -> None:
+async def test_a_peer_that_floods_a_connection_with_pings_is_banned(devices: Devices, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(100_000))
-    ada, mal = await peers.open("ada"), await peers.open("mal")
-    manifest_id = (await share(ada, source)).manifest_id
-    agent = (await mal.start_engine()).agent
-    token = await agent.ensure_token("boats")
-    mals = (await mal.whoami()).peer_id
-    url = f"http://{ada.listen_address}/v2/swarms/{manifest_id}/link"
-    headers = {"Authorization": f"Bearer {token}"}
+    ada = await devices.add("ada")
+    manifest_id = (await ada.share(source, "boats")).manifest_id
+    await devices.register("mal")
+    mal = await raw_member(devices, "mal")
+    url = f"http://{ada.address}/v2/swarms/{manifest_id}/link"
+    headers = {"Authorization": f"Bearer {mal.token}"}
     async with asyncio.timeout(20), aiohttp.ClientSession() as session:
         connection = await session.ws_connect(url, headers=headers, autoping=False)
-        await connection.send_bytes(encode(Hello(mals, token, [], b"\0")))
+        await connection.send_bytes(encode(Hello(mal.peer_id, mal.token, [], b"\0")))
         await connection.receive_bytes()
         await connection.ping(b"one")
         assert (await connection.receive()).data == b"one"
         with suppress(ConnectionError):
             for _ in range(20_000):
                 await connection.ping()
-        (swarm,) = (await ada.start_engine()).swarms
-        await until(lambda: mals in swarm.banned and mals not in swarm.connections)
+        async for _ in connection:  # until the peer closes it
+            pass
         with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
             await session.ws_connect(url, headers=headers)
         assert refused.value.status == 403
@@ -186,18 +184,18 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(peers: Peers
     ],
 )
 async def test_one_user_cannot_hold_all_connections_of_a_swarm(
-    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, sends_hello: bool
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, sends_hello: bool
 ) -> None:
     monkeypatch.setattr(limit, 3)
     monkeypatch.setattr("peer.swarm.connections.HELLO_SECONDS", 60.0)
     (tmp_path / "hull.bin").write_bytes(b"planks")
-    ada = await peers.open("ada")
-    await share(ada, tmp_path / "hull.bin")
-    engine, key = await ada.start_engine(), Ed25519PrivateKey.generate()
+    ada = await devices.add("ada")
+    await ada.share(tmp_path / "hull.bin", "boats")
+    engine, key = ada.internals.engine, Ed25519PrivateKey.generate()
     engine.authorizer.keys["test"] = VerifyingKey("test", key.public_key().public_bytes_raw())
     (swarm,) = engine.swarms
     swarm.remove_pieces(swarm.all_pieces)  # Only a leecher limits its connections to leechers.
-    url = f"http://{ada.listen_address}/v2/swarms/{swarm.manifest_id}/link"
+    url = f"http://{ada.address}/v2/swarms/{swarm.manifest_id}/link"
 
     async def connect(user: str, device: str, *, sends_hello: bool) -> aiohttp.ClientWebSocketResponse:
         claims = replace(CLAIMS, user=user, peer_id=peer_id(device), group="boats", group_id=swarm.group.id)

@@ -14,11 +14,11 @@ import orjson
 import pytest
 
 from peer.paths import staging_name
-from testkit.peers.sessions import Peers, get
+from testkit.peers.devices import Devices
 from testkit.people import Person, first_answer
 from testkit.torrents import Aria2, missing, python_path
 from testkit.waiting import until
-from trimaran.errors import TrimaranError
+from trimaran.errors import DeniedError
 from trimaran_cli.cli.main import dispatch
 from trimaran_cli.commands.get import get as get_command
 from trimaran_cli.common_options import CommonOptions
@@ -48,16 +48,16 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 @needs_libtorrent
 async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
-    seeder: Aria2, peers: Peers, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    seeder: Aria2, devices: Devices, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    await peers.close(ana)
-    settings = peers.settings("ana")
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.stop()
+    settings = ana.settings
     common = CommonOptions(
         home=str(settings.home), trackers=",".join(settings.trackers), insecure=True, json=True
     )
     magnet, downloads = seeder.seeded[FOLDER].magnet, tmp_path / "downloads"
-    with pytest.raises(TrimaranError, match="member"):  # before anything is downloaded
+    with pytest.raises(DeniedError):  # before anything is downloaded
         await asyncio.to_thread(get_command, magnet, group="no-such-group", output=downloads, common=common)
     await asyncio.to_thread(get_command, magnet, group="boats", output=downloads, common=common)
     answer = orjson.loads(capfd.readouterr().out)
@@ -70,7 +70,7 @@ async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
     )
     try:
         await asyncio.to_thread(first_answer, seeding)
-        await get(ben, FOLDER, tmp_path / "bens")
+        await ben.get(f"boats/{FOLDER}", tmp_path / "bens")
     finally:
         assert await asyncio.to_thread(seeding.stop, 30, signal.SIGINT) == 0
     assert contents(tmp_path / "bens" / FOLDER) == contents(seeder.folder / FOLDER)
