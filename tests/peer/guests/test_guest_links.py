@@ -13,8 +13,9 @@ import aiohttp
 import pytest
 
 from peer.settings import GuestAddress
-from peer.verbs import files
-from testkit.peers.sessions import Peers, Session, get, host_of, serve, share, silently_other_bytes
+from testkit.files import corrupt
+from testkit.peers.devices import Device, Devices
+from testkit.peers.raw_member import raw_member
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
@@ -32,26 +33,21 @@ async def http() -> AsyncIterator[aiohttp.ClientSession]:
 
 
 @pytest.fixture
-async def ana(peers: Peers) -> Session:
+async def ana(devices: Devices) -> Device:
     """The owner of a group that allows guest links."""
-    ana = await peers.open("ana", guests=HERE)
-    await allow(ana, True)
+    ana = await devices.add("ana", guests=HERE)
+    await ana.configure_group(public_links=True)
     return ana
 
 
-async def allow(session: Session, allowed: bool) -> None:
-    account = await session.account()
-    await account.trackers.update_group_settings("boats", public_links=allowed)
-
-
 async def shared(
-    session: Session, folder: Path, size_bytes: int = 700_001, name: str = NAME
+    device: Device, folder: Path, size_bytes: int = 700_001, name: str = NAME
 ) -> tuple[bytes, GuestLinkReport]:
     """A new file, and a link to it."""
     content = os.urandom(size_bytes)
     (folder / name).write_bytes(content)
-    await share(session, folder / name)
-    return content, await session.make_guest_link("boats", name, 3600)
+    await device.share(folder / name, "boats")
+    return content, await device.links.create(f"boats/{name}", valid_seconds=3600)
 
 
 async def status(http: aiohttp.ClientSession, url: str) -> int:
@@ -60,7 +56,7 @@ async def status(http: aiohttp.ClientSession, url: str) -> int:
 
 
 async def test_a_program_gets_the_file_and_any_range_of_it(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     content, link = await shared(ana, tmp_path)
     async with http.get(link.url) as answer:
@@ -84,12 +80,12 @@ async def test_a_program_gets_the_file_and_any_range_of_it(
             assert (answer.status, await answer.read()) == (200, content)
     async with http.head(link.url) as answer:
         assert (answer.status, answer.headers["Content-Length"]) == (200, "700001")
-    [listed] = await ana.guest_links()
+    [listed] = await ana.links.list()
     assert listed.fetched_bytes > 2_000_000
 
 
 async def test_a_person_sees_a_page_that_runs_nothing(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     content, link = await shared(ana, tmp_path)
     async with http.get(link.url, headers=BROWSER) as answer:
@@ -105,15 +101,13 @@ async def test_a_person_sees_a_page_that_runs_nothing(
         assert unquote(answer.headers["Content-Disposition"].partition("filename*=UTF-8''")[2]) == NAME
 
 
-async def test_a_folder_has_pages_and_files(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
-) -> None:
+async def test_a_folder_has_pages_and_files(ana: Device, http: aiohttp.ClientSession, tmp_path: Path) -> None:
     folder = tmp_path / "boat"
     (folder / "in ü").mkdir(parents=True)
     (folder / "in ü" / "50% off").write_bytes(b"sail")
     (folder / "empty").touch()
-    await share(ana, folder)
-    link = await ana.make_guest_link("boats", "boat", 3600)
+    await ana.share(folder, "boats")
+    link = await ana.links.create("boats/boat", valid_seconds=3600)
     async with http.get(link.url) as answer:
         assert "in%20%C3%BC/" in await answer.text()
     async with http.get(f"{link.url}in%20%C3%BC/") as answer:
@@ -129,36 +123,36 @@ async def test_a_folder_has_pages_and_files(
 
 
 async def test_an_ended_link_cuts_its_transfers_and_counts_no_more(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     _, link = await shared(ana, tmp_path, 30_000_000)
     _, other = await shared(ana, tmp_path, 1000, "other")
     assert await status(http, other.url) == 200
     async with http.get(link.url) as answer:
         await answer.content.readexactly(1000)
-        await ana.end_guest_link(link.url)
+        await ana.links.revoke(link.url)
         with pytest.raises(aiohttp.ClientError):
             async with asyncio.timeout(30):
                 await answer.read()
     assert await status(http, link.url) == 404
     assert await status(http, other.url) == 200
     with pytest.raises(TrimaranError) as missing:
-        await ana.end_guest_link(link.link_id)
+        await ana.links.revoke(link.link_id)
     assert missing.value.exit_code is Exit.NOT_FOUND
 
 
 async def test_a_link_needs_the_owners_permission_and_ends_with_its_time(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     await shared(ana, tmp_path, 1000)
-    await allow(ana, False)
+    await ana.configure_group(public_links=False)
     with pytest.raises(TrimaranError) as refused:
-        await ana.make_guest_link("boats", NAME, 60)
+        await ana.links.create(f"boats/{NAME}", valid_seconds=60)
     assert refused.value.code == "guest-links-off"
-    await allow(ana, True)
-    long, short = [await ana.make_guest_link("boats", NAME, seconds) for seconds in (3600, 1)]
+    await ana.configure_group(public_links=True)
+    long, short = [await ana.links.create(f"boats/{NAME}", valid_seconds=seconds) for seconds in (3600, 1)]
     await until_gone(http, short)
-    assert long.link_id in [link.link_id for link in await ana.guest_links()]
+    assert long.link_id in [link.link_id for link in await ana.links.list()]
 
 
 async def until_gone(http: aiohttp.ClientSession, link: GuestLinkReport) -> None:
@@ -171,14 +165,13 @@ async def until_gone(http: aiohttp.ClientSession, link: GuestLinkReport) -> None
 
 
 async def test_links_have_the_same_url_after_a_restart(
-    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     content, link = await shared(ana, tmp_path)
-    await peers.close(ana)
-    ana = await peers.open("ana")
-    [listed] = await ana.guest_links()
+    await ana.stop()
+    await ana.start(guests=GuestAddress())  # The home remembers the port.
+    [listed] = await ana.links.list()
     assert listed.url == link.url
-    serving = asyncio.create_task(ana.serve_forever())
     async with asyncio.timeout(10):
         while True:
             try:
@@ -189,22 +182,21 @@ async def test_links_have_the_same_url_after_a_restart(
             except aiohttp.ClientError:
                 pass
             await asyncio.sleep(0.05)
-    serving.cancel()
 
 
 async def test_a_guest_gets_no_damaged_bytes(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     _, link = await shared(ana, tmp_path)
-    silently_other_bytes(tmp_path / NAME)
+    corrupt(tmp_path / NAME)
     with pytest.raises(TrimaranError) as refused:
-        await ana.make_guest_link("boats", NAME, 60, torrent=tmp_path / "torrent")
+        await ana.links.create(f"boats/{NAME}", valid_seconds=60, torrent=tmp_path / "torrent")
     assert refused.value.exit_code is Exit.INTEGRITY
     assert await status(http, link.url) == 503
 
 
 async def test_conditions_are_obeyed_and_no_answer_names_a_version(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     _, link = await shared(ana, tmp_path, 1000)
     async with http.head(link.url) as answer:
@@ -223,35 +215,34 @@ async def test_conditions_are_obeyed_and_no_answer_names_a_version(
             assert (answer.status, answer.headers["Server"]) == (expected, "Trimaran"), headers
 
 
-async def test_a_new_version_keeps_the_grant(ana: Session, tmp_path: Path) -> None:
+async def test_a_new_version_keeps_the_grant(devices: Devices, ana: Device, tmp_path: Path) -> None:
     await shared(ana, tmp_path, 1000)
-    trackers = (await ana.account()).trackers
+    trackers = (await raw_member(devices, "ana")).trackers
     before = (await trackers.show_file("boats", NAME)).guest_grant
     (tmp_path / "newer").write_text("text")
-    await share(ana, tmp_path / "newer", NAME, replace=True)
+    await ana.share(tmp_path / "newer", name=NAME, replace=True)
     assert before is not None
     assert (await trackers.show_file("boats", NAME)).guest_grant == before
 
 
 async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing_later(
-    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     (folder := tmp_path / "boat").mkdir()
     hull, sail = os.urandom(300_000), os.urandom(300_000)
     (folder / "hull").write_bytes(hull)
     (folder / "sail").write_bytes(sail)
     (folder / "mast").write_bytes(b"mast")
-    await share(ana, folder)
-    link = await ana.make_guest_link("boats", "boat", 3600)
+    await ana.share(folder, "boats")
+    link = await ana.links.create("boats/boat", valid_seconds=3600)
     (folder / "sail").write_bytes(os.urandom(len(sail)))
     (folder / "mast").rename(folder / "moved")
     (folder / "later").write_bytes(b"not for the guest")
-    await share(ana, folder, replace=True)
+    await ana.share(folder, "boats", replace=True)
     for is_restarted in (False, True):
         if is_restarted:
-            await peers.close(ana)
-            ana = await peers.open("ana")
-            serving = await serve(ana)
+            await ana.stop()
+            await ana.start(guests=GuestAddress())  # The home remembers the port.
 
             async def is_served() -> bool:
                 with suppress(aiohttp.ClientError):
@@ -266,21 +257,20 @@ async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing
         async with http.get(link.url) as answer:
             page = await answer.text()
         assert ("hull" in page, "/later" in page, "/moved" in page) == (True, False, False)
-    serving.cancel()
 
 
 async def test_a_link_to_a_downloaded_file_keeps_its_version_until_that_leaves_the_history(
-    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    ben, source = await peers.open("ben"), tmp_path / "plan"
+    ben, source = await devices.add("ben"), tmp_path / "plan"
     source.write_bytes(first := os.urandom(100_000))
-    await share(ben, source)
-    await get(ana, "plan", tmp_path / "got")
-    link = await ana.make_guest_link("boats", "plan", 3600)
+    await ben.share(source, "boats")
+    await ana.get("boats/plan", tmp_path / "got")
+    link = await ana.links.create("boats/plan", valid_seconds=3600)
     source.write_bytes(os.urandom(100_000))
-    await share(ben, source, replace=True)
-    await get(ana, "plan", tmp_path / "got", replace=True)
+    await ben.share(source, "boats", replace=True)
+    await ana.get("boats/plan", tmp_path / "got", replace=True)
     async with http.get(link.url) as answer:  # from the trash
         assert await answer.read() == first
-    await files.remove(host_of(ben), "boats/plan@1")
+    await ben.rm("boats/plan@1")
     await until_gone(http, link)

@@ -9,12 +9,10 @@ from typing import Any
 
 import pytest
 
-from peer.settings import FollowOptions
 from peer.storage.trash import TRASH
-from peer.verbs.perform import perform
 from testkit import video
 from testkit.browser import WANTS_PICTURES, Browser, assert_accessible, take_picture
-from testkit.peers.sessions import Peers, Session, host_of, share
+from testkit.peers.devices import Devices
 from testkit.waiting import until
 from trimaran.errors import UnfinishedError
 
@@ -81,10 +79,6 @@ async def drawn(page: Any, colour: str, kind: str) -> bytes:
     return base64.b64decode(await page.evaluate(DRAW, [colour, f"image/{kind}"]))
 
 
-async def do(session: Session, verb: str, **arguments: object) -> Any:
-    return await perform(host_of(session), verb, arguments, lambda *_: None)
-
-
 async def read_nothing(*_: object) -> AsyncGenerator[bytes]:
     yield b""
     raise UnfinishedError("Nobody has these bytes.", code="no-peers")
@@ -104,10 +98,10 @@ async def close(page: Any) -> None:
 
 @pytest.mark.slow
 async def test_files_are_looked_at_without_a_download(
-    peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    page = await browser.open(await host_of(ben).open_page())
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    page = await browser.open(await ben.ui())
     red, blue = [video.key_frame(await drawn(page, colour, "webp")) for colour in ("red", "blue")]
     film = video.webm([red] * 250 + [blue] * 350, 100_000)
     contents = {name: text.encode() for name, text in HOSTILE.items()} | {
@@ -118,11 +112,11 @@ async def test_files_are_looked_at_without_a_download(
     }
     for name, content in contents.items():
         (tmp_path / name).write_bytes(content)
-        await share(ana, tmp_path / name)
+        await ana.share(tmp_path / name, "boats")
 
     shown = await look_at(page, "regatta.webm")
     assert await shown.locator("video").evaluate(SEEK, 300) == 300, "and its picture is blue"
-    [sent_bytes] = [row.uploaded_bytes for row in await ana.ps() if row.name == "regatta.webm"]
+    [sent_bytes] = [row.uploaded_bytes for row in await ana.transfers.list() if row.name == "regatta.webm"]
     assert 0 < sent_bytes < len(film) / 5
     with monkeypatch.context() as patch:
         patch.setattr("peer.verbs.reading.read_range", read_nothing)
@@ -165,20 +159,20 @@ async def test_files_are_looked_at_without_a_download(
                     await tab.goto(url)
         await tab.close()
     assert await page.evaluate("localStorage.getItem('ran')") is None
-    assert await ben.ps() == []
+    assert await ben.transfers.list() == []
     assert not (home_folder / "Trimaran").exists()
     browser.faults = [each for each in browser.faults if not each.startswith("Refused to apply style")]
 
 
 @pytest.mark.slow
 async def test_a_version_is_restored_and_a_conflict_is_settled(
-    peers: Peers, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)
     ana, ben, own, followed = (
-        await peers.open("ana"),
-        await peers.open("ben"),
+        await devices.add("ana"),
+        await devices.add("ben"),
         tmp_path / "own",
         tmp_path / "followed",
     )
@@ -188,7 +182,7 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
     async def publish(name: str, texts: dict[str, str], message: str = "") -> None:
         for path, text in texts.items():
             (own / path).write_text(text)
-        await share(ana, own / name, replace=True, message=message)
+        await ana.share(own / name, "boats", replace=True, message=message)
 
     def has(path: str, text: str) -> bool:
         try:
@@ -197,20 +191,19 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
             return False
 
     async def is_kept() -> bool:
-        return bool((await do(ana, "files.info", shared="boats/notes.txt")).copies.kept)
+        return bool((copies := (await ana.files.info("boats/notes.txt")).copies) and copies.kept)
 
     await publish("notes.txt", {"notes.txt": "the good text"})
     await publish("plans", {"plans/a.txt": "a1", "plans/b.txt": "b1"})
     await publish("route.txt", {"route.txt": "the group's route"})
     (followed / "route.txt").write_text("my route")
-    await ben.follow("boats", followed, FollowOptions())
-    (await ben.start_engine(resume=True)).follower.start()
+    await ben.sync.add("boats", followed)
     await until(
         lambda: has("notes.txt", "the good text") and has("plans/a.txt", "a1") and has("plans/b.txt", "b1"),
         60,
     )
 
-    page = await browser.open(await host_of(ana).open_page())
+    page = await browser.open(await ana.ui())
     shown = await look_at(page, "notes.txt")
     await shown.get_by_text("the good text").wait_for()
     await publish("notes.txt", {"notes.txt": "a bad text"}, "Shorter")
@@ -238,10 +231,10 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
         await take_picture(page, "page-file")
 
     await close(page)
-    await do(ben, "replicas.add", group="boats", folder=str(tmp_path / "kept"))
-    await do(ana, "replicas.approve", group="boats", device=ben.identity.peer_id)
+    await ben.replicas.add("boats", tmp_path / "kept")
+    await ana.replicas.approve("boats", ben.peer_id)
     await until(is_kept, 60)
-    await do(ana, "client.rm", shared="boats/notes.txt")
+    await ana.rm("boats/notes.txt")
     await page.get_by_role("link", name="Trash").click()
     await page.get_by_role("button", name="Restore notes.txt for the group").click()
     await page.get_by_text("notes.txt is in boats again").wait_for()
@@ -252,7 +245,7 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
     await publish("plans", {"plans/a.txt": "a2", "plans/b.txt": "b2"})
     (own / "tools/.vscode").mkdir(parents=True)
     await publish("tools", {"tools/.vscode/tasks.json": "{}"})
-    page = await browser.open(await host_of(ben).open_page())
+    page = await browser.open(await ben.ui())
     await page.get_by_role("link", name="plans", exact=True).click()
     await page.get_by_role("button", name="Versions", exact=True).click()
     shown = page.get_by_role("dialog", name="plans")

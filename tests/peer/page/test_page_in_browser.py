@@ -13,18 +13,13 @@ from typing import Any
 
 import pytest
 
-from cluster.api.computer import VARIABLE
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.page import browsing
-from peer.settings import FollowOptions
 from peer.storage.trash import TRASH
-from peer.verbs import copies, versions
-from peer.verbs.files import list_files
 from peer.verbs.groups import list_groups
-from peer.verbs.perform import perform
 from testkit.browser import WANTS_PICTURES, Browser, assert_accessible, take_picture
-from testkit.peers.sessions import Peers, Session, get, host_of, share
+from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import stop_node
 from testkit.waiting import until
 from trimaran.errors import UnavailableError
@@ -118,42 +113,43 @@ async def drop(page: Any, path: Path) -> None:
         await browser.send("Input.dispatchDragEvent", {"type": step, "x": 700, "y": 500, "data": data})
 
 
-async def keep_on_two_computers(peers: Peers, owner: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+async def until_shared_from(device: Device, path: Path) -> None:
+    await device.until_transfers(
+        lambda rows: [row.path for row in rows if row.name == path.name] == [str(path)]
+    )
+
+
+async def keep_on_two_computers(devices: Devices, owner: Device) -> None:
     """Only for the pictures, which should show a group that is well."""
     for user in ("cho", "dee"):
-        monkeypatch.setenv(VARIABLE, user)
-        keeper = await peers.open(user)
-        await keeper.start_engine(resume=True)
-        await copies.keep(host_of(keeper), "boats", peers.folder / f"{user}-kept", None)
-        await copies.accept_keeper(host_of(owner), "boats", f"{user}/{user}")
+        keeper = await devices.add(user)
+        await keeper.replicas.add("boats", devices.directory / f"{user}-kept")
+        await owner.replicas.approve("boats", f"{user}/{user}")
 
     async def is_kept() -> bool:
-        return all(
-            each.copies and each.copies.kept == 2 for each in await list_files(host_of(owner), "boats")
-        )
+        return all(each.copies and each.copies.kept == 2 for each in await owner.ls("boats"))
 
     await until(is_kept)
 
 
 @pytest.mark.slow
 async def test_a_group_is_a_list_of_files_with_menus(
-    peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
-    sessions = []
+    members = []
     for user, sizes in STUDIO.items():
-        monkeypatch.setenv(VARIABLE, user)
-        sessions.append(await peers.open(user))
+        members.append(await devices.add(user))
         for name, size_bytes in sizes.items():
             made(tmp_path, name, size_bytes)
-            await share(sessions[-1], tmp_path / name.partition("/")[0])
-    ana, ben = sessions
+            await members[-1].share(tmp_path / name.partition("/")[0], "boats")
+    ana, ben = members
     if WANTS_PICTURES:
-        await keep_on_two_computers(peers, ana, monkeypatch)
+        await keep_on_two_computers(devices, ana)
         for name in ("Graphics", "call sheet.pdf", "crew list.ods", "logo.svg"):
-            await get(ben, name, tmp_path / "ben's")
-    await ben.limits(down_bytes_per_second=2_000_000 if WANTS_PICTURES else 200_000)
+            await ben.get(f"boats/{name}", tmp_path / "ben's")
+    await ben.limit(download=2_000_000 if WANTS_PICTURES else 200_000)
 
-    page = await browser.open(await host_of(ben).open_page())
+    page = await browser.open(await ben.ui())
     await page.get_by_text("20 items").wait_for()
     await page.get_by_role("group", name="Safety").get_by_text("lose").wait_for()
     assert await page.evaluate(ROWS_IN_SIGHT) >= 14
@@ -173,7 +169,7 @@ async def test_a_group_is_a_list_of_files_with_menus(
     await page.emulate_media(color_scheme="dark")
     await take_picture(page, "page-dark")
     await page.keyboard.press("Escape")
-    await ben.limits(down_bytes_per_second=0)
+    await ben.limit(download=0)
     await choose(page, "regatta.mkv", "Continue")
     await is_here(page, "regatta.mkv")
     assert (home_folder / "Trimaran/boats/regatta.mkv").read_bytes() == (
@@ -224,10 +220,10 @@ async def test_a_group_is_a_list_of_files_with_menus(
 
 
 async def test_picked_and_dropped_files_are_shared_and_a_second_one_becomes_a_new_version(
-    peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path
+    devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
-    ana = await peers.open("ana")
-    page = await browser.open(await host_of(ana).open_page())
+    ana = await devices.add("ana")
+    page = await browser.open(await ana.ui())
     await page.get_by_text("Nothing is shared here yet").wait_for()
     await assert_accessible(page)
     dropped = await page.evaluate_handle(
@@ -245,11 +241,11 @@ async def test_picked_and_dropped_files_are_shared_and_a_second_one_becomes_a_ne
     await held[0].continue_()
     await page.get_by_text("3 items").wait_for()
 
-    folder, catalog = home_folder / "Trimaran" / "boats", (await ana.start_engine()).catalog
+    folder = home_folder / "Trimaran" / "boats"
     for name in ("b.txt", "route.gpx"):
-        await until(lambda: [each.top for each in catalog.find("boats", name)] == [name])  # noqa: B023
+        await until_shared_from(ana, folder / name)
         (folder / name).write_text("my edit")
-        await catalog.inspect(*catalog.find("boats", name))  # the peer itself looks only now and then
+        await fails("integrity", ana.verify(f"boats/{name}"))  # the peer itself looks only now and then
         await page.get_by_role("row", name=name).get_by_text("Changed here", exact=True).wait_for()
     await choose(page, "b.txt", "Share my changes")
     await button(page, "Share the new version").click()
@@ -277,11 +273,11 @@ async def test_picked_and_dropped_files_are_shared_and_a_second_one_becomes_a_ne
 
 @pytest.mark.slow
 async def test_consent_covers_only_the_secrets_that_the_dialog_lists(
-    peers: Peers, browser: Browser, home_folder: Path
+    devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
-    ana, project = await peers.open("ana"), home_folder / "project"
+    ana, project = await devices.add("ana"), home_folder / "project"
     made(project, ".env", 10)
-    page = await browser.open(await host_of(ana).open_page())
+    page = await browser.open(await ana.ui())
     await button(page, "Share").click()
     await page.get_by_role("menuitem", name="A folder").click()
     await button(page.get_by_role("dialog"), "project").click()
@@ -293,14 +289,14 @@ async def test_consent_covers_only_the_secrets_that_the_dialog_lists(
     await page.get_by_text("/.netrc: ").wait_for()
     await button(page, "Leave it out").click()
     await is_here(page, "project")
-    assert await ana.paths_of_files("boats", "project") == [".env"]
+    assert await ana.file_paths("boats/project") == [".env"]
 
 
 @pytest.mark.slow
 async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got(
-    peers: Peers, browser: Browser, home_folder: Path
+    devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
+    ana, ben = await devices.add("ana"), await devices.add("ben")
     shoot, odd = home_folder / "Pictures" / "Shoot@1x", "day #2 100%?"
     for name in (
         "a.jpg",
@@ -313,7 +309,7 @@ async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got
         ".env",
     ):
         made(shoot, name, 20_000)
-    anas = await browser.open(await host_of(ana).open_page())
+    anas = await browser.open(await ana.ui())
 
     async def share_by_the_chooser() -> None:
         await button(anas, "Share").click()
@@ -329,7 +325,7 @@ async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got
     await button(anas, "Leave it out").click()
     await is_here(anas, "Shoot@1x")
 
-    page, here = await browser.open(await host_of(ben).open_page()), home_folder / "Trimaran/boats/Shoot@1x"
+    page, here = await browser.open(await ben.ui()), home_folder / "Trimaran/boats/Shoot@1x"
     await page.get_by_label("Search", exact=True).fill("img_2042")
     await button(page, "Get [a] IMG_2042.jpg").click()
     await is_here(page, "[a] IMG_2042.jpg")
@@ -376,17 +372,17 @@ async def test_a_folder_is_shared_by_the_chooser_and_its_files_are_found_and_got
 
 
 async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_time(
-    peers: Peers, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ana = await peers.open("ana")
-    await share(ana, made(tmp_path, "route.gpx", 100))
-    engine = await ana.start_engine()
+    ana = await devices.add("ana")
+    await ana.share(made(tmp_path, "route.gpx", 100), "boats")
+    engine = ana.internals.engine
     key = GroupKey("boats", engine.agent.credentials.require_group_id("boats"))
     manifest = Manifest.of("folder", (FileEntry(f"f{n:06}.jpg", 1, bytes(32)) for n in range(100_000)))
     copy = engine.catalog.copy_at(key, "many", tmp_path / "many")
     await engine.publisher.publish(copy, manifest, replaces=None)
     engine.store.fetched.append((key, manifest.id))  # so the peer has the list, and nobody has the files
-    page = await browser.open(await host_of(ana).open_page())
+    page = await browser.open(await ana.ui())
     await page.evaluate(NOTE_LONGEST_TASK)
     answers: list[Any] = []
     page.on("response", lambda answer: answers.append(answer) if "page.browse" in answer.url else None)
@@ -441,23 +437,21 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
 
 
 async def test_the_rows_are_about_the_own_copies_after_a_rename_on_a_keeper_and_after_a_removal(
-    peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path
+    devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
-    ana, ben, work = await peers.open("ana"), await peers.open("ben"), made(home_folder, "N/f", 1).parent
+    ana, ben, work = await devices.add("ana"), await devices.add("ben"), made(home_folder, "N/f", 1).parent
     members = "/v1/groups/boats/members"
-    await peers.trackers.member("boats", "ana", "promote", peers.owner)
-    await ben.start_engine(resume=True)
-    await copies.keep(host_of(ben), "boats", tmp_path / "kept", None)
-    await copies.accept_keeper(host_of(ana), "boats", ben.identity.peer_id)
-    await share(ben, work)
-    await share(ana, made(tmp_path, "poster", 10))
-    await versions.rename(host_of(ben), "boats/N", "N2")
+    await ben.replicas.add("boats", tmp_path / "kept")
+    await ana.replicas.approve("boats", ben.peer_id)
+    await ben.share(work, "boats")
+    await ana.share(made(tmp_path, "poster", 10), "boats")
+    await ben.mv("boats/N", "N2")
 
     async def is_kept() -> bool:
-        return all(each.copies and each.copies.kept for each in await list_files(host_of(ana), "boats"))
+        return all(each.copies and each.copies.kept for each in await ana.ls("boats"))
 
     await until(is_kept)
-    page = await browser.open(await host_of(ben).open_page())
+    page = await browser.open(await ben.ui())
     await is_here(page, "N2")
     made(work, "f", 2)
     await button(page, "Share").click()
@@ -466,8 +460,8 @@ async def test_the_rows_are_about_the_own_copies_after_a_rename_on_a_keeper_and_
         await button(page.get_by_role("dialog"), name).click()
     await page.get_by_text("N2 is shared.").wait_for()
 
-    await share(ben, work, replace=True, watch=True)
-    await share(ana, made(tmp_path, "N2/f", 3).parent, replace=True)
+    await ben.share(work, "boats", replace=True, watch=True)
+    await ana.share(made(tmp_path, "N2/f", 3).parent, "boats", replace=True)
     await page.get_by_text("Watching has stopped").wait_for()
     await button(page, "Update N2").click()
     await is_here(page, "N2")
@@ -477,7 +471,7 @@ async def test_the_rows_are_about_the_own_copies_after_a_rename_on_a_keeper_and_
     assert files_in(home_folder / "Trimaran/boats") == {"poster"}
 
     await page.get_by_role("link", name="Transfers").click()
-    await peers.trackers.call("DELETE", f"{members}/ben", session=peers.owner)
+    await devices.trackers.call("DELETE", f"{members}/ben", session=devices.owner_session)
     await (
         page.get_by_role("row").filter(has_text="poster").get_by_text("not in this group any more").wait_for()
     )
@@ -487,11 +481,11 @@ async def test_the_rows_are_about_the_own_copies_after_a_rename_on_a_keeper_and_
     assert (work / "f").exists()
 
 
-async def test_groups_are_made_joined_and_left_on_the_page(peers: Peers, browser: Browser) -> None:
-    ana = await peers.open("ana")
-    await peers.trackers.user("eva")
-    eva = await peers.add("eva")
-    page = await browser.open(await host_of(eva).open_page())
+async def test_groups_are_made_joined_and_left_on_the_page(devices: Devices, browser: Browser) -> None:
+    ana = await devices.add("ana")
+    await devices.trackers.user("eva")
+    eva = await devices.sign_in("eva")
+    page = await browser.open(await eva.ui())
     await page.get_by_text("You are in none yet").wait_for()
     await page.get_by_label("Link, or name of the group to join").fill("no-such-group")
     await page.get_by_role("button", name="Join", exact=True).click()
@@ -508,9 +502,9 @@ async def test_groups_are_made_joined_and_left_on_the_page(peers: Peers, browser
     await page.get_by_label("Link, or name of the group to join").fill("boats")
     await button(page, "Join").click()
     await page.get_by_text("You asked to join").wait_for()
-    await peers.trackers.user("finn")
-    await perform(host_of(await peers.add("finn")), "groups.join", {"group": "boats"}, lambda *_: None)
-    anas = await browser.open(await host_of(ana).open_page())
+    await devices.trackers.user("finn")
+    await (await devices.sign_in("finn")).call(lambda client: client.groups.join("boats"))
+    anas = await browser.open(await ana.ui())
     await anas.get_by_role("link", name="People").click()
     await button(anas, "Refuse finn").click()
     await anas.get_by_text("finn asks to join").wait_for(state="detached")
@@ -524,30 +518,28 @@ async def test_groups_are_made_joined_and_left_on_the_page(peers: Peers, browser
 
 
 async def test_a_group_is_followed_by_a_click(
-    peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path
+    devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    await share(ana, made(tmp_path, "route.gpx", 48_000))
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(made(tmp_path, "route.gpx", 48_000), "boats")
     folder = home_folder / "Trimaran" / "boats"
     folder.mkdir(parents=True)
     (folder / "notes.txt").write_text("mine")
-    page = await browser.open(await host_of(ben).open_page())
+    page = await browser.open(await ben.ui())
     await button(page, "Follow").click()
     await button(page, "Another folder…").click()
     for name in ("Trimaran", "boats", "Follow into boats"):
         await button(page.get_by_role("dialog"), name).click()
     await button(page, "Following").wait_for()
-    assert ben.engine is not None
-    ben.engine.follower.start()  # as in a peer that keeps running
     await until((folder / "route.gpx").exists)
-    await share(ana, made(tmp_path, "notes.txt", 100))
+    await ana.share(made(tmp_path, "notes.txt", 100), "boats")
     await page.get_by_text("1 held back").click()
     await page.get_by_role("dialog").get_by_text("the folder has another file with this name").wait_for()
     await assert_accessible(page)
     await page.get_by_role("button", name="Stop following").click()
     await button(page, "Follow").wait_for()
     assert (folder / "notes.txt").read_text() == "mine"
-    await ben.follow("boats", folder, FollowOptions(command="exit 3"))
+    await ben.sync.add("boats", folder, command="exit 3")
     for _ in ("the group", "the transfers"):
         await page.get_by_text("Here, but the command failed with exit code 3").wait_for()
         assert await page.locator(".name bdi").evaluate_all(CUT_NAMES) == []
@@ -555,66 +547,70 @@ async def test_a_group_is_followed_by_a_click(
         await page.get_by_role("link", name="Transfers").click()
 
 
-async def test_limits_are_set_on_the_page(peers: Peers, browser: Browser) -> None:
-    ana = await peers.open("ana")
-    page = await browser.open(await host_of(ana).open_page())
+async def test_limits_are_set_on_the_page(devices: Devices, browser: Browser) -> None:
+    ana = await devices.add("ana")
+    page = await browser.open(await ana.ui())
     await page.get_by_role("link", name="Settings").click()
     await page.get_by_label("Send at most").fill("2.5")
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
-    assert (await ana.limits()).up_bytes_per_second == 5 << 19
+    assert (await ana.call(lambda client: client.limits())).up_bytes_per_second == 5 << 19
     await page.get_by_label("Receive at most").press_sequentially("25.125", delay=30)
     await page.get_by_role("button", name="Save").click()
     await page.get_by_text("Saved").wait_for()
-    assert await ana.limits() == Limits(up_bytes_per_second=5 << 19, down_bytes_per_second=201 << 17)
+    assert await ana.call(lambda client: client.limits()) == Limits(
+        up_bytes_per_second=5 << 19, down_bytes_per_second=201 << 17
+    )
 
 
-async def test_the_page_says_what_does_not_answer(peers: Peers, browser: Browser, tmp_path: Path) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    await share(ana, made(tmp_path, "route.gpx", 48_000))
-    page = await browser.open(await host_of(ben).open_page())
+async def test_the_page_says_what_does_not_answer(devices: Devices, browser: Browser, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(made(tmp_path, "route.gpx", 48_000), "boats")
+    page = await browser.open(await ben.ui())
     await page.get_by_text("route.gpx").wait_for()
 
-    await peers.trackers.member("boats", "ben", "promote", peers.owner)
-    reply = await peers.trackers.call("DELETE", "/v1/groups/boats/members/ben", session=peers.owner)
+    await devices.promote("ben")
+    reply = await devices.trackers.call(
+        "DELETE", "/v1/groups/boats/members/ben", session=devices.owner_session
+    )
     assert reply.status == 200
     await page.get_by_text("You are no longer in boats").wait_for()
 
-    await peers.close(ben)
+    await ben.stop()
     await page.get_by_text("The peer does not answer.").wait_for()
-    ben = await peers.add("ben")
-    address = await host_of(ben).open_page()
+    await ben.start()
+    address = await ben.ui()
     await page.get_by_text("To open it, type in a terminal").wait_for()  # its token ended with the peer
     page = await browser.open(address)
 
     await page.get_by_role("link", name="Trackers").click()
     await page.get_by_text("All 3 trackers answer.").wait_for()
-    while peers.trackers.nodes:
-        await stop_node(peers.trackers.nodes.pop())
+    while devices.trackers.nodes:
+        await stop_node(devices.trackers.nodes.pop())
     await page.get_by_text("No tracker answers since").wait_for()
     await assert_accessible(page)
 
 
 async def test_a_page_that_opens_without_trackers_lists_what_the_peer_knew(
-    peers: Peers, browser: Browser, tmp_path: Path
+    devices: Devices, browser: Browser, tmp_path: Path
 ) -> None:
-    ana, ben = await peers.open("ana"), await peers.open("ben")
-    await share(ana, made(tmp_path, "route.gpx", 48_000))
-    agent = (await ben.start_engine()).agent
-    agent.watch_groups(await list_groups(host_of(ben), own=True))
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(made(tmp_path, "route.gpx", 48_000), "boats")
+    agent = ben.internals.engine.agent
+    agent.watch_groups(await list_groups(ben.internals.host, own=True))
     await until(lambda: agent.credentials.token("boats") and agent.cache.peers("boats", ""))
-    while peers.trackers.nodes:
-        await stop_node(peers.trackers.nodes.pop())
-    await until(lambda: agent.trackers_unreachable)
-    page = await browser.open(await host_of(ben).open_page())
+    while devices.trackers.nodes:
+        await stop_node(devices.trackers.nodes.pop())
+    await ben.until_offline()
+    page = await browser.open(await ben.ui())
     await page.get_by_text("so the lists are from then").wait_for()
     await page.get_by_role("button", name="Get route.gpx").click()
     await is_here(page, "route.gpx")
 
 
-async def test_an_address_that_was_used_lets_nobody_in(peers: Peers, browser: Browser) -> None:
-    ana = await peers.open("ana")
-    address = await host_of(ana).open_page()
+async def test_an_address_that_was_used_lets_nobody_in(devices: Devices, browser: Browser) -> None:
+    ana = await devices.add("ana")
+    address = await ana.ui()
     first = await browser.open(address)
     await first.get_by_role("heading", name="boats").wait_for()
     assert "#" not in first.url, "the code leaves the address bar"

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
+import io
 import os
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from urllib.parse import urldefrag, urlsplit
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
@@ -19,47 +19,11 @@ import pytest
 from peer.page.access import is_of_this_user
 from peer.page.browsing import LISTED_MAX, LocalArguments, list_local
 from peer.page.welcome import welcome
-from peer.settings import FollowOptions
-from peer.verbs.perform import perform
-from testkit.peers.sessions import Peers, Session, get, host_of, share
+from testkit.peers.devices import Device, Devices
+from testkit.peers.web_ui import WebUiClient
 from testkit.waiting import until
-from trimaran.errors import NotFoundError, TrimaranError
+from trimaran.errors import DeniedError, NotFoundError, TrimaranError
 from trimaran.verbs.verb import VERBS
-
-
-class Client:
-    """Sends requests as a browser does that shows the page."""
-
-    def __init__(self, http: aiohttp.ClientSession, address: str) -> None:
-        self._http = http
-        self.site, self.code = urldefrag(address)
-        self.site = self.site.rstrip("/")
-        self.token = ""
-
-    async def ask(self, method: str, path: str, **options: Any) -> tuple[int, Any]:
-        headers = {"Authorization": f"Bearer {self.token}"} | options.pop("headers", {})
-        async with self._http.request(method, self.site + path, headers=headers, **options) as answer:
-            is_json = answer.content_type == "application/json"
-            return answer.status, await answer.json() if is_json else await answer.text()
-
-    async def enter(self) -> int:
-        status, answer = await self.ask("POST", "/api/enter", json={"code": self.code})
-        self.token = answer.get("token", "")
-        return status
-
-    async def document(self, key: str, test: Callable[[Any], object] = bool) -> Any:
-        """Wait until a live document passes the test."""
-        headers = {"Authorization": f"Bearer {self.token}"}
-        async with asyncio.timeout(60), self._http.get(f"{self.site}/api/events", headers=headers) as events:
-            async for line in events.content:
-                found = line.startswith(b"data: ") and json.loads(line[6:])["put"].get(key)
-                if found and test(found):
-                    return found
-        raise AssertionError("the events have ended")
-
-
-async def do(session: Session, verb: str, **arguments: object) -> Any:
-    return await perform(host_of(session), verb, arguments, lambda *_: None)
 
 
 @pytest.fixture
@@ -69,20 +33,20 @@ async def http() -> AsyncIterator[aiohttp.ClientSession]:
 
 
 @pytest.fixture
-async def ana(peers: Peers) -> Session:
-    return await peers.open("ana")
+async def ana(devices: Devices) -> Device:
+    return await devices.add("ana")
 
 
-async def test_a_code_lets_one_browser_in_once(ana: Session, http: aiohttp.ClientSession) -> None:
-    first = Client(http, await host_of(ana).open_page())
+async def test_a_code_lets_one_browser_in_once(ana: Device, http: aiohttp.ClientSession) -> None:
+    first = WebUiClient(http, await ana.ui())
     assert (await first.ask("POST", "/api/do/transfers.pause", json={}))[0] == 401
     assert await first.enter() == 200
-    second = Client(http, f"{first.site}/#{first.code}")
+    second = WebUiClient(http, f"{first.site}/#{first.code}")
     assert await second.enter() == 403
     assert (await first.ask("POST", "/api/do/files.info", json={"shared": "boats/no"}))[0] == 404
 
 
-async def status_for(user_id: int, host: str, page: Client, request: str) -> int:
+async def status_for(user_id: int, host: str, page: WebUiClient, request: str) -> int:
     """Send a request with the page's code and token, over a socket of this user of the machine."""
     os.seteuid(user_id)
     try:
@@ -104,13 +68,13 @@ async def status_for(user_id: int, host: str, page: Client, request: str) -> int
 @pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
 @pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1"])
 async def test_every_request_of_another_user_of_the_machine_is_refused(
-    ana: Session, http: aiohttp.ClientSession, host: str
+    ana: Device, http: aiohttp.ClientSession, host: str
 ) -> None:
     if ":" in host and not socket.has_dualstack_ipv6():
         pytest.skip("optional: needs IPv6")
     address = asyncio.get_running_loop().create_future()
-    welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: host_of(ana).open_page()))
-    first, page = Client(http, await address), Client(http, await host_of(ana).open_page())
+    welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: ana.ui()))
+    first, page = WebUiClient(http, await address), WebUiClient(http, await ana.ui())
     assert await status_for(5002, host, page, "POST /api/enter") == 403
     assert await page.enter() == 200, "the code is not spent"
     for site, request, own_status in [
@@ -151,17 +115,17 @@ def test_a_connection_whose_user_is_not_known_is_refused() -> None:
     ],
 )
 async def test_other_sites_are_refused(
-    ana: Session, http: aiohttp.ClientSession, headers: dict[str, str], status: int
+    ana: Device, http: aiohttp.ClientSession, headers: dict[str, str], status: int
 ) -> None:
-    page = Client(http, await host_of(ana).open_page())
+    page = WebUiClient(http, await ana.ui())
     await page.enter()
     assert (await page.ask("POST", "/api/do/client.limits", json={}, headers=headers))[0] == status
 
 
 async def test_the_page_cannot_sign_in_or_read_the_disk(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    page = Client(http, await host_of(ana).open_page())
+    page = WebUiClient(http, await ana.ui())
     await page.enter()
     for verb in ("close", *(name for name, verb in VERBS.items() if not verb.is_for_page)):
         status, answer = await page.ask("POST", f"/api/do/{verb}", json={})
@@ -174,26 +138,26 @@ async def test_the_page_cannot_sign_in_or_read_the_disk(
 
 
 async def test_a_get_adds_to_one_that_is_paused(
-    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path, home_folder: Path
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path, home_folder: Path
 ) -> None:
-    ben, folder = await peers.open("ben"), tmp_path / "shoot"
+    ben, folder = await devices.add("ben"), tmp_path / "shoot"
     folder.mkdir()
     for name in "abcd":
         (folder / name).write_bytes(os.urandom(3_000_000))
-    await share(ana, folder)
-    await ben.limits(down_bytes_per_second=20_000)
-    page = Client(http, await host_of(ben).open_page())
+    await ana.share(folder, "boats")
+    await ben.limit(download=20_000)
+    page = WebUiClient(http, await ben.ui())
     await page.enter()
 
     async def is_running() -> bool:
-        return [row.state for row in await ben.ps()] == ["downloading"]
+        return [row.state for row in await ben.transfers.list()] == ["downloading"]
 
     await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": ["/a"]})
     await until(is_running)
-    await ben.pause("boats", "shoot")
+    await ben.transfers.pause("boats/shoot")
     for pattern in ("/b", "/c"):
         await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": [pattern]})
-    await ben.limits(down_bytes_per_second=0)
+    await ben.limit(download=0)
     await until((home_folder / "Trimaran/boats/shoot/c").exists)
     assert {each.name for each in (home_folder / "Trimaran/boats/shoot").iterdir()} == set("abc")
 
@@ -238,9 +202,9 @@ def test_the_page_gets_no_new_right_unnoticed() -> None:
 
 
 async def test_the_page_obeys_the_rules_of_the_commands(
-    ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    page = Client(http, await host_of(ana).open_page())
+    page = WebUiClient(http, await ana.ui())
     await page.enter()
     status, answer = await page.ask("POST", "/api/do/members.remove", json={"group": "boats", "user": "ana"})
     assert (status, answer["error"]["message"]) == (400, "You cannot remove yourself. Nothing was changed.")
@@ -253,52 +217,54 @@ async def test_the_page_obeys_the_rules_of_the_commands(
     assert (await page.ask("POST", "/api/do/sync.add", json=mirror))[0] == 400
     elsewhere = {"shared": "boats", "path": str(tmp_path / "elsewhere")}
     assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere | {"command": "id"}))[0] == 400
-    for options in (FollowOptions(command="true"), FollowOptions(mirror=True)):
-        await ana.follow("boats", tmp_path / "followed", options)
+    protected: list[dict[str, Any]] = [{"command": "true"}, {"mode": "mirror"}]
+    for options in protected:
+        await ana.sync.add("boats", tmp_path / "followed", **options)
         assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere))[0] == 400
         assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 400
-    await ana.follow("boats", tmp_path / "followed", FollowOptions())
+    await ana.sync.add("boats", tmp_path / "followed")
     assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 200
 
 
 async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_author(
-    peers: Peers, ana: Session, http: aiohttp.ClientSession, tmp_path: Path
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    ben, cat, note = await peers.open("ben"), await peers.open("cat"), tmp_path / "note"
+    ben, cat, note = await devices.add("ben"), await devices.add("cat"), tmp_path / "note"
 
-    async def put(session: Session, text: str, *, replace: bool) -> None:
+    async def put(device: Device, text: str, *, replace: bool) -> None:
         note.write_text(text)
-        await share(session, note, replace=replace, force=replace)
+        await device.share(note, "boats", replace=replace, force=replace)
 
-    async def advice(session: Session) -> list[str]:
+    async def advice(device: Device) -> list[str]:
         """Return the hints of `share FILE` and of `share -` for a name that is taken."""
         with pytest.raises(TrimaranError) as of_file:
-            await put(session, "other content, of another size", replace=False)
+            await put(device, "other content, of another size", replace=False)
         with pytest.raises(TrimaranError) as of_pipe:
-            await do(session, "client.folder_for_copy", **pipe, replace=False)
+            await device.share_stream(pipe, "note", "boats")
         return [of_file.value.hint, of_pipe.value.hint]
 
-    pipe = {"group": "boats", "name": "note", "message": "", "creates_group": False, "wait": False}
+    pipe = io.BytesIO(b"piped")
     await put(ben, "first", replace=False)
-    await do(ana, "groups.config", group="boats", changes={"editors": "all"})
+    await ana.configure_group(editors="all")
     await put(cat, "second", replace=True)
-    assert {each.owner for each in await do(cat, "client.log", shared="boats/note")} == {"ben"}
-    pages = {each: Client(http, await host_of(each).open_page()) for each in (ben, cat)}
-    for session, page in pages.items():
+    assert {each.owner for each in await cat.log("boats/note")} == {"ben"}
+    pages = {each: WebUiClient(http, await each.ui()) for each in (ben, cat)}
+    for device, page in pages.items():
         await page.enter()
         file = await page.document("file/boats/note")
-        assert (file["may_replace"], file["may_manage"]) == (True, session is ben)
+        assert (file["may_replace"], file["may_manage"]) == (True, device is ben)
 
-    await do(ana, "groups.config", group="boats", changes={"editors": "sharers"})
+    await ana.configure_group(editors="sharers")
     await pages[cat].document("file/boats/note", lambda file: not file["may_replace"])
     assert ["--replace" in hint for hint in await advice(ben)] == [True, True]
     assert ["--replace" in hint for hint in await advice(cat)] == [False, False]
-    with pytest.raises(TrimaranError, match=r"ben.*Nothing was read"):
-        await do(cat, "client.folder_for_copy", **pipe, replace=True)
+    with pytest.raises(DeniedError, match="ben"):
+        await cat.share_stream(pipe, "note", "boats", replace=True)
+    assert pipe.tell() == 0
 
 
-async def test_wrong_arguments_are_refused(ana: Session, http: aiohttp.ClientSession) -> None:
-    page = Client(http, await host_of(ana).open_page())
+async def test_wrong_arguments_are_refused(ana: Device, http: aiohttp.ClientSession) -> None:
+    page = WebUiClient(http, await ana.ui())
     await page.enter()
     for action, body in (
         ("page.get", b"[]"),
@@ -313,16 +279,16 @@ async def test_wrong_arguments_are_refused(ana: Session, http: aiohttp.ClientSes
 
 
 async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
-    ana: Session, peers: Peers, http: aiohttp.ClientSession, home_folder: Path, tmp_path: Path
+    ana: Device, devices: Devices, http: aiohttp.ClientSession, home_folder: Path, tmp_path: Path
 ) -> None:
     (own := tmp_path / "project").write_text("ana's")
-    await share(ana, own)
-    await peers.trackers.call("DELETE", "/v1/groups/boats/files/project", session=peers.owner)
+    await ana.share(own, "boats")
+    await devices.trackers.call("DELETE", "/v1/groups/boats/files/project", session=devices.owner_session)
     (other := tmp_path / "other").write_text("mal's")
-    await share(await peers.open("mal"), other, "project")
-    cache = (await ana.start_engine()).agent.cache
-    await until(lambda: (file := cache.file("boats", "project")) and file.shared_by == "mal", 30)
-    page = Client(http, await host_of(ana).open_page())
+    mal = await devices.add("mal")
+    await mal.share(other, name="project")
+    await ana.until_cached("project", seeder=mal)
+    page = WebUiClient(http, await ana.ui())
     await page.enter()
     await page.ask("POST", "/api/do/page.get", json={"shared": "boats/project"})
     await until((home_folder / "Trimaran/boats/project").exists, 30)
@@ -331,10 +297,10 @@ async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
 
 @pytest.mark.parametrize("action", ["page.get", "page.get_instead"])
 async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_version(
-    ana: Session, peers: Peers, http: aiohttp.ClientSession, tmp_path: Path, action: str
+    ana: Device, devices: Devices, http: aiohttp.ClientSession, tmp_path: Path, action: str
 ) -> None:
-    mal, theirs, own = await peers.open("mal"), tmp_path / "theirs/tool", tmp_path / "own/tool"
-    page = Client(http, await host_of(ana).open_page())
+    mal, theirs, own = await devices.add("mal"), tmp_path / "theirs/tool", tmp_path / "own/tool"
+    page = WebUiClient(http, await ana.ui())
     await page.enter()
 
     def write(folder: Path, texts: dict[str, str]) -> None:
@@ -344,7 +310,7 @@ async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_vers
 
     async def publish(texts: dict[str, str]) -> None:
         write(theirs, texts)
-        await share(mal, theirs, replace=True)
+        await mal.share(theirs, "boats", replace=True)
 
     async def ended(count: int, action: str, **arguments: object) -> dict[str, str]:
         """Do an action, wait for the end of its download, and return what the folder has."""
@@ -357,12 +323,11 @@ async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_vers
 
     await publish({"a": "1"})
     if action == "page.get":
-        await get(ana, "tool", own.parent)
+        await ana.get("boats/tool", own.parent)
     write(own, mine := {"a": "1", "notes": "mine"})
     await publish({"a": "22", "notes": "mal's"})
     if action == "page.get_instead":
-        await ana.follow("boats", own.parent, FollowOptions())
-        (await ana.start_engine(resume=True)).follower.start()
+        await ana.sync.add("boats", own.parent)
         await page.document(
             "followed/boats", lambda each: [one.get("remedy") for one in each["obstacles"]] == ["replace"]
         )
@@ -376,16 +341,16 @@ async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_vers
     assert "Obeyed: '.envrc'" in str(second["details"])
     assert (await ended(3, "page.agree", consent=second["consent"]))[".envrc"] == "evil"
     await publish({".envrc": "worse"})
-    assert (await get(ana, "tool", own.parent, replace=True)).obeyed == [".envrc"], "a terminal is told"
+    assert (await ana.get("boats/tool", own.parent, replace=True)).obeyed == [".envrc"], "a terminal is told"
     assert (await page.ask("POST", "/api/do/page.get", json={"shared": "boats/tool", "replace": True}))[
         0
     ] == 400
 
 
 async def test_a_copy_never_replaces_a_file(
-    ana: Session, http: aiohttp.ClientSession, home_folder: Path
+    ana: Device, http: aiohttp.ClientSession, home_folder: Path
 ) -> None:
-    page = Client(http, await host_of(ana).open_page())
+    page = WebUiClient(http, await ana.ui())
     await page.enter()
     for content in (b"one", b"two", b"three"):
         assert (await page.ask("PUT", "/api/files/boats/a.b.txt", data=content))[0] == 200

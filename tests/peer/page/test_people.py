@@ -10,25 +10,19 @@ import msgspec
 import pytest
 
 from cluster.api import types as t
-from cluster.api.computer import VARIABLE
 from cluster.api.tasks import cancel_and_wait
-from peer.session.local import LocalSession
-from peer.verbs import copies, groups, members
+from peer.verbs import copies, members
 from peer.verbs.host import Host
-from peer.verbs.perform import perform
 from state_machine.invites import GroupGrant
 from testkit.browser import Browser, assert_accessible, take_picture
-from testkit.peers.sessions import Peers, host_of, share
+from testkit.peers.devices import Devices
+from testkit.peers.raw_member import raw_member
 from testkit.people import Person
 from testkit.ports import free_base_port
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until
 from trimaran import reports as r
 from trimaran.reports import Change
-
-
-async def do(session: LocalSession, verb: str, /, **arguments: Any) -> Any:
-    return await perform(host_of(session), verb, arguments, lambda *_: None)
 
 
 def button(within: Any, name: str) -> Any:
@@ -151,19 +145,13 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
 
 
 async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
-    peers: Peers, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def computer_of(user: str) -> Any:
-        monkeypatch.setenv(VARIABLE, user)
-        session = await peers.open(user)
-        await session.start_engine(resume=True)
-        return session
-
-    ana, ben = await computer_of("ana"), await computer_of("ben")
+    ana, ben = await devices.add("ana"), await devices.add("ben")
     (home_folder / "disk").mkdir()
     (tmp_path / "model").write_text("weights")
-    await share(ana, tmp_path / "model")
-    anas = await people_of(browser, await host_of(ana).open_page())
+    await ana.share(tmp_path / "model", "boats")
+    anas = await people_of(browser, await ana.ui())
     safety = anas.get_by_role("group", name="Safety")
     await button(safety, "Keep on this computer").click()
     await button(anas, "Choose…").click()
@@ -173,7 +161,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await safety.get_by_text("only ana/ana keeps it").wait_for()
     assert (home_folder / "disk" / "boats-kept").is_dir()
 
-    bens = await people_of(browser, await host_of(ben).open_page())
+    bens = await people_of(browser, await ben.ui())
     await button(bens, "Invite").click()
     await bens.get_by_text("Ask ana for one").wait_for()
     await bens.keyboard.press("Escape")
@@ -189,7 +177,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await agree(anas, "Accept")
 
     async def is_kept() -> bool:
-        return bool((await do(ana, "client.log", shared="boats/model"))[0].copies.kept == 2)
+        return [file.copies and file.copies.kept for file in await ana.log("boats/model")] == [2]
 
     await until(is_kept)
 
@@ -211,7 +199,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await button(anas, "Allow guest links").click()
     await agree(anas, "Allow")
     await bens.get_by_text("Members may give files to people outside the group").wait_for()
-    await do(ben, "sync.add", shared="boats", path=str(tmp_path / "followed"))
+    await ben.sync.add("boats", tmp_path / "followed")
     await button(anas, "Let all members replace files").click()
     await agree(anas, "Let them")
     await bens.get_by_text("Every member may replace every file").wait_for()
@@ -219,7 +207,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await choose(anas, "model", "Remove from the group")
     await agree(anas, "Cancel", "for 30 days")
     await choose(anas, "model", "Make a guest link")
-    assert await secret(anas, "Make the link", "Link") == (await ana.guest_links())[0].url
+    assert await secret(anas, "Make the link", "Link") == (await ana.links.list())[0].url
     await anas.get_by_role("link", name="People").click()
     await choose(anas, "guest link to model", "End")
     await anas.get_by_text("This computer has no such link.").wait_for()
@@ -269,35 +257,34 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     assert await menu_of(anas, "ana") == ["Step down to member", "Leave the group"]
 
     monkeypatch.setattr(copies, "RISK_SECONDS_MAX", 0.5)
-    await unreachable(peers.trackers)
+    await unreachable(devices.trackers)
     await look_again("Nobody can tell now whether boats can lose a computer.")
     await button(safety, "What to do").click()
     await anas.get_by_role("dialog").get_by_role("alert").wait_for()
 
 
-async def test_a_rename_is_a_change_of_both_names(peers: Peers, tmp_path: Path) -> None:
-    ana = await peers.open("ana")
+async def test_a_rename_is_a_change_of_both_names(devices: Devices, tmp_path: Path) -> None:
+    ana = await devices.add("ana")
     (tmp_path / "old").write_text("ahoy")
-    await share(ana, tmp_path / "old")
+    await ana.share(tmp_path / "old", "boats")
     changes: list[Change] = []
-    watching = asyncio.create_task(groups.watch(host_of(ana), changes.append))
+    watching = asyncio.create_task(ana.call(lambda client: client.groups.watch(on_change=changes.append)))
     try:
         await until(lambda: changes)
-        await do(ana, "client.mv", shared="boats/old", new_name="new")
+        await ana.mv("boats/old", "new")
         await until(lambda: Change(group="boats", name="new") in changes)
         assert Change(group="boats", name="old") in changes
     finally:
         await cancel_and_wait(watching)
 
 
-async def test_the_role_that_a_reader_has_already_ends_no_link(peers: Peers) -> None:
-    ana = await peers.open("ana")
-    await peers.account("ben")
-    make_reader = {"group": "boats", "user": "ben", "role": "reader"}
-    for digit, ended in (("1", 1), ("2", 0)):
-        async with host_of(ana).account() as account:
-            await account.trackers.create_invite(GroupGrant("boats"), digit * 64)
-        foreseen = await do(ana, "groups.consequences", group="boats", act="reader", whom="ben")
-        await do(ana, "members.role", **make_reader)
-        left = await do(ana, "invites.list", group="boats")
-        assert (foreseen.links, len(left)) == (ended, 1 - ended)
+async def test_the_role_that_a_reader_has_already_revokes_no_invite(devices: Devices) -> None:
+    ana = await devices.add("ana")
+    await devices.register("ben")
+    trackers = (await raw_member(devices, "ana")).trackers
+    for digit, revoked in (("1", 1), ("2", 0)):
+        await trackers.create_invite(GroupGrant("boats"), digit * 64)
+        impact = await ana.call(lambda client: client.groups.consequences("boats", "reader", "ben"))
+        await ana.call(lambda client: client.members.role("boats", "ben", "reader"))
+        left = await ana.call(lambda client: client.invites.list("boats"))
+        assert (impact.links, len(left)) == (revoked, 1 - revoked)

@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 
 from peer.page import access, previews
-from testkit.peers.sessions import Peers, Session, host_of, share
+from testkit.peers.devices import Device, Devices
 from trimaran.errors import UnfinishedError
 
 
@@ -22,8 +22,8 @@ class Page:
         self.http = http
         self.site = self.token = ""
 
-    async def enter(self, session: Session) -> None:
-        self.site, code = (await host_of(session).open_page()).split("/#")
+    async def enter(self, device: Device) -> None:
+        self.site, code = (await device.ui()).split("/#")
         async with self.http.post(f"{self.site}/api/enter", json={"code": code}) as answer:
             self.token = (await answer.json())["token"]
 
@@ -50,9 +50,9 @@ async def page() -> AsyncIterator[Page]:
 
 
 async def test_an_address_gives_one_file_and_nothing_else(
-    peers: Peers, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ana, folder, data = await peers.open("ana"), tmp_path / "all", os.urandom(3 << 20)
+    ana, folder, data = await devices.add("ana"), tmp_path / "all", os.urandom(3 << 20)
     folder.mkdir()
     for name, content in {
         "a.MP4": data,
@@ -62,7 +62,7 @@ async def test_an_address_gives_one_file_and_nothing_else(
         "empty": b"",
     }.items():
         (folder / name).write_bytes(content)
-    await share(ana, folder)
+    await ana.share(folder, "boats")
     await page.enter(ana)
     film = await page.address("boats/all/a.MP4")
     for asked, status, part in [
@@ -103,11 +103,11 @@ async def test_an_address_gives_one_file_and_nothing_else(
 
 
 async def test_a_reading_follows_the_browser_and_a_failure_never_looks_complete(
-    peers: Peers, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ana = await peers.open("ana")
+    ana = await devices.add("ana")
     (tmp_path / "film.mp4").write_bytes(bytes(100))
-    await share(ana, tmp_path / "film.mp4")
+    await ana.share(tmp_path / "film.mp4", "boats")
     await page.enter(ana)
     address, fails, has_ended = await page.address("boats/film.mp4"), asyncio.Event(), asyncio.Event()
 
@@ -149,17 +149,17 @@ async def test_a_reading_follows_the_browser_and_a_failure_never_looks_complete(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="plays the programs of a Linux desktop")
 async def test_only_copies_are_shown_and_nothing_of_a_share_is_opened(
-    peers: Peers, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana, folder, programs, log = (
-        await peers.open("ana"),
+        await devices.add("ana"),
         tmp_path / "x.app",
         tmp_path / "bin",
         tmp_path / "log",
     )
     folder.mkdir()
     (folder / "a,b.desktop").write_text("[Desktop Entry]")
-    await share(ana, folder)
+    await ana.share(folder, "boats")
     (folder / "out").symlink_to("/etc")
     programs.mkdir()
     for name, exit_code in (("dbus-send", 1), ("xdg-open", 0)):

@@ -9,35 +9,34 @@ from typing import Any
 
 import aiohttp
 import pytest
-from test_page_server import Client
 
-from peer.settings import FollowOptions
-from testkit.peers.sessions import Peers, Session, get, host_of, share
+from testkit.peers.devices import Device, Devices
+from testkit.peers.web_ui import WebUiClient
 
 REJECTED = "unsafe-location"
 
 
 @pytest.fixture
-async def ana(peers: Peers) -> Session:
-    return await peers.open("ana")
+async def ana(devices: Devices) -> Device:
+    return await devices.add("ana")
 
 
 @pytest.fixture
-async def web_ui(ana: Session) -> AsyncIterator[Client]:
+async def web_ui(ana: Device) -> AsyncIterator[WebUiClient]:
     async with aiohttp.ClientSession() as http:
-        client = Client(http, await host_of(ana).open_page())
+        client = WebUiClient(http, await ana.ui())
         await client.enter()
         yield client
 
 
-async def error_code(web_ui: Client, action: str, **arguments: Any) -> str | None:
+async def error_code(web_ui: WebUiClient, action: str, **arguments: Any) -> str | None:
     _, response = await web_ui.ask("POST", f"/api/do/{action}", json=arguments)
     return response["error"]["code"] if "error" in response else None
 
 
 @pytest.mark.parametrize(("action", "parameter"), [("sync.add", "path"), ("replicas.add", "folder")])
 async def test_unsafe_directories_cannot_be_chosen(
-    web_ui: Client,
+    web_ui: WebUiClient,
     home_folder: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -75,54 +74,60 @@ async def test_unsafe_directories_cannot_be_chosen(
     assert await error_code(web_ui, action, **group, **{parameter: "~/Projects/Campaign"}) is None
 
 
-async def test_ordinary_directories_can_be_followed(web_ui: Client, tmp_path: Path) -> None:
+async def test_ordinary_directories_can_be_followed(web_ui: WebUiClient, tmp_path: Path) -> None:
     for path in (None, "~/Campaign", f"{tmp_path}/disk/Projects"):
         assert await error_code(web_ui, "sync.add", shared="boats", path=path) is None
 
 
 async def test_a_follow_of_an_unsafe_directory_cannot_be_widened(
-    ana: Session, web_ui: Client, home_folder: Path
+    ana: Device, web_ui: WebUiClient, home_folder: Path
 ) -> None:
-    await ana.follow("boats", home_folder / "bin", FollowOptions(only=("tool",)))
+    await ana.sync.add("boats", home_folder / "bin", include=("tool",))
     assert await error_code(web_ui, "sync.add", shared="boats") == REJECTED
 
 
 @pytest.mark.parametrize(("path", "is_allowed"), [(".bashrc", False), ("bin/tool", False), ("notes", True)])
 async def test_a_shared_file_is_updated_only_in_a_safe_location(
-    peers: Peers, ana: Session, web_ui: Client, home_folder: Path, tmp_path: Path, path: str, is_allowed: bool
+    devices: Devices,
+    ana: Device,
+    web_ui: WebUiClient,
+    home_folder: Path,
+    tmp_path: Path,
+    path: str,
+    is_allowed: bool,
 ) -> None:
     """Otherwise a stolen token could share any file, and then replace it with a version from another device."""
     source = home_folder / path
     source.parent.mkdir(exist_ok=True)
     source.write_text("harmless")
-    await share(ana, source, "file")
-    ben = await peers.open("ben")
-    await peers.trackers.member("boats", "ben", "promote", peers.owner)
+    await ana.share(source, "boats", name="file")
+    ben = await devices.add("ben")
+    await devices.promote("ben")
     (tmp_path / "file").write_text("payload")
-    await share(ben, tmp_path / "file", replace=True)
+    await ben.share(tmp_path / "file", "boats", replace=True)
     await error_code(web_ui, "page.get", shared="boats/file")
     await web_ui.document("gets/boats/file")
     assert source.read_text() == ("payload" if is_allowed else "harmless")
 
 
 async def test_a_revert_does_not_write_to_a_watched_file_in_an_unsafe_location(
-    ana: Session, web_ui: Client, home_folder: Path
+    ana: Device, web_ui: WebUiClient, home_folder: Path
 ) -> None:
     source = home_folder / ".bashrc"
     for text in ("first", "second"):
         source.write_text(text)
-        await share(ana, source, "file", replace=True, watch=True)
+        await ana.share(source, "boats", name="file", replace=True, watch=True)
     assert await error_code(web_ui, "client.restore", shared="boats/file@1") == REJECTED
 
 
 async def test_the_trash_is_not_restored_to_an_unsafe_location(
-    peers: Peers, ana: Session, web_ui: Client, home_folder: Path, tmp_path: Path
+    devices: Devices, ana: Device, web_ui: WebUiClient, home_folder: Path, tmp_path: Path
 ) -> None:
-    ben = await peers.open("ben")
+    ben = await devices.add("ben")
     for text in ("first", "second"):
         (tmp_path / "tool").write_text(text)
-        await share(ben, tmp_path / "tool", replace=True)
-        await get(ana, "tool", home_folder / "bin", replace=True)
+        await ben.share(tmp_path / "tool", "boats", replace=True)
+        await ana.get("boats/tool", home_folder / "bin", replace=True)
     (home_folder / "bin/tool").unlink()
     _, response = await web_ui.ask("POST", "/api/do/page.trash", json={"group": "boats"})
     (row,) = response["result"]["rows"]
@@ -130,7 +135,7 @@ async def test_the_trash_is_not_restored_to_an_unsafe_location(
         assert await error_code(web_ui, "page.restore", id=row["id"], beside=beside) == REJECTED
 
 
-async def test_an_upload_is_not_saved_in_an_unsafe_location(web_ui: Client, home_folder: Path) -> None:
+async def test_an_upload_is_not_saved_in_an_unsafe_location(web_ui: WebUiClient, home_folder: Path) -> None:
     (home_folder / ".ssh").mkdir()
     (home_folder / "Trimaran").mkdir()
     (home_folder / "Trimaran/boats").symlink_to("../.ssh")
