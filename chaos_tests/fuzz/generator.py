@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Container
 from hashlib import sha256
 from itertools import accumulate
 from random import Random
@@ -55,6 +56,7 @@ _POPULATION: Final[tuple[tuple[str, int, type[c.Command]], ...]] = (
     ("keepers", 2, c.PutKeeper),
     ("claims", 2, c.ChangeClaims),
 )
+_FOCUS_WEIGHT: Final = 15
 _ATTEMPTS: Final = 6  # to find arguments with which a command changes the state
 _PAUSE_COMMANDS: Final = 40  # before the next attempt to fill a table, after one has failed
 
@@ -67,12 +69,17 @@ class Proposal(NamedTuple):
 class Generator:
     """Generates proposals. Each run weights the commands differently (swarm testing; Groce et al., ISSTA 2012)."""
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, focus: Container[type[c.Command]] = ()) -> None:
         self.arguments = Arguments(rng)
         self._rng = rng
         self._types = list(RULES)
         weights = (_WEIGHTS.get(command, 1) * rng.choice((0.2, 1, 1, 3)) for command in self._types)
-        self._cumulative_weights = list(accumulate(weights))
+        self._cumulative_weights = list(
+            accumulate(
+                _FOCUS_WEIGHT if command in focus else weight
+                for command, weight in zip(self._types, weights, strict=True)
+            )
+        )
         self._sweep_rate = rng.choice((0.01, 0.05, 0.3))
         self._count = 0
         self._paused_until: dict[str, int] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Container
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -50,6 +51,16 @@ class Coverage:
     # `CreateInvite` and `RevokeInvite` that changed the state, by the type of invite
     invites: Counter[tuple[type[c.Command], str]] = field(default_factory=Counter)
 
+    def rarest(self, count: int) -> list[type[c.Command]]:
+        """Return the commands that have least often changed the state, or been rejected although they can be."""
+
+        def occurrences(command: type[c.Command]) -> int:
+            if command in _NEVER_REJECTED:
+                return self.changed[command]
+            return min(self.changed[command], self.rejected[command])
+
+        return sorted(RULES, key=occurrences)[:count]
+
     def gaps(self) -> list[str]:
         """Describe each command that never changed the state, or was never rejected although it can be."""
         unchanged = [command for command in RULES if not self.changed[command]]
@@ -75,11 +86,14 @@ def new_machine() -> StateMachine:
     return machine
 
 
-def fuzz(seed: int, coverage: Coverage) -> None:
-    """Execute the run with this seed, and add to `coverage`. Raises `FuzzError` at the first failed check."""
+def fuzz(seed: int, coverage: Coverage, focus: Container[type[c.Command]] = ()) -> None:
+    """Execute the run with this seed, and add to `coverage`. Raises `FuzzError` at the first failed check.
+
+    The commands in `focus` are generated much more often, so that a short test reaches rare cases.
+    """
     rng = Random(seed)
     with tiny_limits(rng):
-        run = _Run(rng, coverage)
+        run = _Run(rng, coverage, Generator(rng, focus))
         try:
             run.execute()
         except Exception as error:
@@ -92,12 +106,12 @@ class _Run:
     The replica is often reloaded from a shuffled snapshot, and the generator rolls back trial commands on it.
     """
 
-    def __init__(self, rng: Random, coverage: Coverage) -> None:
+    def __init__(self, rng: Random, coverage: Coverage, generator: Generator) -> None:
         self.applied = 0
         self.last_command: c.Command | None = None
         self._rng = rng
         self._coverage = coverage
-        self._generator = Generator(rng)
+        self._generator = generator
         self._changes: list[Change] = []
         self._internal_errors: list[Exception] = []
         self._primary = self._observe(new_machine())

@@ -20,11 +20,11 @@ from state_machine.state.state import State
 SEEDS_MAX = 60
 
 
-def first_failure() -> FuzzError:
+def first_failure(*focus: type[c.Command]) -> FuzzError:
     coverage = Coverage()
     with pytest.raises(FuzzError) as failure:
         for seed in range(SEEDS_MAX):
-            fuzz(seed, coverage)
+            fuzz(seed, coverage, focus)
     print(f"found after {coverage.commands} commands: {failure.value}")
     return failure.value
 
@@ -39,7 +39,7 @@ def test_one_run_has_no_failure() -> None:
 def test_every_command_is_applied_and_rejected_without_a_failure() -> None:
     coverage = Coverage()
     for seed in range(SEEDS_MAX):
-        fuzz(seed, coverage)
+        fuzz(seed, coverage, focus=coverage.rarest(4))
         if not coverage.gaps():
             break
     print(f"covered after {coverage.commands} commands")
@@ -65,7 +65,7 @@ def test_it_finds_a_rejection_that_is_not_rolled_back(monkeypatch: pytest.Monkey
             raise
 
     monkeypatch.setitem(RULES, c.RedeemDeviceInvite, keeps_its_changes)
-    assert "the state changed despite Refused" in str(first_failure())
+    assert "the state changed despite Refused" in str(first_failure(c.CreateInvite, c.RedeemDeviceInvite))
 
 
 @pytest.mark.slow
@@ -80,7 +80,7 @@ def test_it_finds_swarm_counts_that_outlive_the_bans_of_a_deleted_group(
             drop_group(state, name)
 
     monkeypatch.setattr(State, "drop_group", keeps_swarm_counts)
-    assert "cached swarm count" in str(first_failure())
+    assert "cached swarm count" in str(first_failure(c.ReportPeer, c.AnnouncePeers))
 
 
 @pytest.mark.slow
