@@ -136,7 +136,7 @@ def started(folder: Path, variables: Mapping[str, str] | None = None) -> Iterato
         run(receiver, "login", "bench")
         peers = []
         for person in (sharer, receiver):
-            peers.append(person.start("peer", "run", "--listen", f"{person.host.address}:0"))
+            peers.append(person.start("start", "--foreground", "--listen", f"{person.host.address}:0"))
             stack.callback(peers[-1].kill)
         for peer in peers:
             first_answer(peer)

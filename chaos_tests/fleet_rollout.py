@@ -68,7 +68,7 @@ class Fleet:
         self.ana = Person(folder / "ana", host=own, variables=cluster | variables)
         self.ana.answer("register", "ana")
         self.ana.answer("group", "create", "crew")
-        first_answer(self.start(self.ana, "peer", "run"))
+        first_answer(self.start(self.ana, "start", "--foreground"))
         key = self.ana.answer("key", "create", "crew", "--name", "fleet")["key"]
         self.followers = [
             Person(folder / name, host=host, variables={"TRIMARAN_KEY": key, "TRIMARAN_MACHINE": name})

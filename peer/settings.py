@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Literal, TypeAlias
 
@@ -89,8 +88,6 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
     map_port: bool = False  # ask the router to forward a port to this peer
-    # Called when the requests to join any group of the user may have changed.
-    on_join_requests: Callable[[], None] = lambda: None
     guests: GuestAddress = GuestAddress()
     downloads_max: int = 8  # that run at once, not counting stalled ones
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)

@@ -12,7 +12,7 @@ FORK_SERVER.set_forkserver_preload(
     [
         "cluster.client.client",
         "cluster.raft.node",
-        "trimaran_cli.own_peer",
+        "peer.process.on_demand",
         "trimaran_cli.cli.command_tree",
         "trimaran_cli.cli.main",
         "trimaran_cli.commands.accounts",
@@ -24,6 +24,5 @@ FORK_SERVER.set_forkserver_preload(
         "trimaran_cli.commands.status",
         "trimaran_cli.commands.groups",
         "trimaran_cli.commands.operating.cluster",
-        "trimaran_cli.commands.peer",
     ]
 )

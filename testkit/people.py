@@ -18,6 +18,7 @@ from testkit.processes import Process, wait_until
 from testkit.warm import INSTALLED, run_warm
 
 ROOT = Path(__file__).parents[1]
+FILES_OF_AN_UNUSED_HOME = {"lock", "manifests", "background.log", "peer.log"}  # Every daemon creates them.
 
 
 @dataclass

@@ -11,6 +11,9 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
+from trimaran.home import BACKGROUND_LOG, RESUME, lock_holder
+from trimaran.processes import wait_for_exit
+
 ROOT = Path(__file__).parents[1]
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -134,6 +137,23 @@ class Process:
                     if int(fields[3]) == self.pid or int(entry.name) == self.pid:
                         found.append((int(entry.name), fields))
         return found
+
+
+def kill_daemon(home: Path) -> None:
+    """Kill the on-demand daemon of a home, if it has one, so that its successor resumes nothing."""
+    daemon = lock_holder(home)
+    if daemon is not None and daemon.pid != os.getpid():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(daemon.pid, signal.SIGKILL)
+        wait_for_exit(daemon.pid)
+    (home / RESUME).unlink(missing_ok=True)
+
+
+def kill_daemons_below(directory: Path) -> None:
+    """Kill the daemons that commands have started in any home below a directory."""
+    for parent, _, names in os.walk(directory):
+        if BACKGROUND_LOG in names:
+            kill_daemon(Path(parent))
 
 
 def wait_until(

@@ -3,20 +3,28 @@
 A test run makes hundreds of short commands, and three quarters of each is loading Python modules. A fork server
 loads them once; each command is then a fresh process with its own arguments, environment and standard streams, that
 enters where the installed command enters. `TRIMARAN_INSTALLED=1` (or TRIMARAN_FULL) starts the installed command instead.
+A daemon that such a command starts is forked from it for the same reason.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import subprocess
 import sys
 import tempfile
+import traceback
 from collections.abc import Mapping
 from pathlib import Path
+from typing import BinaryIO
 
 from testkit.fork_server import FORK_SERVER
+from trimaran import processes
+from trimaran.child_processes import child_options
+from trimaran.processes import _launch
 
 INSTALLED = bool(os.environ.get("TRIMARAN_INSTALLED") or os.environ.get("TRIMARAN_FULL"))
+_replaced_streams: list[object] = []  # They would close their descriptors if they were collected.
 
 
 def run_warm(
@@ -52,4 +60,36 @@ def _enter(argv: list[str], environment: dict[str, str], folder: str, working_fo
     sys.argv = ["trimaran", *argv]
     from trimaran_cli.cli.main import main
 
+    processes._launch = _fork_daemon
     main()
+
+
+def _fork_daemon(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
+    """Does what `trimaran.processes._launch` does, without starting a new interpreter."""
+    from peer.process.on_demand import main
+
+    reading, writing = os.pipe()
+    if child := os.fork():
+        os.close(writing)
+        with open(reading, "rb") as output:
+            os.waitpid(child, 0)
+            return output.read()
+    try:
+        processes._launch = _launch
+        variables = child_options(environment)["env"]
+        os.environ.clear()
+        os.environ.update(variables)
+        os.setsid()
+        os.chdir("/")
+        for descriptor, number in ((os.open(os.devnull, os.O_RDONLY), 0), (writing, 1), (log.fileno(), 2)):
+            os.dup2(descriptor, number)
+        os.closerange(3, 1024)
+        _replaced_streams.extend((sys.stdin, sys.stderr))
+        sys.stdin, sys.stderr = (
+            io.TextIOWrapper(io.BytesIO(options)),
+            os.fdopen(2, "w", buffering=1, closefd=False),
+        )
+        main()
+    except BaseException:
+        traceback.print_exc()
+    os._exit(1)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import AsyncIterator, Generator
+from collections.abc import AsyncIterator, Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import settings
 from xdist.scheduler import LoadScopeScheduling
+
+from testkit.processes import kill_daemons_below
 
 if TYPE_CHECKING:
     from xdist.remote import Producer
@@ -59,6 +61,20 @@ async def devices(tmp_path: Path) -> AsyncIterator[Devices]:
 
     async with running_devices(tmp_path) as started:
         yield started
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path) -> Iterator[Path]:
+    """A daemon outlives the command that started it if it shares something. None may outlive its test."""
+    yield tmp_path
+    kill_daemons_below(tmp_path)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_daemon_outlives_the_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Covers the homes of fixtures that serve several tests."""
+    yield
+    kill_daemons_below(tmp_path_factory.getbasetemp())
 
 
 def pytest_configure() -> None:

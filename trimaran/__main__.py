@@ -10,6 +10,10 @@ import sys
 
 def main() -> None:
     _prefer_installed_modules()
+    if sys.argv[1:] == ["--on-demand-daemon"]:  # It needs none of the command line's modules.
+        from peer.process.on_demand import main as run_daemon  # noqa: PLC0415
+
+        run_daemon()
     try:
         from trimaran_cli.cli.main import main as run_command  # noqa: PLC0415
     except KeyboardInterrupt:

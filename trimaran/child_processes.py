@@ -1,4 +1,4 @@
-"""How Trimaran starts its own modules as processes: background peers, local trackers and BitTorrent.
+"""How Trimaran starts its own modules as processes: the daemon, local trackers and BitTorrent.
 
 Python imports from the current folder first, and that is where `get` puts files whose names other people chose. So a
 child has neither that folder in its module path, nor as its own current folder. All paths that it gets must be absolute.

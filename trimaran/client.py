@@ -14,12 +14,15 @@ from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
 import msgspec
 
 from trimaran import reports as r
+from trimaran.at_login import do_not_start_at_login, start_at_login
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection
 from trimaran.errors import TrimaranError as TrimaranError
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
+from trimaran.home import other_homes
 from trimaran.open_file import OpenFile
+from trimaran.processes import stop_daemon
 from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path, key_in_environment
 from trimaran.spool import NOTHING_KEPT, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
@@ -30,7 +33,7 @@ from trimaran.verbs.groups import Groups, Invites, Keys
 from trimaran.verbs.members import Members
 from trimaran.verbs.replicas import Replicas
 from trimaran.verbs.sync import Sync
-from trimaran.verbs.verb import AnyPath, Asks, Runs, Subject, verb
+from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -67,7 +70,7 @@ class Client(Subject):
         self.close()
 
     def close(self) -> None:
-        """Cancel the calls of other threads, and all later ones. The peer stays while it shares or follows."""
+        """Cancel the calls of other threads, and all later ones. The daemon stays while it shares or syncs something."""
         self._clusters.close()
 
     def clusters(self) -> list[Client]:
@@ -337,7 +340,7 @@ class Client(Subject):
 
     # --- files for people without an account ----------------------------------------------------
 
-    @verb(runs=Runs.APART)
+    @verb()
     def send(
         self,
         path: AnyPath,
@@ -365,7 +368,7 @@ class Client(Subject):
         computer in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.
         """
 
-    @verb(runs=Runs.APART)
+    @verb()
     def receive(
         self,
         link: str,
@@ -381,7 +384,7 @@ class Client(Subject):
         """`get` for a link that `send` made. Calls `on_ready` when the file is complete, and then passes it on while
         others download it; with `seed`, until Ctrl-C."""
 
-    @verb(runs=Runs.APART)
+    @verb()
     def read_link(
         self,
         link: str,
@@ -406,7 +409,7 @@ class Client(Subject):
             text = str(Path(text).expanduser().absolute())
         return self._get_torrent(text, to, down_bytes_per_second, on_progress)
 
-    @verb(runs=Runs.APART)
+    @verb()
     def _get_torrent(
         self, source: str, to: AnyPath, down_bytes_per_second: int, on_progress: r.OnProgress | None
     ) -> r.TorrentReport:
@@ -414,27 +417,48 @@ class Client(Subject):
 
     # --- this machine ---------------------------------------------------------------------------
 
-    @verb(runs=Runs.APART)
     def start(
         self,
         *,
         name: str | None = None,
-        listen: str | None = None,
         tracker_port: int | None = None,
-        map_port: bool = False,
         at_login: bool = False,
         on_note: r.OnNote | None = None,
+        **settings: str | bool | None,
     ) -> r.StartReport:
-        """Keep the peers of the home running until `stop`. A peer of another version is replaced.
+        """Keep the daemons of the home running until `stop`. `settings`, such as `listen=`, are saved if they work.
 
         A home without an account needs your `name` (`name-needed`). If it knows no cluster, it gets a tracker too.
+        `at_login` installs a service of the user that starts the daemon.
         """
+        report = self._start(
+            self._clusters.first.options.with_flags(**settings).overrides, name, tracker_port, on_note
+        )
+        if not at_login:
+            return report
+        for home in other_homes(self.home):
+            start_at_login(home)
+        return msgspec.structs.replace(report, login_file=str(start_at_login(self.home)))
 
-    @verb(runs=Runs.APART)
+    @verb()
+    def _start(
+        self,
+        overrides: dict[str, ConfigEntry],
+        name: str | None,
+        tracker_port: int | None,
+        on_note: r.OnNote | None,
+    ) -> r.StartReport:
+        """The part of `start` that runs in the daemon."""
+
     def stop(self) -> bool:
-        """Stop the peers of the home, and its tracker if it has one. Return whether any ran."""
+        """Stop the daemons of the home, and its tracker if it has one. Return whether any was running."""
+        was_running = False
+        for home in (*other_homes(self.home), self.home):
+            do_not_start_at_login(home)
+            was_running |= stop_daemon(home)
+        return was_running
 
-    @verb(page=True, runs=Runs.APART)
+    @verb(page=True)
     def join(
         self,
         link: str,
@@ -450,11 +474,11 @@ class Client(Subject):
         another cluster only with `takes_group_name` (`group-name-taken`). Without `name`, a tracker link signs in as its maker.
         """
 
-    @verb(repeatable=True, runs=Runs.ANYWHERE)
+    @verb(repeatable=True)
     def status(self) -> r.Status:
-        """Show what runs, whether others reach this peer, and who asks to join. Starts no peer."""
+        """Show what runs, whether others reach this peer, and who asks to join."""
 
-    @verb(repeatable=True, runs=Runs.ANYWHERE)
+    @verb(repeatable=True)
     def trackers(self) -> r.Trackers:
         """Show the trackers of the cluster. Needs no account."""
 
@@ -466,7 +490,7 @@ class Client(Subject):
         """
         return self._config(key, absolute_path(value) if value and key in PATH_KEYS else value)
 
-    @verb(repeatable=True, runs=Runs.ANYWHERE)
+    @verb(repeatable=True)
     def _config(self, key: str | None, value: str | None) -> list[ConfigEntry]:
         """`config`, for a value that does not depend on the working directory."""
 
@@ -480,9 +504,9 @@ class Client(Subject):
     def ui(self) -> str:
         """Return a single-use URL that opens the web UI in a browser on this device."""
 
-    @verb(runs=Runs.APART)
-    def _serve(self, is_lasting: bool) -> None:
-        """Be the peer of the home until Ctrl-C, for a command that has shared something while none ran."""
+    @verb()
+    def _keep_serving(self) -> None:
+        """Keep the engine running until this call is cancelled."""
 
 
 def own_umask() -> int:

@@ -1,4 +1,4 @@
-"""The way from a client to the peer of one home: finding or starting its process, and one call over a socket.
+"""The connection from a client to the daemon of one home: finding or starting the daemon, and one call over its socket.
 
 `protocol.py` has the messages. Each call has a socket of its own, so threads and forked processes share nothing.
 """
@@ -9,19 +9,19 @@ import os
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
 import msgspec
 
-from trimaran.errors import ConflictError, Exit, TrimaranError, UnfinishedError, interrupted
-from trimaran.home import CONTROL_SOCKET
+from trimaran.errors import Exit, TrimaranError, UnfinishedError, interrupted
+from trimaran.home import CONTROL_SOCKET, lock_holder
 from trimaran.ownership import is_trusted
-from trimaran.processes import helper_process, start_peer
+from trimaran.processes import start_daemon, wait_for_exit
 from trimaran.protocol import (
-    HELLO,
+    EXIT,
     LENGTH,
     MESSAGE_BYTES_MAX,
     Accepted,
@@ -29,26 +29,24 @@ from trimaran.protocol import (
     Data,
     Event,
     Failure,
-    Lifetime,
     Result,
     build,
     encode_message,
     peer_stopped,
     short_path,
 )
-from trimaran.settings import HomeOptions, is_cluster_of_home, options_of_home, uses_cluster_of_home
-from trimaran.verbs.verb import Runs, Verb
+from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
+from trimaran.verbs.verb import Verb
 
-REPEAT_SECONDS_MAX: Final = 30.0  # how long a call waits for a process that is starting or ending
-_REPEATED_CODES: Final = frozenset({"home-in-use", "not-accepted", "command-ended"})
-HELLO_SECONDS_MAX: Final = 10.0
+ACCEPT_SECONDS_MAX: Final = 30.0  # How long a call waits for a daemon that is starting or exiting.
+EXIT_ANSWER_SECONDS_MAX: Final = 10.0
 RETRY_SECONDS: Final = 0.05
 CANCEL_SECONDS_MAX: Final = 15.0  # how long a cancelled call may take to save its work
 _ANSWERS: Final = msgspec.msgpack.Decoder(Accepted | Event | Data | Result | Failure)
 
 
 class Connection:
-    """Calls the peer of a home, and starts one if none runs."""
+    """Calls the daemon of a home, and starts it if it is not running."""
 
     def __init__(self, options: HomeOptions) -> None:
         self._options = options
@@ -84,56 +82,43 @@ class Connection:
                 code="interrupted",
                 hint="Make a new one with `trimaran.connect`.",
             )
-        message = encode_message(Call(verb.name, verb.encode(arguments), build()))
-        waited_seconds, is_first_attempt = 0.0, True
+        try:
+            return self._call_when_accepted(verb, arguments)
+        except TrimaranError as error:
+            # A program that was running during an upgrade has the old build itself, so a restart would not help.
+            is_daemon_outdated = error.code == "other-version" and build() == build.__wrapped__()
+            if not is_daemon_outdated or not ask_to_exit(self._options.home_folder, if_idle=False):
+                raise
+        return self._call_when_accepted(verb, arguments)
+
+    def _call_when_accepted(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+        data = verb.encode(arguments)
+        deadline = time.monotonic() + ACCEPT_SECONDS_MAX
         while not self.is_closed:
-            begun = time.monotonic()
+            options = self.options
             try:
-                with self._open(verb, is_first_attempt=is_first_attempt) as opened:
+                with self._open(options) as opened:
                     self._calls[opened] = os.getpid()
                     try:
                         if not self.is_closed:
-                            return _exchange(opened, verb, message, arguments, self._options.home_folder)
+                            message = encode_message(Call(verb.name, data, build(), options))
+                            return _exchange(opened, verb, message, arguments, options.home_folder)
                     finally:
                         del self._calls[opened]
             except TrimaranError as error:
-                waited_seconds += min(time.monotonic() - begun, 1.0) + RETRY_SECONDS  # more was spent on work
-                may_repeat = error.code in _REPEATED_CODES and waited_seconds < REPEAT_SECONDS_MAX
-                if not may_repeat and not self.is_closed:
+                may_retry = error.code == "not-accepted" and time.monotonic() < deadline
+                if not may_retry and not self.is_closed:
                     raise
-            is_first_attempt = False
             time.sleep(RETRY_SECONDS)
         raise interrupted()
 
-    def _open(self, verb: Verb, *, is_first_attempt: bool) -> AbstractContextManager[socket.socket]:
-        """Return a socket whose other end performs the verb."""
-        options = self.options
-        if verb.runs is Runs.IN_PEER:
-            self._start_peer(options)
-        if verb.runs is Runs.APART:
-            return self._open_apart(options)
-        # The running peer would ask its own trackers. So it gets a call for others only if that needs its session.
-        if not set(options.tracker_urls) <= set(options_of_home(options.home_folder).tracker_urls):
-            if is_first_attempt:
-                return self._open_apart(options)
-            if not is_cluster_of_home(options):
-                raise ConflictError(
-                    "The peer of this home runs, and belongs to another cluster than the named one. Nothing was done.",
-                    code="other-cluster",
-                    hint="Give each cluster a home of its own, with --home.",
-                )
-        return connect_to_peer(options.home_folder) or self._open_without_peer(verb, options)
-
-    def _start_peer(self, options: HomeOptions) -> None:
-        start_peer(options)
-
-    def _open_apart(self, options: HomeOptions) -> AbstractContextManager[socket.socket]:
-        return helper_process(options)
-
-    def _open_without_peer(self, verb: Verb, options: HomeOptions) -> AbstractContextManager[socket.socket]:
-        if verb.runs is Runs.IN_PEER:  # it is starting or ending
-            raise _not_accepted()
-        return self._open_apart(options)
+    def _open(self, options: HomeOptions) -> socket.socket:
+        if opened := connect_to_peer(options.home_folder):
+            return opened
+        start_daemon(options)
+        if opened := connect_to_peer(options.home_folder):
+            return opened
+        raise _not_accepted()
 
 
 def _exchange(
@@ -156,18 +141,10 @@ def _exchange(
         if answer is None:
             raise _not_accepted()
         raise answer.to_error(answer.exit_code)
-    error = _peer_ended() if answer is None else answer.to_error(answer.exit_code)
-    # A user who stops a background peer also wants to stop the calls that wait for it.
-    if error.code in ("peer-ended", "peer-stopped") and accepted.lifetime is Lifetime.COMMAND:
-        if verb.is_repeatable:
-            error.code = "command-ended"
-        elif "on_data" in arguments:
-            error.code = "peer-ended"  # `Files.read` goes on where it was
-    elif answer is None and "on_data" in arguments and not (home / CONTROL_SOCKET).exists():
-        error = (
-            peer_stopped()
-        )  # a killed peer leaves its socket; this one could not tell a client that did not read
-    raise error
+    if answer is not None:
+        raise answer.to_error(answer.exit_code)
+    # A killed daemon leaves its socket behind. A stopped one cannot send its error to a client that is not reading.
+    raise _peer_ended() if (home / CONTROL_SOCKET).exists() else peer_stopped()
 
 
 def connect_to_peer(home: Path) -> socket.socket | None:
@@ -183,24 +160,26 @@ def connect_to_peer(home: Path) -> socket.socket | None:
     return None
 
 
-def peer_lifetime(home: Path) -> Lifetime | None:
-    """How long the process goes on that answers in a home, in any version; None if there is none."""
-    if (opened := connect_to_peer(home)) is None:
-        return None
-    with opened, suppress(ConnectionError):
-        opened.sendall(encode_message(Call(HELLO, {}, build())))
-        opened.settimeout(HELLO_SECONDS_MAX)
-        try:
-            opened.recv(1, socket.MSG_PEEK)
-        except TimeoutError:
-            return Lifetime.LASTING  # it is frozen, and `stop` must kill it
-        if isinstance(answer := _receive(opened), Result):
-            return Lifetime(answer.result)
-    return None
-
-
 def has_background_peer(home: Path) -> bool:
-    return peer_lifetime(home) in (Lifetime.ON_DEMAND, Lifetime.LASTING)
+    """Whether a daemon accepts calls in this home. Starts none."""
+    if opened := connect_to_peer(home):
+        opened.close()
+    return opened is not None
+
+
+def ask_to_exit(home: Path, *, if_idle: bool) -> bool:
+    """Ask the daemon of any build to exit, and wait until it has. Return False if it stays, as a foreground one does."""
+    daemon, opened = lock_holder(home), connect_to_peer(home)
+    if opened is None:
+        return True
+    with opened, suppress(OSError):
+        opened.settimeout(EXIT_ANSWER_SECONDS_MAX)
+        opened.sendall(encode_message(Call(EXIT, {"if_idle": if_idle}, build())))
+        if _receive(opened) == Result(False):
+            return False
+    if daemon is not None and not has_background_peer(home):
+        wait_for_exit(daemon.pid)
+    return True
 
 
 def _receive(opened: socket.socket) -> Accepted | Event | bytes | Result | Failure | None:
@@ -238,13 +217,13 @@ def _cancelled_on_error(opened: socket.socket) -> Iterator[None]:
 
 def _not_accepted() -> TrimaranError:
     return UnfinishedError(
-        "The peer ended before it took the call. Nothing was done.", code="not-accepted", hint="Try again."
+        "The daemon did not accept the call. Nothing was done.", code="not-accepted", hint="Try again."
     )
 
 
 def _peer_ended() -> TrimaranError:
     return UnfinishedError(
-        "The running peer ended before this was done.",
+        "The daemon died before this call had finished.",
         code="peer-ended",
         outcome="indefinite",
         hint="Run the command again; what is complete is kept.",

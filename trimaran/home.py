@@ -26,7 +26,9 @@ CHOSEN_ADDRESS: Final = (
 CONFIG_FILE: Final = "config.toml"
 CONTROL_SOCKET: Final = "control.sock"
 GROUPS_FILE: Final = "groups.json"  # in a further home: the names that lead to it
-KEEP_RUNNING: Final = "keep-running"  # a mark that `start` writes, and `stop` deletes
+KEEP_RUNNING: Final = "keep-running"  # A marker that `start` creates and `stop` deletes.
+# A marker that exists while an on-demand daemon has work, so that its successor after a crash or an upgrade resumes it.
+RESUME: Final = "resume"
 STATE_FILE: Final = "state.db"
 HOME_FORMAT: Final = 3  # of everything in a home; stored as the `user_version` of the state database
 
@@ -91,7 +93,7 @@ def has_tracker(home: Path) -> bool:
 
 
 def is_kept_running(home: Path) -> bool:
-    """Whether the user wants a background peer. Clients then start it again, for example after a reboot."""
+    """Whether the daemon was started with `start`, and has not been stopped with `stop` since."""
     return (home / KEEP_RUNNING).exists()
 
 

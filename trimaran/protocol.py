@@ -1,11 +1,11 @@
-"""The messages between a client and the process that performs its calls, as on the control socket `HOME/control.sock`.
+"""The messages between a client and the daemon, on the control socket `HOME/control.sock`.
 
 A connection carries one call. The client sends a `Call`. The server answers with `Accepted`, then with an `Event` for
 each call of a callback, and last with a `Result` or a `Failure`. Each message is its length (4 bytes), then msgpack. A
 client that closes its side cancels the call. The callback `on_data` gets `Data` instead of an `Event`: none is dropped, and
 the server waits while the client does not read. `connection.py` is the client, `peer/process/control_server.py` the server.
 
-Only equal builds work together. Builds of any age understand each other in two things: the call `HELLO`, and the
+Only equal builds work together. Builds of any age understand each other in two things: the call `EXIT`, and the
 `Failure` with the code `other-version`.
 """
 
@@ -18,7 +18,6 @@ import struct
 import tempfile
 import zlib
 from collections.abc import Iterator
-from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,32 +26,23 @@ from msgspec import Struct
 
 import trimaran
 from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, UnfinishedError
-from trimaran.hints import command_line
 
-HELLO: Final = "hello"  # Its result is the `Lifetime`.
+# Asks an on-demand daemon to exit; with the argument `if_idle`, only if it is idle. The result says whether it does.
+EXIT: Final = "exit"
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
 _PATH_BYTES_MAX: Final = 100  # for the path of a socket, Linux allows 107 bytes, and macOS 103
-
-
-class Lifetime(StrEnum):
-    """How long the process that has a home's session goes on."""
-
-    COMMAND = "command"  # until its own work is done
-    ON_DEMAND = "on-demand"  # the library has started it: while it is called, or has work
-    LASTING = "lasting"  # until it is stopped
 
 
 class Call(Struct, frozen=True):
     verb: str
     arguments: dict[str, Any]
     build: str
+    options: Any = None  # The caller's `HomeOptions`. They are decoded only if the builds are equal.
 
 
 class Accepted(Struct, frozen=True, tag="accepted"):
     """The call has begun. A connection that ends before this message has had no effect."""
-
-    lifetime: Lifetime
 
 
 class Event(Struct, frozen=True, tag="event"):
@@ -87,20 +77,20 @@ def build() -> str:
     return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
 
 
-def other_version(client: str, peer: str) -> TrimaranError:
+def other_version(client: str, daemon: str) -> TrimaranError:
     return ConflictError(
-        f"The running peer has the version {peer}, and its client has the version {client}. Nothing was done.",
+        f"The daemon has the version {daemon}, and its client has the version {client}. Nothing was done.",
         code="other-version",
-        hint=f"Install the same version for both, and restart the peer with it: {command_line('start')}",
+        hint="Install the same version for both, and restart the service or program that has the old one.",
     )
 
 
 def peer_stopped() -> TrimaranError:
     return UnfinishedError(
-        "The running peer was stopped before this was done.",
+        "The daemon was stopped before this call had finished.",
         code="peer-stopped",
         outcome="indefinite",
-        hint=f"What is complete is kept. Repeat this command, or first start the peer again: {command_line('start')}",
+        hint="Progress is kept. Run the same command again to continue.",
     )
 
 

@@ -751,10 +751,7 @@ class WaitingRequest(Struct, frozen=True, kw_only=True):
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    """`pid`, `since` and `page` are None while no peer runs; `groups` and `trackers` while no tracker answers.
-
-    `listen` is also set while only a command serves.
-    """
+    """`pid`, `since` and `page` are None while the daemon is not serving; `groups` and `trackers` while no tracker answers."""
 
     user: str
     signed_in: bool  # False: the session has ended
@@ -778,11 +775,15 @@ class Status(Struct, frozen=True, kw_only=True):
     followed: list[FollowReport] = []  # with failed commands, and what is held back
 
 
-class StartReport(Status, frozen=True, kw_only=True):
-    started: bool  # False: the peer ran already
+class StartReport(Struct, frozen=True, kw_only=True):
+    user: str
+    peer_id: str
+    pid: int  # of the daemon
+    listen: str  # HOST:PORT
+    started: bool  # False if the daemon had been started already.
     has_tracker: bool
     outside_url: str | None  # at which the router forwards to that tracker
-    login_file: str | None  # with `at_login`: the service that starts the peer
+    login_file: str | None = None  # with `at_login`: the service that starts the peer
 
 
 class NewTracker(Struct, frozen=True, kw_only=True):

@@ -19,7 +19,14 @@ from msgspec import Struct
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, home_folder, kept_ca
 from trimaran.ownership import refuse_foreign_home, refuse_planted
-from trimaran.values import parse_address, parse_boolean, parse_compression, parse_rate, parse_urls
+from trimaran.values import (
+    parse_address,
+    parse_boolean,
+    parse_compression,
+    parse_port,
+    parse_rate,
+    parse_urls,
+)
 
 
 class Setting(NamedTuple):
@@ -39,6 +46,7 @@ SETTINGS: Final = {
     "listen": Setting(parse_address, "", "HOST:PORT on which the daemon accepts other peers."),
     "advertise": Setting(parse_urls, "", "URLs at which other peers reach this device."),
     "map_port": Setting(parse_boolean, "false", "Ask the router to forward ports (NAT-PMP or UPnP)."),
+    "base_port": Setting(parse_port, "0", "The port of a tracker that start or join creates; 0 picks one."),
     "limit_upload": Setting(parse_rate, "0", "Upload limit per second, like 20M; 0 is unlimited."),
     "limit_download": Setting(parse_rate, "0", "Download limit per second, like 20M; 0 is unlimited."),
     "compress": Setting(parse_compression, "auto", "Compress pieces: auto, always or never."),
@@ -47,6 +55,7 @@ SETTINGS: Final = {
     "link_cert": Setting(absolute_path, "", "A TLS certificate for link_url, as PEM."),
     "link_key": Setting(absolute_path, "", "The private key of link_cert, as PEM."),
 }
+CLUSTER_KEYS: Final = frozenset({"trackers", "ca", "insecure"})
 PATH_KEYS: Final = frozenset(key for key, setting in SETTINGS.items() if setting.parse is absolute_path)
 KEY_VARIABLES = ("TRIMARAN_KEY", "TRIMARAN_KEY_FILE")
 _KEY_CHARS_MAX = 8192

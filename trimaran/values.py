@@ -100,6 +100,12 @@ def parse_address(text: str) -> str:
     return text
 
 
+def parse_port(text: str) -> int:
+    if not text.isdecimal() or int(text) > 65535:
+        raise usage_error(f"“{text}” is not a port.", "Write a number up to 65535.")
+    return int(text)
+
+
 def parse_boolean(text: str) -> bool:
     if text.lower() not in _BOOLEANS:
         raise usage_error(f"“{text}” is neither true nor false.", "Write true or false.")

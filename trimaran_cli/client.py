@@ -1,106 +1,48 @@
-"""The library's client, as commands use it: while no peer runs, a command performs its calls in its own process.
-
-So a command leaves nothing running, unless `start` has asked for a background peer.
-"""
+"""The library's client, as commands use it."""
 
 from __future__ import annotations
 
-import os
-import socket
-import threading
-import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import msgspec
 
 from trimaran.client import Client
 from trimaran.clusters import Clusters
-from trimaran.connection import Connection, has_background_peer, peer_lifetime
+from trimaran.connection import Connection, ask_to_exit
 from trimaran.errors import TrimaranError
-from trimaran.hints import command_line, shell_line
-from trimaran.home import lock_holder
-from trimaran.processes import restart_peer
-from trimaran.protocol import Lifetime
+from trimaran.hints import shell_line
+from trimaran.home import other_homes
 from trimaran.settings import HomeOptions
-from trimaran.verbs.verb import Verb
 
 from .output import Output
 
-if TYPE_CHECKING:
-    from .own_peer import HostThread
-
-TAKE_OVER_SECONDS = 0.5  # between two looks whether the command that runs the peer has ended
 R = TypeVar("R")
+_used_homes: set[Path] = set()
 
 
-class CommandConnection(Connection):
-    def __init__(self, options: HomeOptions) -> None:
-        super().__init__(options)
-        self._host: HostThread | None = None
-        self._host_lock = threading.Lock()
+def release_daemons() -> None:
+    """Let the daemons that this process has called exit now if they are idle, and wait for that.
 
-    def close(self) -> None:
-        super().close()
-        with self._host_lock:
-            host, self._host = self._host, None
-        if host is not None:
-            host.close()
-
-    def _start_peer(self, options: HomeOptions) -> None:
-        restart_peer(options)
-
-    def _open_without_peer(self, verb: Verb, options: HomeOptions) -> socket.socket:
-        return self._open_apart(options)
-
-    def _open_apart(self, options: HomeOptions) -> socket.socket:
-        ours, theirs = socket.socketpair()
-        with self._host_lock:
-            if self._host is None:
-                from .own_peer import HostThread  # noqa: PLC0415 - the engine takes long to load
-
-                self._host = HostThread(options)
-            self._host.serve(theirs)
-        return ours
+    They would exit by themselves a little later, but a command in a CI job must leave no process behind.
+    """
+    while _used_homes:
+        first = _used_homes.pop()
+        for home in (first, *other_homes(first)):
+            ask_to_exit(home, if_idle=True)
 
 
 class CommandClient(Client):
     def __init__(self, options: HomeOptions) -> None:
-        super().__init__(Clusters(CommandConnection(options)))
+        super().__init__(Clusters(Connection(options)))
+        _used_homes.add(self.home)
 
     def only_group(self) -> str:
         return self._clusters.only_group()
 
     def home_of(self, group: str | None) -> Path:
         return self._clusters.of_group(group).options.home_folder
-
-    def has_lasting_peer(self, group: str | None = None) -> bool:
-        return peer_lifetime(self.home_of(group)) is Lifetime.LASTING
-
-    def serve(self, group: str | None, *, is_lasting: bool = False) -> None:
-        """Be the peer of this group until Ctrl-C, or wait for the process that is. Return if a lasting one takes over."""
-        with suppress(KeyboardInterrupt):
-            while not self.has_lasting_peer(group):  # being asked also keeps a peer that runs on demand
-                holder = lock_holder(self.home_of(group))
-                try:
-                    if holder is None or holder.pid == os.getpid():
-                        Client(Clusters(self._clusters.of_group(group)))._serve(is_lasting)
-                except TrimaranError as error:
-                    if error.code != "home-in-use":
-                        raise
-                time.sleep(TAKE_OVER_SECONDS)
-
-    def serve_unless_peer_runs(self, group: str, out: Output) -> None:
-        if has_background_peer(self.home_of(group)):
-            out.note("The running peer serves it.")
-            return
-        holder = lock_holder(self.home_of(group))
-        if holder is not None and holder.pid != os.getpid():
-            out.note("Another command in this home serves it. When that command ends, this one continues.")
-        out.note(f"Serving until Ctrl-C. To serve in the background, run: {command_line('start')}")
-        self.serve(group)
 
 
 def show_each_cluster(

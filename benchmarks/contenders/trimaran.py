@@ -1,4 +1,4 @@
-"""Trimaran as its users run it: three trackers, a `peer run` for each host, access checks and verification
+"""Trimaran as its users run it: three trackers, a `start --foreground` for each host, access checks and verification
 on; `share` at the seeders, then `get` at all leechers at once through their sockets."""
 
 from __future__ import annotations

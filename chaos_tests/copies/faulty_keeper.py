@@ -1,6 +1,6 @@
 """The `trimaran` command with a planted fault, to show that the checks of `disasters.py` can fail.
 
-python -m chaos_tests.copies.faulty_keeper FAULT peer run ...
+python -m chaos_tests.copies.faulty_keeper FAULT start --foreground ...
 """
 
 from __future__ import annotations

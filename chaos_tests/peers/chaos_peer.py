@@ -11,6 +11,7 @@ from chaos_tests.history import Life
 from peer.verbs.host import call_peer
 from testkit.peers.processes import CommandFailed, Peer
 from testkit.tcp_proxy import NetworkLink
+from trimaran.connection import has_background_peer
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress
 from trimaran.settings import HomeOptions
@@ -54,6 +55,8 @@ class ChaosPeer(Peer):
         if self.process is None:
             await self.run("get", f"{group}/{name}", "-o", str(self.target), "--replace", seconds=seconds)
             return
+        if not has_background_peer(self.home):  # A call would start a daemon, and so undo the kill.
+            raise CommandFailed(f"{self.name}: the daemon is not running", -1)
         loop = asyncio.get_running_loop()
         has_progress = False
 

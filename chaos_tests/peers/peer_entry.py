@@ -1,6 +1,6 @@
 """The program that runs a peer in chaos tests: the `trimaran` command, which can be made to send wrong bytes.
 
-    python -m chaos_tests.peers.peer_entry peer run ...
+    python -m chaos_tests.peers.peer_entry start --foreground ...
 
 `TRIMARAN_RIG_LIE=0.05` changes that share of the blocks that the peer sends. The receiver must notice by the hashes of
 the pieces. Each wrong block is reported as a line `RIG {"lies": 1}` on standard error. SIGUSR2 prints what each task of

@@ -1,8 +1,7 @@
 """The tracker of a home: a node in `HOME/tracker`.
 
 `trimaran start` creates it as the first node of a cluster, for people who know no cluster yet. With a link from
-`trimaran invite create --tracker`, `trimaran join` creates it as a further node. `trimaran peer run` runs it in a child process
-for as long as the peer runs.
+`trimaran invite create --tracker`, `trimaran join` creates it as a further node. The daemon runs it in a child process.
 
 The node follows the computer's addresses by itself (`cluster/node/moves.py`). With `--map-port` it also has an outside
 address: a port that the router forwards to it.
@@ -14,7 +13,7 @@ import asyncio
 import logging
 import re
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -97,6 +96,7 @@ def _node_id(suffix: str) -> str:
 
 
 def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
+    port = port or options.entries()["base_port"].parse()
     free = free_port(port or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
     if port and port != free:  # before the home keeps it
         message = f"The port {port} or {port + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
@@ -223,22 +223,6 @@ async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
         return
     DataFolder(tracker_folder(home)).outside.unlink(missing_ok=True)  # a killed peer leaves it behind
     async with _forwarded_port(home) if map_port else nullcontext(), _kept_running(home):
-        yield
-
-
-@asynccontextmanager
-async def tracker_for_sign_in(home: Path) -> AsyncIterator[None]:
-    """Run the home's tracker inside the block, if it has one that does not run.
-
-    Usually the peer runs it. But the peer needs a session, which only a tracker can give.
-    """
-    await set_aside_if_it_runs_elsewhere(home)
-    async with AsyncExitStack() as stack:
-        if has_tracker(home) and lock_holder(home) is None:
-            try:
-                await stack.enter_async_context(_kept_running(home))
-            except NodeError as error:  # it may have been started by hand, or other trackers may answer
-                log.warning("the tracker of this home does not start: %s", error)
         yield
 
 

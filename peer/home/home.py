@@ -14,6 +14,7 @@ contents of the other files.
     HOME/manifests/ID       manifests, named by their own hash
     HOME/control.sock       the socket on which the running peer answers other commands
     HOME/peer.log           the log
+    HOME/background.log     the standard error of an on-demand daemon
 
 `trimaran/home.py` names the files that clients read, too.
 

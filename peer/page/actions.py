@@ -7,12 +7,14 @@ for the page, or one of the few here that concern the page itself.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Struct
 
+from cluster.api.invite_links import LinkError, parse_link
 from peer.page import browsing
 from peer.page.board import Board
 from peer.page.clusters import ClusterDocuments
@@ -20,13 +22,13 @@ from peer.page.downloads import Agree, Downloads, Get
 from peer.page.local_files import LocalFiles
 from peer.page.previews import Previews
 from peer.page.write_locations import check_directory, check_share_path
-from peer.verbs import conflicts, first_steps, own_copies, sync
+from peer.verbs import conflicts, own_copies, sync
 from peer.verbs.errors import user_error
 from peer.verbs.host import Host
 from peer.verbs.perform import perform
 from peer.verbs.saved_copies import DOWNLOADS_FOLDER
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.protocol import Lifetime
+from trimaran.hints import command_line
 from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs.verb import VERBS
 
@@ -120,9 +122,8 @@ class Actions:
                 return await self._downloads.start(get, await self._local.folder_to_replace_in(get.shared))
             case "transfers.cancel":
                 return await self._downloads.cancel(_converted(arguments, FileArguments).shared)
-            case "replicas.add" if self._host.lifetime is Lifetime.ON_DEMAND:
-                await first_steps.keep_running(self._host.options)  # a keeper must outlast the tab
             case "client.join":
+                _reject_tracker_link(_converted(arguments.get("link"), str))
                 report = await self._perform(action, arguments)
                 await self._other_clusters.read()
                 return report
@@ -188,6 +189,15 @@ class Actions:
             if error.outcome == "definite":
                 await asyncio.to_thread(Path(dropped.path).unlink, missing_ok=True)
             raise
+
+
+def _reject_tracker_link(link: str) -> None:
+    with suppress(LinkError):  # `join` reports it.
+        if parse_link(link).type == "tracker":
+            raise usage_error(
+                "This link adds a tracker, which the web UI cannot do.",
+                f"Type in a terminal: {command_line('join')}",
+            )
 
 
 def _converted(arguments: Any, kind: type[S]) -> S:

@@ -13,8 +13,7 @@ from typing import Final
 from peer.page.board import Board
 from peer.verbs.host import Host, call_peer
 from trimaran.client import Client
-from trimaran.clusters import Clusters
-from trimaran.connection import Connection
+from trimaran.connection import has_background_peer
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import first_home, groups_of, other_homes
 from trimaran.settings import options_of_home
@@ -43,7 +42,9 @@ class ClusterDocuments:
         key = f"elsewhere/{home}"
         # The names that are known count until its trackers answer.
         self._board.put(key, sorted({*groups_of(home), *(self._board[key] or ())}))
-        with suppress(TrimaranError, ConnectionRefusedError):  # looking starts no peer
+        if not has_background_peer(home):  # Looking starts no daemon.
+            return
+        with suppress(TrimaranError):
             groups = await call_peer(options_of_home(home), lambda peer: peer.groups.list(own=True))
             self._board.put(key, [group.name for group in groups])
 
@@ -51,5 +52,4 @@ class ClusterDocuments:
         """Return the address of another cluster's page, with a code. Raises TrimaranError."""
         if Path(home) not in self._homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")
-        with Client(Clusters(Connection(options_of_home(Path(home))))) as client:
-            return await asyncio.to_thread(client.ui)
+        return await call_peer(options_of_home(Path(home)), Client.ui)

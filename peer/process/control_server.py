@@ -1,4 +1,4 @@
-"""The server for the calls of clients: on the control socket of a home, or on a socket of the process's own client.
+"""The server for the calls of clients: on the control socket of a home.
 
 `trimaran/protocol.py` has the messages. Only the user who owns the home can connect to its socket (file mode 0600).
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from peer.verbs.host import Host
 from peer.verbs.perform import perform
 from trimaran.errors import ErrorDocument, TrimaranError, interrupted
 from trimaran.protocol import (
-    HELLO,
+    EXIT,
     LENGTH,
     MESSAGE_BYTES_MAX,
     Accepted,
@@ -35,6 +36,7 @@ from trimaran.protocol import (
     peer_stopped,
     short_path,
 )
+from trimaran.settings import HomeOptions
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # while a client has not read so many bytes, it is sent no more progress
 DATA_BYTES_MAX: Final = 1 << 20  # in one message; a client that does not read costs no more than that
@@ -43,10 +45,11 @@ ANSWER_SECONDS_MAX: Final = 0.2  # how long a stopping server waits for the ends
 
 
 class ControlServer:
-    """Has `host` perform the calls."""
+    """Passes calls to `host`. `on_exit_request(if_idle)` answers the call `EXIT`."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, on_exit_request: Callable[[bool], bool]) -> None:
         self._host = host
+        self._on_exit_request = on_exit_request
         self._build = build()  # now: an upgrade may replace the files while this process runs
         self._listening: tuple[asyncio.Server, Path] | None = None
         self._is_stopped = False
@@ -54,9 +57,7 @@ class ControlServer:
         self.count = 0  # of all calls so far
 
     async def listen(self, path: Path) -> None:
-        """Accept calls on the socket of a home that this process has locked. Does nothing if it listens already."""
-        if self._listening is not None:
-            return
+        """Accept calls on the socket of a home that this process has locked."""
         path.unlink(missing_ok=True)  # it can only be left from a killed process
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -74,17 +75,17 @@ class ControlServer:
             listener.close()
             raise
 
-    async def serve_socket(self, opened: socket.socket) -> None:
-        """Perform the one call that comes on a connected socket."""
-        await self._serve(*await asyncio.open_unix_connection(sock=opened))
-
-    async def stop(self) -> None:
-        """Accept no more calls, and cancel those that run. Their clients get the error `peer-stopped`."""
+    def stop_accepting(self) -> None:
+        """Accept no more calls. Their clients retry, and reach the next daemon."""
         self._is_stopped = True
         if self._listening is not None:
             (server, path), self._listening = self._listening, None
             server.close()
             path.unlink(missing_ok=True)
+
+    async def stop(self) -> None:
+        """Accept no more calls, and cancel those that run. Their clients get the error `peer-stopped`."""
+        self.stop_accepting()
         if self.calls:  # the process may be stopping because of one of them, whose answer must still be sent
             await asyncio.wait(self.calls, timeout=ANSWER_SECONDS_MAX)
         for call in self.calls:
@@ -95,6 +96,9 @@ class ControlServer:
         with contextlib.closing(writer):
             call = await _read_call(reader)
             if call is None or self._is_stopped:  # a call would start the engine again
+                return
+            if call.verb == EXIT:
+                writer.write(encode_message(Result(self._on_exit_request(call.arguments["if_idle"]))))
                 return
             answering = asyncio.create_task(self._answer(call, writer))
             self.count += 1
@@ -131,12 +135,10 @@ class ControlServer:
                 except ConnectionError:
                     raise interrupted() from None
 
-        if call.verb == HELLO:
-            send(Result(self._host.lifetime))
-        elif call.build != self._build:
-            send(_failure(other_version(call.build, self._build)))
+        if call.build != self._build:
+            send(failure_of(other_version(call.build, self._build)))
         else:
-            send(Accepted(self._host.lifetime))
+            send(Accepted())
             with contextlib.suppress(
                 OSError
             ):  # then most `Data` goes to the kernel at once, without a copy here
@@ -144,11 +146,14 @@ class ControlServer:
                     socket.SOL_SOCKET, socket.SO_SNDBUF, DATA_BYTES_MAX
                 )
             try:
+                await self._host.adopt(
+                    msgspec.convert(call.options, HomeOptions), is_alone=len(self.calls) == 1
+                )
                 send(Result(await perform(self._host, call.verb, call.arguments, send_event, send_data)))
             except Exception as error:  # also from encoding the report
-                send(_failure(user_error(error, self._host.options.home_folder)))
+                send(failure_of(user_error(error, self._host.options.home_folder)))
             except asyncio.CancelledError:
-                send(_failure(peer_stopped()))
+                send(failure_of(peer_stopped()))
                 raise
         with contextlib.suppress(ConnectionError):
             await writer.drain()
@@ -167,5 +172,5 @@ async def _wait_for_end(reader: asyncio.StreamReader) -> None:
         await reader.read(1)
 
 
-def _failure(error: TrimaranError) -> Failure:
+def failure_of(error: TrimaranError) -> Failure:
     return Failure(**asdict(ErrorDocument.of(error)), exit_code=error.exit_code)

@@ -50,7 +50,9 @@ class CopyCheck:
 
     def announced(self, answer: t.AnnounceAnswer) -> None:
         session = self._host.open_session
-        if session is None or not session.is_serving or session.is_closing:
+        if session is None or session.is_closing:
+            return
+        if not session.is_serving and not (self._host.is_on_demand and session.has_work()):
             return
         if self._task is None or self._task.done():  # else the next answer says the same
             self._task = asyncio.create_task(self._try_to_check(session, answer))

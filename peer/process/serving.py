@@ -1,60 +1,213 @@
-"""`ServingHost`, which answers other processes and the page while its engine runs; and the peer that stays, `run_peer`."""
+"""The daemon's lifecycle: what it runs, which options it uses, and when it exits.
+
+A daemon holds the lock of its home for as long as it runs. It needs neither an account nor a cluster to accept calls.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import ctypes
+import gc
 import logging
+import sys
 import time
-from collections.abc import Callable
-from pathlib import Path
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from typing import Final
 
-from msgspec.structs import replace
-
+from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import AnnounceAnswer
 from peer.background.tracker import running_tracker
 from peer.errors import is_session_unknown
-from peer.home.home import Home, HomeInUseError
+from peer.home.home import Home, HomeInUseError, learnt_trackers
+from peer.home.identity import load_sign_in
 from peer.home.kept_account import sign_in_if_needed
 from peer.page.server import PageServer
 from peer.process.control_server import ControlServer
 from peer.process.copied_home import CopyCheck
 from peer.session.local import LocalSession
+from peer.sharing.listener import DESCRIPTORS
 from peer.verbs.accounts import kept_password
 from peer.verbs.groups import list_groups, waiting_requests
 from peer.verbs.host import Host
 from state_machine.names import is_key_user
-from trimaran.connection import peer_lifetime
+from trimaran.connection import ACCEPT_SECONDS_MAX, ask_to_exit
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
 from trimaran.hints import command_line
-from trimaran.home import CONTROL_SOCKET
-from trimaran.protocol import Lifetime
+from trimaran.home import CONTROL_SOCKET, RESUME, has_tracker, is_kept_running
 from trimaran.reports import WaitingRequest
-from trimaran.settings import HomeOptions, is_cluster_of_home
+from trimaran.settings import HomeOptions, is_cluster_of_home, options_of_home
 
 log = logging.getLogger("trimaran.peer")
 
-LOCK_SECONDS_MAX: Final = 10.0  # how long a starting peer waits for a command, or for a peer that is ending
-IDLE_SECONDS: Final = 10.0  # a peer on demand ends after one whole such period without calls
+IDLE_SECONDS: Final = 10.0  # An idle on-demand daemon exits after one whole such period without calls.
 RETRY_SECONDS: Final = 10.0
+GC_THRESHOLD: Final = 20_000  # new objects between garbage collections; Python's default is 700
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # of mallopt(3)
 
 
 class ServingHost(Host):
-    def __init__(self, options: HomeOptions) -> None:
-        super().__init__(options)
-        self.control = ControlServer(self)
+    """The daemon. To embed it in an event loop, call `serve` and `listen` inside `async with`."""
+
+    def __init__(self, options: HomeOptions, *, is_on_demand: bool = False) -> None:
+        super().__init__(options, is_on_demand=is_on_demand)
+        self.control = ControlServer(self, self._on_exit_request)
         self.page = PageServer(self)
+        self.on_note: Callable[[str], None] = lambda text: print(text, file=sys.stderr)
         self._copy_check = CopyCheck(self)
-        self._signing_in: asyncio.Task[bool] | None = None
+        self._signing_in: asyncio.Task[None] | None = None
         self._sign_in_at = 0.0  # not earlier
+        self._watching_groups: asyncio.Task[None] | None = None
+        self._requests_changed = asyncio.Event()
+        self._tracker = AsyncExitStack()
+        self._tracker_maps_port: bool | None = None  # None while the tracker is not running.
+        self._starting = asyncio.Lock()
+        self._must_exit = asyncio.Event()
+        self._exit_error: TrimaranError | None = None
+
+    async def listen(self) -> None:
+        """Accept calls on the control socket. The home must be locked."""
+        await self.control.listen(self.home.folder / CONTROL_SOCKET)
 
     async def open_page(self) -> str:
         await self.engine()
         return await self.page.open()
 
-    async def engine_started(self) -> None:
-        await self.control.listen(self.home.folder / CONTROL_SOCKET)
+    # --- options --------------------------------------------------------------------------------
+
+    async def adopt(self, caller: HomeOptions, *, is_alone: bool) -> None:
+        """An on-demand daemon that does nothing else takes over all options of its caller. Any other daemon keeps its
+        settings, and only learns new tracker addresses. Raises `ConflictError` if the caller names another cluster."""
+        own, home = self.options, self.home.folder
+        if self.is_on_demand and is_alone and self.running_engine is None and not self.is_persistent:
+            await self.reconfigure(caller)
+        elif set(caller.tracker_urls) <= {*own.tracker_urls, *learnt_trackers(home, own.tracker_urls)}:
+            return
+        elif not own.trackers:
+            await self.reconfigure(
+                replace(own, trackers=caller.trackers, ca=caller.ca, insecure=caller.insecure)
+            )
+        elif options_of_home(home).trackers and is_cluster_of_home(own) and is_cluster_of_home(caller):
+            urls = dict.fromkeys([*caller.tracker_urls, *own.tracker_urls])
+            await self.reconfigure(replace(own, trackers=",".join(urls)))
+        else:
+            raise ConflictError(
+                "The daemon of this home belongs to another cluster than the named one. Nothing was done.",
+                code="other-cluster",
+                hint="Give each cluster a home of its own, with --home.",
+            )
+
+    # --- starting -------------------------------------------------------------------------------
+
+    async def serve(self) -> bool:
+        await self.run_tracker()
+        async with self._starting:
+            if self.is_persistent and self.running_engine is not None:
+                return False
+            if self.running_engine is not None:
+                self._requests_changed.set()  # Its first events have passed.
+            await (await self._signed_in_session()).serve()
+            self._watching_groups = self._watching_groups or asyncio.create_task(self._watch_groups())
+            return True
+
+    async def resume(self) -> None:
+        if not self.is_on_demand or not is_cluster_of_home(self.options):
+            return
+        try:
+            if is_kept_running(self.home.folder):
+                await self.serve()
+            elif (self.home.folder / RESUME).exists():
+                await (await self._signed_in_session()).start_engine(resume=True)
+        except Exception as error:  # The daemon must still accept the calls that fix the cause.
+            log.warning("the daemon cannot resume its work: %s", error)
+
+    async def run_tracker(self) -> None:
+        async with self._starting:
+            if has_tracker(self.home.folder) and self._tracker_maps_port != (
+                map_port := self.settings.map_port
+            ):
+                await self._stop_tracker()
+                await self._tracker.enter_async_context(running_tracker(self.home.folder, map_port=map_port))
+                self._tracker_maps_port = map_port
+
+    async def _stop_tracker(self) -> None:
+        self._tracker_maps_port = None
+        await self._tracker.aclose()
+
+    async def _signed_in_session(self) -> LocalSession:
+        """Return the session, after renewing an expired sign-in with the saved password. Raises `TrimaranError`."""
+        session = await self.session()
+        if is_cluster_of_home(self.options):  # No other cluster may get the saved password.
+            await sign_in_if_needed(session.login, session.register, self.home.folder)
+        try:
+            await session.whoami()
+        except TrimaranError as error:
+            with suppress(DeniedError):
+                if await self.sign_in_again(error.__cause__, retries=False):
+                    return session
+            raise
+        return session
+
+    def engine_started(self) -> None:
+        if self.is_on_demand:
+            with suppress(OSError):  # The disk may be full.
+                (self.home.folder / RESUME).touch()
+
+    # --- exiting --------------------------------------------------------------------------------
+
+    async def wait_for_exit(self) -> None:
+        """Return when the daemon should exit. Raises `DeniedError` when its access key has been revoked."""
+        while not self._must_exit.is_set():
+            count, was_called = self.control.count, bool(self.control.calls)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._must_exit.wait(), IDLE_SECONDS)
+            if not was_called and self.control.count == count:
+                self._on_exit_request(if_idle=True)
+        if self._exit_error is not None:
+            raise self._exit_error
+
+    def _on_exit_request(self, if_idle: bool) -> bool:
+        if not self.is_on_demand or (if_idle and not self._is_idle()):
+            return False
+        if if_idle and self.running_engine is not None:
+            (self.home.folder / RESUME).unlink(missing_ok=True)
+        self._exit()
+        return True
+
+    def _is_idle(self) -> bool:
+        is_used = self.control.calls or self.page.has_tabs or time.monotonic() < self.needed_until
+        has_work = self.open_session is not None and self.open_session.has_work()
+        # The other members need the tracker even while its owner is signed out.
+        keeps_tracker = self._tracker_maps_port is not None and is_kept_running(self.home.folder)
+        return not (is_used or has_work or keeps_tracker or self.is_persistent)
+
+    def _exit(self) -> None:
+        self.control.stop_accepting()
+        self._must_exit.set()
+
+    async def closing(self) -> None:
+        await cancel_and_wait(self._signing_in, self._watching_groups)
+        await self._copy_check.stop()
+        await self.control.stop()
+        await self.page.stop()
+
+    async def close(self) -> None:
+        try:
+            if self.open_session is None:  # Otherwise the session calls this.
+                await self.closing()
+            await super().close()
+        finally:
+            await self._stop_tracker()
+
+    # --- events of the session ------------------------------------------------------------------
+
+    def announced(self, answer: AnnounceAnswer) -> None:
+        self._copy_check.announced(answer)
+
+    def join_requests_changed(self) -> None:
+        self._requests_changed.set()
 
     def access_ended(self) -> None:
         self.page.end_access()
@@ -64,131 +217,118 @@ class ServingHost(Host):
     def session_refused(self, refusal: Exception | None) -> None:
         self.page.end_access()
         if self._signing_in is None or self._signing_in.done():
-            self._signing_in = asyncio.create_task(self.sign_in_again(refusal))
+            self._signing_in = asyncio.create_task(self._recover_session(refusal))
 
-    async def sign_in_again(self, refusal: BaseException | None) -> bool:
-        """Use the kept password if the trackers have only forgotten the session. Try until they accept or refuse it, and
-        return whether they have accepted it.
+    async def _recover_session(self, rejection: Exception | None) -> None:
+        """Sign in again. A daemon whose access key no longer works exits, because it needs a new key."""
+        try:
+            await self.sign_in_again(rejection)
+        except DeniedError as error:
+            if self.running_engine is not None and is_key_user(self.running_engine.signed_in_as):
+                while self.control.calls:  # They fail with a better error than `peer-stopped`.
+                    await asyncio.wait(self.control.calls)
+                self._exit_error = error
+                self._exit()
 
-        An access key is always tried. If it has ended, so does this peer, which must be started with a new key.
+    async def sign_in_again(self, rejection: BaseException | None, *, retries: bool = True) -> bool:
+        """Use the saved access key, or the saved password if the trackers have only forgotten the session.
+
+        Returns whether it has signed in. Raises `DeniedError` if they reject it, and without `retries` any other error.
         """
         session = self.open_session
         if session is None or (sign_in := session.identity.sign_in) is None:
             return False
-        if not is_key_user(sign_in.user) and not is_session_unknown(refusal):
+        if not is_key_user(sign_in.user) and not is_session_unknown(rejection):
             return False
         password = await asyncio.to_thread(kept_password, self.options, sign_in.user)
         while password is not None and not session.is_closing:
-            await asyncio.sleep(self._sign_in_at - time.monotonic())
-            self._sign_in_at = time.monotonic() + self.settings.timings.sign_in_retry_seconds
+            if retries:
+                await asyncio.sleep(self._sign_in_at - time.monotonic())
+                self._sign_in_at = time.monotonic() + self.settings.timings.sign_in_retry_seconds
             try:
                 await session.login(sign_in.user, password)
             except (TrimaranError, OSError) as error:
                 log.warning("signing in again has failed: %s", error)
-                if isinstance(error, DeniedError) and error.code != "rate-limited":
-                    if is_key_user(sign_in.user):
-                        session.end_serving(error)
-                    break
+                is_rejected = isinstance(error, DeniedError) and error.code != "rate-limited"
+                if is_rejected or not retries:
+                    raise
             else:
                 return True
         return False
 
-    def announced(self, answer: AnnounceAnswer) -> None:
-        self._copy_check.announced(answer)
+    async def _watch_groups(self) -> None:
+        """Watch every group of the user, and report the new requests to join them."""
+        reported: list[WaitingRequest] = []
+        while True:
+            await self._requests_changed.wait()
+            self._requests_changed.clear()
+            try:
+                if engine := self.running_engine:
+                    engine.agent.watch_groups(await list_groups(self, own=True))
+                waiting = await waiting_requests(self)
+            except TrimaranError:  # No tracker answers, or the user has signed out.
+                await asyncio.sleep(RETRY_SECONDS)
+                self._requests_changed.set()
+                continue
+            for request in waiting:
+                if request not in reported:
+                    self.on_note(
+                        f"{request.user} asks to join {request.group}. See: {command_line('status')}"
+                    )
+            reported = waiting
 
-    async def closing(self) -> None:
-        await cancel_and_wait(self._signing_in)
-        await self._copy_check.stop()
-        await self.control.stop()
-        await self.page.stop()
 
+@asynccontextmanager
+async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIterator[ServingHost]:
+    """Make this process the daemon of a home inside the block. Raises `HomeInUseError` if the home has one.
 
-async def run_peer(
-    options: HomeOptions,
-    *,
-    lifetime: Lifetime,
-    on_ready: Callable[[str, str], None],
-    on_request: Callable[[WaitingRequest], None],
-) -> None:
-    """Run the peer of a home, and its tracker if it has one, until cancelled. Raises what `user_error` translates.
-
-    `on_ready` gets the peer's id and its HOST:PORT. `on_request` gets each new request to join a group of the user.
+    A foreground daemon replaces an on-demand one, and raises `TrimaranError` if the signed-in user cannot serve.
     """
-    host = ServingHost(options)
-    host.runs_as = lifetime
-    settings, requests_changed = host.settings, asyncio.Event()
-    await _lock(host.home)  # until the tracker has stopped, too
+    if is_on_demand and is_kept_running(options.home_folder) and not is_cluster_of_home(options):
+        options = options_of_home(options.home_folder)  # The caller's mistake must not keep it from resuming.
+    daemon = ServingHost(options, is_on_demand=is_on_demand)
+    if is_on_demand:
+        daemon.home.lock()
+    else:
+        await _take_lock(daemon.home)
     try:
-        async with running_tracker(options.home_folder, map_port=settings.map_port), host:
-            host.settings = replace(settings, on_join_requests=requests_changed.set)
-            session = await host.session()
-            if is_cluster_of_home(host.options):  # no other cluster gets the kept password
-                await sign_in_if_needed(session.login, session.register, settings.home)
-            try:
-                await session.whoami()
-            except TrimaranError as error:
-                if not await host.sign_in_again(error.__cause__):
-                    raise
-            peer_id = session.identity.peer_id
-            notes = asyncio.create_task(_follow_groups(host, requests_changed, on_request))
-            try:
-                await session.serve_while(
-                    lambda: _until_unneeded(host, session, lambda listen: on_ready(peer_id, listen))
-                )
-            finally:
-                notes.cancel()
-    except asyncio.CancelledError:
-        pass  # Ctrl-C and SIGTERM are the usual end
+        async with daemon:
+            raise_descriptor_limit(DESCRIPTORS)
+            if is_on_demand:
+                await daemon.resume()
+            elif load_sign_in(daemon.home.folder) is not None:
+                await daemon.serve()
+            _tune_memory()
+            await daemon.listen()
+            yield daemon
     finally:
-        host.home.unlock()
+        daemon.home.unlock()
 
 
-async def _lock(home: Home) -> None:
-    deadline = time.monotonic() + LOCK_SECONDS_MAX
+async def _take_lock(home: Home) -> None:
+    deadline = time.monotonic() + ACCEPT_SECONDS_MAX
     while True:
         try:
-            return home.lock()
-        except HomeInUseError:
-            if await asyncio.to_thread(peer_lifetime, home.folder) is not None or time.monotonic() > deadline:
-                raise _runs_already(home.folder) from None
+            home.lock()
+        except HomeInUseError as error:
+            will_exit = await asyncio.to_thread(ask_to_exit, home.folder, if_idle=False)
+            if not will_exit or time.monotonic() > deadline:
+                error.hint = (
+                    f"Choose another home with --home, or stop that daemon first: {command_line('stop')}"
+                )
+                raise
             await asyncio.sleep(0.05)
-
-
-async def _until_unneeded(host: ServingHost, session: LocalSession, on_ready: Callable[[str], None]) -> None:
-    on_ready(session.listen_address or "")
-    while True:
-        count, was_called = host.control.count, bool(host.control.calls)
-        await asyncio.sleep(IDLE_SECONDS)
-        is_used = was_called or host.control.count != count or host.page.has_tabs
-        if not (is_used or session.has_work() or host.lifetime is Lifetime.LASTING):
+        else:
+            (home.folder / RESUME).unlink(missing_ok=True)
             return
 
 
-async def _follow_groups(
-    host: Host, changed: asyncio.Event, on_request: Callable[[WaitingRequest], None]
-) -> None:
-    """Let the peer watch each group of the user, and report the new requests to join them."""
-    noted: list[WaitingRequest] = []
-    while True:
-        await changed.wait()
-        changed.clear()
-        try:
-            if engine := host.running_engine:
-                engine.agent.watch_groups(await list_groups(host, own=True))
-            waiting = await waiting_requests(host)
-        except TrimaranError:  # no tracker answers, or the user has signed out
-            await asyncio.sleep(RETRY_SECONDS)
-            changed.set()
-            continue
-        for request in waiting:
-            if request not in noted:
-                on_request(request)
-        noted = waiting
-
-
-def _runs_already(home: Path) -> TrimaranError:
-    return ConflictError(
-        f"A peer already runs in the home {home}.",
-        code="home-in-use",
-        hint=f"Choose another home for this peer with --home, or stop the other one first: {command_line('stop')}",
-    )
+def _tune_memory() -> None:
+    """Exclude all present objects from garbage collection, because most of them stay until the process ends. Otherwise
+    a busy peer spends a fifteenth of its time on examining them, in pauses of tens of milliseconds."""
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
+    # glibc gives large buffers back to the system at once, and new memory costs a page fault for each page (decision 501).
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(M_MMAP_THRESHOLD, 6 << 20)
+        mallopt(M_TRIM_THRESHOLD, 24 << 20)

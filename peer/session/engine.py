@@ -163,6 +163,8 @@ class Engine:
         self.catalog.on_kept_changed = self._tell_keeper
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
         self.on_session_ended: Callable[[], None] = lambda: None
+        self.on_join_requests: Callable[[], None] = lambda: None
+        self._is_resumed = False
         self.listen_address = ""
         self.port_mapping: PortMapping | None = None
         self._limits = Limits()
@@ -194,9 +196,16 @@ class Engine:
         await self.agent.start()
         await self.waiting_shares.start()
         if resume:
+            await self.resume()
+
+    async def resume(self) -> None:
+        """Continue unfinished downloads, synced groups, replicas and public links."""
+        if not self._is_resumed:
+            self._is_resumed = True
             await self.downloads.resume_all()
             self.follower.start()
             self.keepers.start()
+            self.run_in_background(self.guest_server.keep_open())
 
     async def _find_addresses(self, host: str, port: int) -> None:
         """Tell the announcer under which addresses other peers reach this one."""
@@ -358,7 +367,7 @@ class Engine:
         self.on_session_ended()
 
     def join_requests_changed(self) -> None:
-        self.settings.on_join_requests()
+        self.on_join_requests()
 
     def guest_links_allowed(self, group: str, allowed: bool) -> None:
         self.guest_links.set_allowed(group, allowed)

@@ -7,16 +7,10 @@ verbs call.
 from __future__ import annotations
 
 import asyncio
-import ctypes
-import functools
-import gc
-from collections.abc import Awaitable, Callable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from cluster.api.network.descriptors import raise_descriptor_limit
-from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import AnnounceAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.moves import TRACKERS_PATH
@@ -31,7 +25,6 @@ from peer.keep.keepers import saved_keep_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
-from peer.sharing.listener import DESCRIPTORS
 from peer.sharing.waiting_shares import waiting_rows
 from peer.tracker.saved_rights import forget_saved_rights
 from peer.tracker.tracker_search import TrackerSearch
@@ -45,14 +38,14 @@ from trimaran.reports import (
     PsRow,
 )
 
-GC_THRESHOLD: Final = 20_000  # new objects between garbage collections; Python's default is 700
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # of mallopt(3)
-
 
 class SessionEvents:
     """What a session tells its host."""
 
-    async def engine_started(self) -> None: ...
+    def engine_started(self) -> None: ...
+
+    def join_requests_changed(self) -> None:
+        """The requests to join any group of the user may have changed."""
 
     def access_ended(self) -> None:
         """The sign-in has ended or was replaced."""
@@ -85,9 +78,8 @@ class LocalSession(AccountSession):
         self._user_client: TrackerClient | None = None  # of the running engine
         self.engine: Engine | None = None  # while it runs; see `start_engine`
         self._engine_lock = asyncio.Lock()
-        self.is_serving = False  # whether `serve_while` was called
+        self.is_serving = False  # whether `serve` was called
         self.is_closing = False
-        self._fatal_errors: asyncio.Queue[TrimaranError] = asyncio.Queue(1)
 
     async def close(self) -> None:
         self.is_closing = True
@@ -115,6 +107,7 @@ class LocalSession(AccountSession):
                     engine.agent.credentials.session_error
                 )
                 engine.agent.announcer.on_announced = self.events.announced
+                engine.on_join_requests = self.events.join_requests_changed
                 try:
                     await engine.start(resume=resume)
                 except BaseException:
@@ -122,7 +115,7 @@ class LocalSession(AccountSession):
                     raise
                 self.engine = engine
                 self._search_for_trackers(engine)
-                await self.events.engine_started()
+                self.events.engine_started()
             return self.engine
 
     async def _stop_engine(self) -> None:
@@ -143,6 +136,31 @@ class LocalSession(AccountSession):
             await asyncio.to_thread(forget_saved_rights, self.database)
         elif was_running:
             await self.start_engine(resume=True)
+
+    async def reconfigure(self, settings: PeerSettings) -> None:
+        """Use other settings, and restart the engine if it runs. If that fails, go on with the previous settings."""
+        previous, was_running = self._settings, self.engine is not None
+        if settings == previous:
+            return
+        try:
+            await self._use_settings(settings)
+            if was_running:
+                await self.start_engine(resume=True)
+        except TrimaranError:
+            await self._use_settings(previous)
+            if was_running:
+                await self.start_engine(resume=True)
+            raise
+
+    async def _use_settings(self, settings: PeerSettings) -> None:
+        async with self._engine_lock:
+            engine, self.engine = self.engine, None
+            if engine is not None:
+                await engine.stop()
+            self.identity = Identity(self._home, settings.ca, insecure=settings.insecure)
+            client, self._client, self._settings = self._client, None, settings
+            if client is not None:
+                await client.close()
 
     async def use_next_identity(self) -> None:
         """Go on as the peer whose key waits in the home. The goodbye makes the home with the old key announce all again."""
@@ -225,32 +243,10 @@ class LocalSession(AccountSession):
 
     # --- serving --------------------------------------------------------------------------------
 
-    async def serve_forever(self) -> None:
-        await self.serve_while(asyncio.Event().wait)
-
-    async def serve_while(self, work: Callable[[], Awaitable[object]]) -> None:
-        """Offer all shares, continue unfinished downloads, and follow groups. Then do `work`, and return after it."""
-        raise_descriptor_limit(DESCRIPTORS)
-        engine = await self.start_engine(resume=True)
+    async def serve(self) -> None:
+        """Offer all shares, continue unfinished downloads and sync groups, also after each later sign-in."""
+        await (await self.start_engine(resume=True)).resume()
         self.is_serving = True
-        _tune_memory()
-        await engine.downloads.resume_all()
-        engine.follower.start()
-        engine.keepers.start()
-        engine.run_in_background(engine.guest_server.keep_open())
-        working, failing = asyncio.ensure_future(work()), asyncio.create_task(self._fatal_errors.get())
-        try:
-            await asyncio.wait({working, failing}, return_when=asyncio.FIRST_COMPLETED)
-            if failing.done():
-                raise failing.result()
-            working.result()
-        finally:
-            await cancel_and_wait(working, failing)
-
-    def end_serving(self, error: TrimaranError) -> None:
-        """Let `serve_while` raise this error."""
-        if self.is_serving and self._fatal_errors.empty():
-            self._fatal_errors.put_nowait(error)
 
     def has_work(self) -> bool:
         """Whether the user shares, follows or keeps something, has a guest link, or a download that advances."""
@@ -266,16 +262,3 @@ class LocalSession(AccountSession):
             or engine.follower.is_following
             or bool(engine.keepers.by_group)
         )
-
-
-@functools.cache  # once per process
-def _tune_memory() -> None:
-    """Exclude all present objects from garbage collection, because most of them stay until the process ends. Otherwise
-    a busy peer spends a fifteenth of its time on examining them, in pauses of tens of milliseconds."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(GC_THRESHOLD)
-    # glibc gives large buffers back to the system at once, and new memory costs a page fault for each page (decision 501).
-    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
-        mallopt(M_MMAP_THRESHOLD, 6 << 20)
-        mallopt(M_TRIM_THRESHOLD, 24 << 20)

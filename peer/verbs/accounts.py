@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
+import logging
 
 from cluster.api import types as t
 from cluster.api.invite_links import hash_of
-from peer.background.tracker import tracker_for_sign_in
+from cluster.node.errors import NodeError
 from peer.errors import not_signed_in
 from peer.home.account import signed_in, stored_sign_in
 from peer.home.identity import load_sign_in
@@ -14,10 +14,11 @@ from peer.home.kept_account import forget_account, kept_account
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.verbs.host import Host, performs
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.processes import restart_peer
 from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
 from trimaran.settings import HomeOptions, is_cluster_of_home
 from trimaran.verbs.account import Account
+
+log = logging.getLogger("trimaran.peer")
 
 
 @performs(Account.register)
@@ -37,19 +38,21 @@ async def register(host: Host, user: str, password: str, invite: str, on_note: O
 async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> WhoReport:
     home, kept = host.settings.home, kept_password(host.options, user)
     password = _given_or_kept(password, kept)
-    async with tracker_for_sign_in(home), host:
-        report = await sign_in_anywhere(host, user, password)
+    await run_tracker_for_sign_in(host)
+    report = await (await host.session()).login(user, password)
     if kept not in (None, password):
         forget_account(home)
     _save_cluster(host.options, on_note)
-    await asyncio.to_thread(restart_peer, host.options)  # it may have failed for want of a session
+    await host.resume()  # It may have failed for lack of a session.
     return report
 
 
-async def sign_in_anywhere(host: Host, user: str, password: str) -> WhoReport:
-    return await host.here_or_in_peer(
-        lambda: sign_in(host, user, password), lambda peer: peer.account._sign_in(user, password)
-    )
+async def run_tracker_for_sign_in(host: Host) -> None:
+    """Run the home's own tracker even after `stop`, because only a tracker can issue a session."""
+    try:
+        await host.run_tracker()
+    except NodeError as error:  # It may have been started by hand, or other trackers may answer.
+        log.warning("the tracker of this home does not start: %s", error)
 
 
 @performs(Account._sign_in)
@@ -106,7 +109,7 @@ def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
     if (file := save_trackers(options)) is not None:
         on_note(f"The addresses of the trackers are saved in {file}.")
     elif save_new_addresses(options):
-        on_note("The new addresses of the trackers are saved. A running peer uses them after its next start.")
+        on_note("The new addresses of the trackers are saved.")
 
 
 async def add_device_grant(options: HomeOptions, secret: str) -> str:

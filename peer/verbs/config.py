@@ -12,7 +12,9 @@ from peer.settings import peer_addresses
 from peer.verbs.host import Host, performs
 from trimaran.client import Client
 from trimaran.reports import Limits
-from trimaran.settings import ConfigEntry, find_setting
+from trimaran.settings import CLUSTER_KEYS, SETTINGS, ConfigEntry, find_setting
+
+_LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_bytes_per_second"}
 
 
 @performs(Client._config)
@@ -34,20 +36,28 @@ async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_sec
 
 
 async def _change(host: Host, changes: dict[str, str]) -> None:
-    """Validate, save and apply settings. A change replaces the flag or variable with which the daemon was started."""
+    """Apply settings, and save them if they work. Only rate limits take effect without a restart of the engine."""
+    entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}
+    values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}
+    peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)
+    if host.open_session is not None and changes.keys() <= _LIMIT_FIELDS.keys():
+        rates = {_LIMIT_FIELDS[key]: rate for key, rate in values.items()}
+        host.settings = msgspec.structs.replace(host.settings, **rates)
+        (await host.session()).set_limits(host.settings.limits)
+    else:
+        options = replace(host.options, overrides=host.options.overrides | entries)
+        await host.reconfigure(options.reloaded() if changes.keys() & CLUSTER_KEYS else options)
+    await save(host, changes)
+
+
+async def save(host: Host, changes: dict[str, str]) -> None:
+    """Write valid settings to `config.toml`. They replace the flags and variables with which the daemon was started."""
+    if not changes:
+        return
     saved: dict[str, object] = {}
     for key, text in changes.items():
-        parsed = find_setting(key).parse(text) if text else None
+        parsed = SETTINGS[key].parse(text) if text else None
         saved[key] = parsed if isinstance(parsed, bool) else text or None
-    peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)
     await asyncio.to_thread(save_settings, host.options.home_folder, **saved)
     overrides = {key: entry for key, entry in host.options.overrides.items() if key not in changes}
     host.options = replace(host.options, overrides=overrides)
-    if host.open_session is not None:
-        entries = host.options.entries()
-        host.settings = msgspec.structs.replace(
-            host.settings,
-            up_bytes_per_second=entries["limit_upload"].parse(),
-            down_bytes_per_second=entries["limit_download"].parse(),
-        )
-        host.open_session.set_limits(host.settings.limits)

@@ -103,21 +103,6 @@ def _places(
     return places
 
 
-async def _get(
-    linked: Host, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
-) -> r.GetReport:
-    """Download with the peer of a link's home, which another command may run already."""
-    loop = asyncio.get_running_loop()
-
-    def from_thread(progress: r.Progress) -> None:
-        loop.call_soon_threadsafe(on_progress, progress)
-
-    return await linked.here_or_in_peer(
-        lambda: files.get(linked, GROUP, name, to, choices, on_progress),
-        lambda peer: peer._get(GROUP, name, to, choices, from_thread),
-    )
-
-
 # --- file links ---------------------------------------------------------------------------------
 
 
@@ -174,11 +159,10 @@ async def send(
                     kept=shared.kept,
                 )
             )
+            await session.serve()
             with suppress(TimeoutError):
                 async with asyncio.timeout(valid_seconds):
-                    await session.serve_while(
-                        lambda: _report_receivers(session, link.size_bytes, on_progress, on_note)
-                    )
+                    await _report_receivers(session, link.size_bytes, on_progress, on_note)
     except HomeInUseError:
         raise ConflictError(
             f"Another command sends {path} already.",
@@ -255,13 +239,20 @@ async def receive(
     settings, places = _without_trackers(host), _places(meeting, on_note, lan=parsed.lan, dht=parsed.dht)
     home = home_for_receiving(settings.home, parsed, to)
     async with await _link_host(host, settings, home, parsed, places) as linked:
-        on_ready(report := await _get(linked, parsed.name, to, choices, on_progress))
-        if not isinstance(session := linked.open_session, LinkSession):
-            return report  # another command passes it on
+        try:
+            session = await _link_session(linked)
+        except HomeInUseError:
+            raise ConflictError(
+                f"Another command is already downloading this link into {to}.",
+                code="receiving-already",
+                hint="Wait for that command, or end it first.",
+            ) from None
+        on_ready(report := await files.get(linked, GROUP, parsed.name, to, choices, on_progress))
         if seed:
             own = session.link(parsed.name, lan=parsed.lan, dht=parsed.dht)
             on_note(f"Complete. Sharing until Ctrl-C. A link that names this computer: {own}")
-            await session.serve_forever()
+            await session.serve()
+            await asyncio.Event().wait()
         await _serve_others(session, on_note)
         return report
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import difflib
 import stat
+import time
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -36,11 +37,11 @@ from trimaran.errors import (
     usage_error,
 )
 from trimaran.hints import command_line
-from trimaran.protocol import Lifetime
 from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs.files import Files, Links, Transfers
 
 REVISION_SECONDS_MAX: Final = 1.0
+CONNECT_SECONDS: Final = 10.0  # How long an idle daemon waits for a resumed download to find peers.
 Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -63,7 +64,6 @@ async def share(
     on_progress: r.OnProgress,
 ) -> r.ShareReport:
     check_message(message)
-    await host.session()  # before a group is created: another process may have to do all this
     status = await asyncio.to_thread(path.stat)  # a mistyped path creates no group
     is_checked = allow_secrets is not None and not Patterns(allow_secrets).match(path.name)
     if (
@@ -213,7 +213,7 @@ async def get(
         umask=choices.umask,
         down_bytes_per_second=choices.down_bytes_per_second,
         checksum=choices.checksum,
-        gives_up=await _gives_up(host),
+        gives_up=not host.is_persistent,
     )
     return await _download(host, group, name, to, wish, on_progress)
 
@@ -244,13 +244,10 @@ async def get_asking(
 
     A ConsentError is the question. Its `consent` is the answer; before that, pass "".
     """
-    wish = Wish(mode=Mode.REPLACE, selection=Selection(only), consent=consent, gives_up=await _gives_up(host))
+    wish = Wish(
+        mode=Mode.REPLACE, selection=Selection(only), consent=consent, gives_up=not host.is_persistent
+    )
     return await _download(host, group, name, to, wish, on_progress)
-
-
-async def _gives_up(host: Host) -> bool:
-    """Whether a call gives up when no peer has its file. A peer that stays waits for ever."""
-    return host.lifetime is Lifetime.ON_DEMAND or not (await host.session()).is_serving
 
 
 @performs(Transfers.list)
@@ -265,6 +262,7 @@ async def pause(host: Host, shared: str) -> r.Done:
 
 @performs(Transfers.resume)
 async def resume(host: Host, shared: str) -> r.Done:
+    host.needed_until = max(host.needed_until, time.monotonic() + CONNECT_SECONDS)
     return await _done(host, (await host.engine()).downloads.resume(*parse_shared_name(shared)))
 
 
@@ -274,7 +272,7 @@ async def cancel(host: Host, shared: str) -> r.Done:
 
 
 async def _done(host: Host, change: Awaitable[None]) -> r.Done:
-    """Make a change that concerns only this peer. The trackers are asked first: the change may end this process."""
+    """Make a change that concerns only this peer."""
     revision = None
     with suppress(TrackerError):
         async with host.trackers() as trackers:

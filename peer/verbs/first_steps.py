@@ -3,82 +3,117 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+import os
+import time
+import zlib
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from msgspec.structs import asdict
-
 from cluster.api import types as t
+from cluster.api.network.ports import free_port
 from cluster.api.tracker_health import health_in_words
-from peer.background.at_login import do_not_start_at_login, start_at_login
 from peer.background.copied_tracker import set_aside_folder
-from peer.background.peer import start_with_own_port, stop_peer
 from peer.background.tracker import create_tracker, outside_url, reached_at, tracker_report
 from peer.errors import not_signed_in, translated_errors
 from peer.home.home import load_cluster
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import keep_new_account, kept_account
-from peer.home.settings_file import save_settings, save_trackers
-from peer.verbs import copies, groups
+from peer.home.settings_file import save_trackers
+from peer.verbs import config, copies, groups
 from peer.verbs.host import Host, Port, call_peer, performs
 from peer.verbs.key_expiry import admin_warnings, own_key_warnings
 from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.names import is_key_user, name_fault
 from trimaran.client import Client
-from trimaran.connection import peer_lifetime
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
-from trimaran.home import KEEP_RUNNING, chosen_address, has_tracker, lock_holder, other_homes
-from trimaran.protocol import Lifetime
+from trimaran.home import (
+    CHOSEN_ADDRESS,
+    KEEP_RUNNING,
+    chosen_address,
+    has_tracker,
+    home_folder,
+    lock_holder,
+    other_homes,
+)
 from trimaran.reports import OnNote, StartReport, Status, TrackerCount
-from trimaran.settings import HomeOptions, options_of_home, saved_settings, uses_cluster_of_home
+from trimaran.settings import (
+    CLUSTER_KEYS,
+    ConfigEntry,
+    HomeOptions,
+    options_of_home,
+    uses_cluster_of_home,
+)
 
 TRACKER_SECONDS_MAX: Final = 3.0
+BROWSER_SECONDS: Final = 120.0  # How long an idle daemon waits for a browser to open the web UI.
+FIRST_PEER_PORT: Final = 7300
+OTHER_HOMES_PORTS: Final = range(7400, 9900)
 NO_TRACKER: Final = (
     "none reachable, so changes wait; downloads between members continue until their tokens expire."
 )
 
 
-@performs(Client.start)
+@performs(Client._start)
 async def start(
     host: Host,
+    overrides: dict[str, ConfigEntry],
     name: str | None,
-    listen: str | None,
     tracker_port: Port | None,
-    map_port: bool,
-    at_login: bool,
     on_note: OnNote,
 ) -> StartReport:
-    options, home = host.options, host.options.home_folder
+    options, home = replace(host.options, overrides=host.options.overrides | overrides), host.home.folder
     note_unused_name(options, name, on_note)
-    if map_port and "map_port" not in saved_settings(options.home_folder):
-        save_settings(home, map_port=True)
-    for other in other_homes(home) if uses_cluster_of_home(options) else []:
-        try:
-            await keep_running(options_of_home(other))
-        except TrimaranError as error:
-            on_note(f"The peer of another cluster, in {other}, did not start: {error.message}")
-        if at_login:
-            start_at_login(other)
+    if host.is_on_demand and uses_cluster_of_home(options):
+        await _start_other_clusters(home, on_note)
     if load_sign_in(home) is None and kept_account(home) is None:
         options = _prepare_account(options, name, tracker_port)
-    has_started = await keep_running(options, listen)
-    login_file = str(start_at_login(home)) if at_login else None
-    now, usual = await call_peer(options, Client.status), chosen_address(home)
-    is_usual_kept = usual is not None and usual == options.entries()["listen"].value
-    if has_started and is_usual_kept and now.listen not in (None, usual):
+    if host.is_on_demand and host.running_engine is None and not options.entries()["listen"].value:
+        options = options.with_flags(listen=_choose_address(home))
+    if options != host.options:
+        await host.reconfigure(options)
+    has_started = await host.serve()
+    if host.is_on_demand:  # A foreground daemon gets its flags at every start.
+        (home / KEEP_RUNNING).touch()
+        flags = {key: entry.value for key, entry in options.overrides.items() if entry.source == "flag"}
+        await config.save(host, {key: value for key, value in flags.items() if key not in CLUSTER_KEYS})
+    engine, usual = await host.engine(), chosen_address(home)
+    if has_started and usual == host.settings.listen != engine.listen_address:
         on_note(
-            f"{usual} is in use, so this time the peer listens on {now.listen}. A firewall may have to allow that port."
+            f"{usual} is in use, so the daemon listens on {engine.listen_address}. A firewall may have to allow that port."
         )
     return StartReport(
-        **asdict(now),
+        user=engine.signed_in_as,
+        peer_id=engine.peer_id,
+        pid=os.getpid(),
+        listen=engine.listen_address,
         started=has_started,
         has_tracker=has_tracker(home),
         outside_url=outside_url(home),
-        login_file=login_file,
     )
+
+
+async def _start_other_clusters(home: Path, on_note: OnNote) -> None:
+    for other in other_homes(home):
+        try:
+            await call_peer(options_of_home(other), Client.start)
+        except TrimaranError as error:
+            on_note(f"The daemon of another cluster, in {other}, did not start: {error.message}")
+
+
+def _choose_address(home: Path) -> str:
+    """Choose a port that the home keeps, so that a firewall can allow it.
+
+    Homes begin their search at different ports, because the port of a stopped home looks free.
+    """
+    first_port = FIRST_PEER_PORT
+    if home != home_folder(""):
+        first_port = OTHER_HOMES_PORTS[zlib.crc32(bytes(home)) % len(OTHER_HOMES_PORTS)]
+    address = f"0.0.0.0:{free_port(first_port)}"
+    (home / CHOSEN_ADDRESS).write_text(address, encoding="utf-8")
+    return address
 
 
 def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int | None) -> HomeOptions:
@@ -113,33 +148,6 @@ def note_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) ->
         on_note(f"This home has the account {sign_in.user} already, so --name does not count.")
 
 
-async def keep_running(options: HomeOptions, listen: str | None = None) -> bool:
-    """See to it that a peer of this version runs until `stop`. Return whether it had to be started."""
-    lifetime = await asyncio.to_thread(peer_lifetime, options.home_folder)
-    if lifetime is Lifetime.ON_DEMAND:  # a peer that the user or a service runs is left to them
-        (options.home_folder / KEEP_RUNNING).touch()
-    if lifetime in (Lifetime.ON_DEMAND, Lifetime.LASTING):
-        try:
-            with suppress(ConnectionRefusedError):
-                await call_peer(options, lambda peer: peer.account.saved())  # any call tells its version
-                return False
-        except TrimaranError as error:
-            if error.code != "other-version":
-                raise
-            await stop_peer(options.home_folder)
-    await start_with_own_port(options, listen)
-    return True
-
-
-@performs(Client.stop)
-async def stop(host: Host) -> bool:
-    was_running = False
-    for home in (*other_homes(host.options.home_folder), host.options.home_folder):
-        do_not_start_at_login(home)
-        was_running |= await stop_peer(home)
-    return was_running
-
-
 @performs(Client.status)
 async def status(host: Host) -> Status:
     home = host.options.home_folder
@@ -147,7 +155,7 @@ async def status(host: Host) -> Status:
         first_steps = f"If you were sent a link, use `{command_line('join')}`. To begin without one: {command_line('start')}"
         raise not_signed_in(None if host.options.tracker_urls else first_steps)
     own = await (await host.session()).status()
-    peer = None if host.lifetime is Lifetime.COMMAND else lock_holder(home)
+    peer = lock_holder(home) if host.running_engine or host.is_persistent else None
     nodes: dict[str, bool] = {}  # for each tracker, whether it answers
     names, requests, is_signed_in, safety = None, [], True, []
     computers: list[t.OwnPeerView] = []
@@ -242,12 +250,11 @@ async def trackers(host: Host) -> t.StatusAnswer:
 
 @performs(Client.ui)
 async def open_page(host: Host) -> str:
+    host.needed_until = time.monotonic() + BROWSER_SECONDS
     return await host.open_page()
 
 
-@performs(Client._serve)
-async def serve(host: Host, is_lasting: bool) -> None:
-    session = await host.session()
-    if is_lasting:
-        host.runs_as = Lifetime.LASTING
-    await session.serve_forever()
+@performs(Client._keep_serving)
+async def keep_serving(host: Host) -> None:
+    await host.engine()
+    await asyncio.Event().wait()

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import socket
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any, Final, Self, TypeVar
 
 from msgspec import Meta
@@ -16,18 +15,16 @@ from msgspec import Meta
 from cluster.client.client import TrackerClient
 from peer.errors import translated_errors
 from peer.home.account import Account, signed_in, tracker_client
-from peer.home.home import Home, HomeInUseError
+from peer.home.home import Home
 from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
 from peer.settings import PeerSettings, peer_settings
 from state_machine.operations import Operation
 from trimaran.client import Client
 from trimaran.clusters import Clusters
-from trimaran.connection import Connection, connect_to_peer
-from trimaran.home import is_kept_running
-from trimaran.protocol import Lifetime
+from trimaran.connection import Connection
 from trimaran.settings import HomeOptions
-from trimaran.verbs.verb import Verb, name_of
+from trimaran.verbs.verb import name_of
 
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 SendData = Callable[[bytes | memoryview], Awaitable[None]]  # `on_data`; it waits while the client is slow
@@ -50,13 +47,16 @@ def performs(declared: Callable[..., Any]) -> Callable[[Performer], Performer]:
 
 
 class Host(SessionEvents, ABC):
-    """Locks the home only when a verb needs the session. `peer/process/serving.py` adds the control socket and the page."""
+    """The state of a daemon that handlers use. The session opens, and the engine starts, when a handler needs them."""
 
-    def __init__(self, options: HomeOptions) -> None:
+    def __init__(self, options: HomeOptions, *, is_on_demand: bool = False) -> None:
+        """`is_on_demand` is true for a daemon that a client has spawned, and false for a foreground or embedded one."""
         self.options = options
+        self.is_on_demand = is_on_demand
         self.make_session: Callable[[PeerSettings, Home, SessionEvents], LocalSession] = LocalSession
-        self.runs_as = Lifetime.COMMAND
         self.open_session: LocalSession | None = None  # see `session`
+        self.needed_until = 0.0  # The daemon is not idle before this `time.monotonic()`.
+        self.key_sign_in_lock = asyncio.Lock()
         self._opening = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -75,20 +75,19 @@ class Host(SessionEvents, ABC):
         return Home(self.options.home_folder)
 
     @property
-    def lifetime(self) -> Lifetime:
-        """`start` turns a peer that runs on demand into a lasting one."""
-        is_kept = self.runs_as is Lifetime.ON_DEMAND and is_kept_running(self.options.home_folder)
-        return Lifetime.LASTING if is_kept else self.runs_as
+    def is_persistent(self) -> bool:
+        """Whether the daemon serves until it is stopped, because it was started with `start`."""
+        return self.open_session is not None and self.open_session.is_serving
 
     def other(self, options: HomeOptions) -> Self:
-        """Return a host for another home, or for other trackers. The caller closes it."""
+        """Return a host for the home of a send link. The caller closes it."""
         return type(self)(options)
 
     async def session(self) -> LocalSession:
-        """Return the session; lock the home first. Raises `HomeInUseError`, on which a client tries the control socket."""
+        """Return the session; lock the home first. Raises `TrimaranError`, also if no tracker is known."""
         async with self._opening:
+            settings = self.settings
             if self.open_session is None:
-                settings = self.settings
                 self.home.lock()
                 try:
                     self.open_session = await asyncio.to_thread(self.make_session, settings, self.home, self)
@@ -103,7 +102,19 @@ class Host(SessionEvents, ABC):
 
     async def engine(self) -> Engine:
         """Return the running engine; start it first."""
-        return await (await self.session()).start_engine()
+        return await (await self.session()).start_engine(resume=self.is_on_demand)
+
+    async def reconfigure(self, options: HomeOptions) -> None:
+        """Use other options, and restart a running engine if its settings change.
+
+        Raises `TrimaranError` if they do not work, and then goes on with the previous settings.
+        """
+        async with self._opening:
+            if self.open_session is not None and (options.trackers or self.running_engine):
+                await self.open_session.reconfigure(peer_settings(options))
+            self.options = options
+            with suppress(AttributeError):
+                del self.settings
 
     async def close(self) -> None:
         """Stop the engine, and unlock the home. A later verb opens it again."""
@@ -142,38 +153,37 @@ class Host(SessionEvents, ABC):
     async def trackers(self) -> AsyncIterator[TrackerClient]:
         """A client of the trackers without a user. Needs no lock."""
         if self.open_session is not None:
-            yield self.open_session.tracker_client()
+            yield (await self.session()).tracker_client()
         else:
             async with tracker_client(self.options) as client:
                 yield client
 
-    async def here_or_in_peer(self, here: Callable[[], Awaitable[R]], there: Callable[[Client], R]) -> R:
-        """Do something that needs the session. If another process has it, let that one do it; `there` runs in a thread."""
-        try:
-            return await here()
-        except HomeInUseError as in_use:
-            try:
-                return await call_peer(self.options, there)
-            except ConnectionRefusedError:
-                raise in_use from None
+    @abstractmethod
+    async def adopt(self, caller: HomeOptions, *, is_alone: bool) -> None:
+        """Take the caller's options into account before a call. `is_alone`: no other call is running."""
+
+    @abstractmethod
+    async def serve(self) -> bool:
+        """Run the home's tracker and the engine until the daemon is stopped. Return False if it did so already."""
+
+    @abstractmethod
+    async def resume(self) -> None:
+        """Continue what the previous on-demand daemon was doing. Errors are only logged."""
+
+    @abstractmethod
+    async def run_tracker(self) -> None:
+        """Run the home's tracker, if it has one, until the daemon exits. Raises `NodeError`."""
 
     @abstractmethod
     async def open_page(self) -> str:
         """Serve the page, and return its address with a new code."""
 
 
-class _ToRunningPeer(Connection):
-    def _open(self, verb: Verb, *, is_first_attempt: bool) -> socket.socket:
-        if (opened := connect_to_peer(self.options.home_folder)) is None:
-            raise ConnectionRefusedError
-        return opened
-
-
 async def call_peer(options: HomeOptions, call: Callable[[Client], R]) -> R:
-    """Call the process that has the session of a home. Raises ConnectionRefusedError if none answers."""
+    """Call the daemon of a home, which may be this one or that of another cluster. Starts it if necessary."""
     thread = ThreadPoolExecutor(1)  # not one of the loop's few: a download takes long
     try:
-        with Client(Clusters(_ToRunningPeer(options), has_others=False)) as client:
+        with Client(Clusters(Connection(options), has_others=False)) as client:
             return await asyncio.get_running_loop().run_in_executor(thread, call, client)
     finally:
         thread.shutdown(wait=False)

@@ -7,7 +7,7 @@ It finds the home for the link's cluster, and checks that this cluster answers. 
 from __future__ import annotations
 
 import asyncio
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -18,17 +18,16 @@ from cluster.api.tracker_health import health_in_words
 from cluster.api.types import StatusAnswer
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
-from peer.background.peer import start_with_own_port, stop_peer
-from peer.background.tracker import tracker_for_sign_in
 from peer.home.account import signed_in, stored_sign_in, tracker_client
 from peer.home.other_homes import forget_group, note_group
-from peer.verbs.first_steps import TRACKER_SECONDS_MAX, keep_running, note_unused_name
-from peer.verbs.host import Host, Port, performs
+from peer.verbs.accounts import run_tracker_for_sign_in
+from peer.verbs.first_steps import TRACKER_SECONDS_MAX, note_unused_name
+from peer.verbs.host import Host, Port, call_peer, performs
 from peer.verbs.link_use import has_ca_of, use_link
 from trimaran.client import Client
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
-from trimaran.home import first_home, has_tracker, home_of_group, is_kept_running, other_homes, tracker_folder
+from trimaran.home import first_home, has_tracker, home_of_group, other_homes, tracker_folder
 from trimaran.processes import restart_peer
 from trimaran.reports import JoinReport, NewTracker, OnNote, SharedFile
 from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
@@ -50,15 +49,9 @@ async def join(
         parsed = parse_link(link)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from None
-    first, is_for_page = host.options, host.open_session is not None  # others call it apart from the peer
-    if is_for_page:
-        if parsed.type == "tracker":
-            raise usage_error(
-                "This link adds a tracker, which restarts the peer.",
-                f"Type in a terminal: {command_line('join')}",
-            )
-        if (first_folder := first_home(first.home_folder)) != first.home_folder:
-            first = options_of_home(first_folder)
+    first = host.options
+    if (first_folder := first_home(first.home_folder)) != first.home_folder:
+        first = options_of_home(first_folder)
     # Its tracker says which groups the user has. The link may mend what it lacks.
     with suppress(TrimaranError):
         await asyncio.to_thread(restart_peer, first)
@@ -68,20 +61,16 @@ async def join(
         _check_has_no_tracker(home)
     elif parsed.type == "group" and home == first.home_folder and not takes_group_name:
         await _check_name_is_free(first, parsed.subject)
-    if not is_for_page:
-        note_unused_name(options, name, on_note)
-    known = set(options.tracker_urls)
-    async with tracker_for_sign_in(home) if parsed.type == "device" else nullcontext():
-        options, asked = await use_link(host, options, parsed, name, tracker_port, on_note)
+    note_unused_name(options, name, on_note)
+    if parsed.type == "device" and home == host.home.folder:
+        await run_tracker_for_sign_in(host)
+    options, asked = await use_link(options, parsed, name, tracker_port, on_note)
+    await call_peer(options, Client.start)
     if parsed.type == "tracker":
-        tracker, report = await _run_new_tracker(options), JoinReport(user=stored_sign_in(options).user)
+        tracker, report = await _wait_for_new_tracker(options), JoinReport(user=stored_sign_in(options).user)
         with suppress(TrackerError):  # the tracker is there, even if the cluster does not answer just now
             report = await _report_computer(options, first, on_note)
         return msgspec.structs.replace(report, tracker=tracker)
-    is_own_process = is_for_page and home == host.options.home_folder
-    if set(options.tracker_urls) != known and is_kept_running(home) and not is_own_process:
-        await stop_peer(home)  # it may know only addresses that the tracker has left
-    await keep_running(options)
     if parsed.type == "device":
         return await _report_computer(options, first, on_note)
     is_named = await _let_name_lead_to(home, first, parsed.subject, on_note)
@@ -174,10 +163,8 @@ def _check_has_no_tracker(home: Path) -> None:
         )
 
 
-async def _run_new_tracker(options: HomeOptions) -> NewTracker:
-    """Start the peer with the tracker that was just created, and wait until the cluster has admitted the tracker."""
-    await stop_peer(options.home_folder)
-    await start_with_own_port(options)
+async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
+    """Wait until the cluster has admitted the tracker that was just created."""
     config = load_config(tracker_folder(options.home_folder), environment={})
     status: StatusAnswer | None = None
     async with tracker_client(options) as client:

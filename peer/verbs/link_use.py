@@ -28,9 +28,8 @@ from peer.home.home import KEY_FILE, check_home_is_of
 from peer.home.identity import load_sign_in
 from peer.home.kept_account import KeptAccount, forget_account, keep_account, keep_new_account, kept_account
 from peer.home.settings_file import replace_trackers, save_trackers
-from peer.verbs.accounts import sign_in_anywhere
 from peer.verbs.first_steps import TRACKER_SECONDS_MAX, name_needed
-from peer.verbs.host import Host
+from peer.verbs.host import call_peer
 from trimaran.errors import ConflictError, DeniedError
 from trimaran.hints import NEXT_COMPUTER, command_line
 from trimaran.home import kept_ca
@@ -44,7 +43,7 @@ def has_ca_of(options: HomeOptions, link: InviteLink) -> bool:
 
 
 async def use_link(
-    host: Host, options: HomeOptions, link: InviteLink, name: str | None, port: int | None, on_note: OnNote
+    options: HomeOptions, link: InviteLink, name: str | None, port: int | None, on_note: OnNote
 ) -> tuple[HomeOptions, bool]:
     """Use the link, with a new account if the home has none, and leave the home signed in.
 
@@ -74,8 +73,7 @@ async def use_link(
         forget_account(waiting)
     options = replace(options, trackers=trying.trackers)
     if account is not None:
-        async with host.other(options) as joined:
-            await sign_in_anywhere(joined, account.user, account.password)
+        await call_peer(options, lambda client: client.account._sign_in(account.user, account.password))
     return options, asked
 
 

@@ -20,7 +20,6 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 from msgspec.structs import replace
 
 from cluster.api.computer import VARIABLE as MACHINE_VARIABLE
-from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from peer.process.serving import ServingHost
 from peer.session.engine import Engine
@@ -32,13 +31,11 @@ from trimaran.client import Client
 from trimaran.clusters import Clusters
 from trimaran.connection import Connection, connect_to_peer
 from trimaran.errors import TrimaranError
-from trimaran.protocol import Lifetime
 from trimaran.reports import FollowReport, PsRow, SharedFile
 from trimaran.settings import HomeOptions
 from trimaran.verbs.files import Files, Links, Transfers, Trash
 from trimaran.verbs.replicas import Replicas
 from trimaran.verbs.sync import Sync
-from trimaran.verbs.verb import Verb
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -97,31 +94,19 @@ def _home_options(settings: PeerSettings) -> HomeOptions:
 async def _embedded_daemon(settings: PeerSettings, user: str, password: str) -> AsyncIterator[Internals]:
     """Run a home's daemon in this event loop. Signs in first if the home is new."""
     async with ServingHost(_home_options(settings)) as host:
-        host.settings, host.runs_as = settings, Lifetime.LASTING
+        host.settings = settings
         session = await host.session()
         if session.identity.sign_in is None:
             await session.login(user, password)
-        ready = asyncio.Event()
-
-        async def idle() -> None:
-            ready.set()
-            await asyncio.Event().wait()
-
-        serving = asyncio.create_task(session.serve_while(idle))
-        serving.add_done_callback(lambda _: ready.set())
-        try:
-            await ready.wait()
-            if serving.done():
-                serving.result()
-            yield Internals(host, session)
-        finally:
-            await cancel_and_wait(serving)
+        await session.serve()
+        await host.listen()
+        yield Internals(host, session)
 
 
 class _EmbeddedConnection(Connection):
     """Sends every call to the embedded daemon. The usual connection would start a process if that is stopped."""
 
-    def _open(self, verb: Verb, *, is_first_attempt: bool) -> socket.socket:
+    def _open(self, options: HomeOptions) -> socket.socket:
         if (opened := connect_to_peer(self.options.home_folder)) is None:
             raise ConnectionRefusedError(f"the daemon of {self.options.home_folder} is stopped")
         return opened

@@ -13,7 +13,7 @@ from typing import Any
 
 import orjson
 
-from testkit.processes import ROOT, Process
+from testkit.processes import ROOT, Process, kill_daemon
 from testkit.waiting import until
 
 PROGRAM = ("-m", "trimaran")
@@ -87,9 +87,9 @@ class Peer:
         return orjson.loads(out.splitlines()[-1]) if out.strip() else None
 
     async def start(self, *options: str, environment: Mapping[str, str] | None = None) -> None:
-        """Start `peer run` with these options; returns when it serves.
+        """Start a foreground daemon with these options; returns when it serves.
 
-        A command that began while there was no peer works by itself and holds the home. It is ended first.
+        Commands that began while there was no daemon use an on-demand one, which this replaces. They are ended first.
         """
         for _ in range(START_ATTEMPTS):
             for command in list(self.commands):
@@ -102,7 +102,7 @@ class Peer:
 
     async def _start_once(self, options: Sequence[str], environment: Mapping[str, str]) -> bool:
         listen = () if "--listen" in options else ("--listen", "127.0.0.1:0")
-        command = [sys.executable, *self._program, "peer", "run", *self._common, *listen, *options]
+        command = [sys.executable, *self._program, "start", "--foreground", *self._common, *listen, *options]
         process = self.process = Process(
             command, self.log, environment={**_environment(), **environment}, prefix=self._prefix
         )
@@ -131,6 +131,7 @@ class Peer:
                 command.kill()
         if self.process is not None:
             self.process.kill()
+        kill_daemon(self.home)  # A command may have started one.
 
 
 def _environment() -> dict[str, str]:

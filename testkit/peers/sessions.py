@@ -17,7 +17,6 @@ from peer.settings import FollowOptions, PeerSettings, Timings
 from peer.sharing.choices import Given
 from peer.verbs import browse, config, files
 from testkit.trackers.in_memory import PASSWORD, Trackers
-from trimaran.protocol import Lifetime
 from trimaran.reports import (
     FollowReport,
     GetChoices,
@@ -103,11 +102,12 @@ class Session(LocalSession):
 
 
 async def open_session(settings: PeerSettings) -> Session:
-    """Lock a home in this process. While its engine runs, the session answers clients. The caller closes it."""
+    """Lock a home in this process. The session answers clients. The caller closes it."""
     host = ServingHost(options_of(settings))
     host.settings, host.make_session = settings, Session
     session = await host.session()
     assert isinstance(session, Session)
+    await host.listen()
     return session
 
 
@@ -116,21 +116,10 @@ def host_of(session: LocalSession) -> ServingHost:
     return session.events
 
 
-async def serve(session: LocalSession, *, is_peer_run: bool = False) -> asyncio.Task[None]:
-    """Let a session serve, and wait until it does. The caller cancels the task."""
-    host_of(session).runs_as = Lifetime.LASTING if is_peer_run else Lifetime.COMMAND
-    ready = asyncio.Event()
-
-    async def tell_and_wait() -> None:
-        ready.set()
-        await asyncio.Event().wait()
-
-    serving = asyncio.create_task(session.serve_while(tell_and_wait))
-    serving.add_done_callback(lambda _: ready.set())
-    await ready.wait()
-    if serving.done():
-        serving.result()
-    return serving
+async def serve(session: LocalSession) -> asyncio.Task[None]:
+    """Let a session serve. The task fails if the daemon would exit with an error. The caller cancels it."""
+    await session.serve()
+    return asyncio.create_task(host_of(session).wait_for_exit())
 
 
 class Peers:

@@ -69,7 +69,7 @@ class ServingPeer:
         self._running.push_async_callback(session.close)
         if signs_in:
             await session.login(self.user, self.password)
-        self._running.callback((await serve(session, is_peer_run=True)).cancel)
+        self._running.callback((await serve(session)).cancel)
 
     async def stop(self) -> None:
         await self._running.aclose()

@@ -14,7 +14,6 @@ import trimaran
 from testkit.people import Person
 from testkit.ports import free_base_port
 from testkit.processes import wait_until
-from trimaran.connection import peer_lifetime
 from trimaran.errors import Exit, UsageError
 from trimaran.home import lock_holder
 
@@ -74,7 +73,7 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         owner.limits(up_bytes_per_second=1024)
         slow = pod.start("get", "crew/model@1", "--output", str(tmp_path / "three"))
         stack.callback(slow.stop)
-        wait_until(lambda: peer_lifetime(pod.home) is not None, 60, "its peer", [slow])
+        wait_until((pod.home / "config.toml").exists, 60, "its sign-in", [slow])
         with trimaran.connect(pod.home) as its_peer:
             wait_until(
                 lambda: any(row.peers for row in its_peer.transfers.list()), 60, "the transfer", [slow]

@@ -5,6 +5,7 @@ Everything here and in the tests beside it was written against the documented in
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import signal
@@ -169,13 +170,22 @@ class Person:
         return done.error
 
     def start_peer(self, *argv: str) -> dict[str, Any]:
-        self.peer = Process(["peer", "run", "--listen", "127.0.0.1:0", *argv], self.environment)
+        self.peer = Process(["start", "--foreground", "--listen", "127.0.0.1:0", *argv], self.environment)
         return self.peer.ready
 
     def stop_peer(self) -> None:
         if self.peer is not None:
             peer, self.peer = self.peer, None
             assert peer.stop() == 0
+
+    def has_daemon(self) -> bool:
+        """Whether a process holds the lock of the home."""
+        with (self.home / "lock").open() as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return True
+        return False
 
     def row(self, group: str, name: str) -> dict[str, Any] | None:
         """The file's row in `ps`."""

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person
+from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, wait_for
 
 from testkit.processes import wait_until_blocked
 
@@ -146,7 +146,7 @@ def test_from_nothing_to_a_shared_file(
     menu.expect("The new group's name")
     menu.type("menu-crew")
     menu.expect("$ trimaran group create menu-crew")
-    menu.expect("The group menu-crew is created.")
+    menu.expect("Created the group menu-crew.")
 
     # going back from a question, and an answer that is none
     menu.choose("Download files")
@@ -198,7 +198,6 @@ def test_from_nothing_to_a_shared_file(
 
     menu.expect("What would you like to do")
     menu.type("q")
-    menu.expect("Sharing ends with the menu")
     assert menu.exit_code() == 0
     assert "Traceback" not in menu.seen
     assert PASSWORD not in menu.seen
@@ -221,7 +220,7 @@ def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
 
     menu.type("")
     menu.choose("Show the status")
-    menu.expect("small-ana (peer")
+    menu.expect("small-ana on ")
     assert len(menu.expect("What would you like to do").splitlines()) < 5
     menu.type("1")
     menu.expect("You are not in a group yet.")
@@ -335,19 +334,18 @@ def test_a_closed_terminal_leaves_nothing_behind(
 ) -> None:
     ana = Person(cluster.options, tmp_path / "home", "closing-ana")
     ana.ok("register", ana.name)
-    menu: Terminal = terminal(ana.environment)
-    menu.expect("sharing while this menu is open")
+    menu: Terminal = terminal(
+        ana.environment | {"TRIMARAN_HOME": str(tmp_path / "other")}, "--home", str(ana.home)
+    )
     menu.expect("What would you like to do")
-    peer = int((tmp_path / "home" / "lock").read_text())
-    os.kill(peer, 0)
+    wait_for(lambda: ana.ok("status")["pid"], "the daemon to serve")
     menu.type("")
     menu.choose("Show the status")  # a command has handlers of its own for signals
-    menu.expect("closing-ana (peer")
+    menu.expect("closing-ana on ")
     menu.expect("What would you like to do")
     menu.vanish()
     assert menu.exit_code() == 0
-    with pytest.raises(ProcessLookupError):
-        os.kill(peer, 0)
+    assert not ana.has_daemon()
 
 
 def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path) -> None:

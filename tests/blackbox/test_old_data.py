@@ -43,7 +43,7 @@ def test_home(tmp_path: Path, home_format: int, was_killed: bool) -> None:
     if not was_killed:
         shutil.copytree(source, home)
     before = contents(home)
-    for argv in (("ls",), ("start", "--name", "ana"), ("peer", "run"), ("send", __file__)):
+    for argv in (("ls",), ("start", "--name", "ana"), ("start", "--foreground"), ("send", __file__)):
         assert run_in(home, *argv).error["code"] == "home-format"
         assert contents(home) == before
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import signal
 import socket
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, Process, run, wait_for
+from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, run, wait_for
 
 MakePerson = Callable[[str], Person]
 REVISION_ONLY = {"revision"}
@@ -193,7 +194,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     ready = ana.start_peer()
     assert ready.keys() >= {"peer_id", "listen", "pid"}
     assert ready["peer_id"] == ana.ok("status")["peer_id"]
-    ana.refused(5, "peer", "run")
+    ana.refused(5, "start", "--foreground")
 
     source = tmp_path / "grüße 文件.bin"
     source.write_bytes(bytes(range(256)) * 20_000)
@@ -387,17 +388,38 @@ def uploaded(person: Person) -> int:
     return sum(row["uploaded_bytes"] for row in person.ok("transfer", "list"))
 
 
-def test_share_in_the_foreground_serves_until_ctrl_c(person: MakePerson, tmp_path: Path) -> None:
+def test_a_daemon_runs_exactly_while_it_has_something_to_share(person: MakePerson, tmp_path: Path) -> None:
+    ana, ben = person("demand-ana"), person("demand-ben")
+    crew(ana, "demand", ben)
+    assert not ana.has_daemon()
+    for name in ("one", "two"):
+        (tmp_path / name).write_text(name)
+        ana.ok("share", str(tmp_path / name), "--group", "demand")
+    ben.ok("get", "demand/one", "-o", str(tmp_path / "out"))
+    assert not ben.has_daemon(), "a download leaves no process behind"
+
+    os.kill(crashed := ana.ok("status")["pid"], signal.SIGKILL)
+    wait_for(lambda: not ana.has_daemon(), "the end of the daemon")
+    assert ana.ok("status")["pid"] not in (None, crashed), "any command resumes the work"
+    ben.ok("get", "demand/two", "-o", str(tmp_path / "out"))
+
+    assert ana.ok("stop") == {"stopped": True}
+    assert ana.ok("status")["pid"] is None
+    assert not ana.has_daemon(), "looking does not undo `stop`"
+
+    ana.ok("unshare", "demand/one", "--yes")
+    assert ana.has_daemon()
+    ana.ok("unshare", "demand/two", "--yes")
+    assert not ana.has_daemon()
+
+
+def test_a_foreground_daemon_takes_over_the_shares(person: MakePerson, tmp_path: Path) -> None:
     ana, ben = person("foreground-ana"), person("foreground-ben")
     crew(ana, "foreground", ben)
     source = tmp_path / "f"
     source.write_bytes(b"f" * 100_000)
-    serving = Process(["share", str(source), "--group", "foreground"], ana.environment)
-    assert serving.ready["pieces"] >= 1
-    assert ben.ok("get", "foreground/f", "-o", str(tmp_path / "out"))["size_bytes"] == 100_000
-    assert serving.stop() == 0
-    # after a restart, it is shared again
-    ana.start_peer()
+    ana.ok("share", str(source), "--group", "foreground")
+    assert ana.start_peer()["pid"] == ana.ok("status")["pid"]
     wait_for(lambda: ben.ok("ls", "--peers", "foreground/f")["seeders"] >= 1, "sharing again")
     # what changed on disk is said, and not offered
     ana.stop_peer()
@@ -406,23 +428,9 @@ def test_share_in_the_foreground_serves_until_ctrl_c(person: MakePerson, tmp_pat
     wait_for(lambda: (ana.row("foreground", "f") or {}).get("state") == "changed", "the change to be noticed")
 
 
-def test_a_second_share_goes_on_when_the_first_ends(person: MakePerson, tmp_path: Path) -> None:
-    """It said that the running peer serves it, and ended; then the first command did, and nobody served it."""
-    ana, ben = person("second-ana"), person("second-ben")
-    crew(ana, "second", ben)
-    for name in ("one", "two"):
-        (tmp_path / name).write_text(name)
-    first = Process(["share", str(tmp_path / "one"), "--group", "second"], ana.environment)
-    second = Process(["share", str(tmp_path / "two"), "--group", "second"], ana.environment)
-    assert second.ready["name"] == "two"
-    assert first.stop() == 0
-    for name in ("one", "two"):
-        ben.ok("get", f"second/{name}", "-o", str(tmp_path / "out"))
-    assert second.stop() == 0
-
-
-def test_a_get_goes_on_when_the_command_that_served_it_ends(person: MakePerson, tmp_path: Path) -> None:
-    """Its download was in that command's process, and ended with it (exit 7)."""
+def test_a_get_goes_on_when_the_command_that_started_the_daemon_ends(
+    person: MakePerson, tmp_path: Path
+) -> None:
     ana, ben = person("handed-ana"), person("handed-ben")
     crew(ana, "handed", ben)
     ana.start_peer()
@@ -461,9 +469,9 @@ def test_a_port_in_use_is_a_conflict(person: MakePerson) -> None:
     ana = person("port-ana")
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        error = ana.refused(5, "peer", "run", "--listen", f"127.0.0.1:{port}")
+        error = ana.refused(5, "start", "--foreground", "--listen", f"127.0.0.1:{port}")
     assert error["code"] == "cannot-listen"
-    ana.refused(2, "peer", "run", "--listen", "no-such-host.invalid:0")
+    ana.refused(2, "start", "--foreground", "--listen", "no-such-host.invalid:0")
 
 
 def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:

@@ -152,7 +152,7 @@ def test_a_version_goes_from_ci_to_a_node_a_server_a_pod_and_another_job(tmp_pat
         ):
             followers.append(computer.start([*command, "--json"]))
             stack.callback(followers[-1].kill)
-        assert all(first_answer(each)["mirror"] for each in followers)
+        assert all(first_answer(each)["mode"] == "mirror" for each in followers)
 
         def rollout() -> Any:
             return ana.answer("rollout", "crew/model")

@@ -54,7 +54,11 @@ def test_a_unit_runs_what_exists_as_a_user_of_its_own(unit: Path) -> None:
     users = (UNITS / "trimaran.sysusers.conf").read_text()
     assert f"u {service['User']} " in users
     assert service["User"] != "root"
-    assert service["ExecStart"].split()[1:3] in (["tracker", "run"], ["peer", "run"], ["cluster", "snapshot"])
+    assert service["ExecStart"].split()[1:3] in (
+        ["tracker", "run"],
+        ["start", "--foreground"],
+        ["cluster", "snapshot"],
+    )
     assert service["NoNewPrivileges"] == "yes"
 
 

@@ -55,7 +55,6 @@ async def test_no_command_outlives_its_peer(
 
 
 async def test_a_command_begun_while_its_peer_was_dead_ends_when_it_comes_back(peer: Peer) -> None:
-    """`share` in a home without a peer serves by itself, for as long as it may: `peer run` would find the home in use."""
     command = asyncio.create_task(peer.run("share"))
     await begun(peer)
     (process,) = peer.commands

@@ -228,20 +228,6 @@ def test_a_wait_that_ends_early_says_that_the_input_is_shared(
         client.share_stream(io.BytesIO(b"x"), "x", "crew", wait=True)
 
 
-def test_status_knows_of_a_command_that_serves(ana: Person, tmp_path: Path) -> None:
-    writer = person(tmp_path)
-    writer.variables["TRIMARAN_KEY"] = (
-        trimaran.connect(ana.home).keys.create("crew", "w", write=True).key or ""
-    )
-    (tmp_path / "note").write_text("x")
-    with start(writer, "share", str(tmp_path / "note")) as share:
-        try:
-            assert share.stderr and any(b"Serving" in line for line in share.stderr)
-            assert b"A command serves" in shell(writer, "trimaran status").stdout
-        finally:
-            share.terminate()
-
-
 def test_a_pipe_goes_through_a_link(tmp_path: Path) -> None:
     sender, receiver = person(tmp_path / "sender"), person(tmp_path)
     (spool := sender.home / "spool").mkdir(parents=True)

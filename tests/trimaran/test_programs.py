@@ -20,7 +20,7 @@ from testkit.people import ROOT, Person
 from testkit.ports import free_base_port
 from testkit.processes import wait_until
 from testkit.wheel import install_wheel
-from trimaran.home import is_kept_running, lock_holder
+from trimaran.home import lock_holder
 from trimaran.settings import options_of_home
 
 pytestmark = pytest.mark.slow
@@ -195,7 +195,6 @@ try:
 except ChildProcessError:
     pass
 """)
-    assert "home-in-use" not in (ben.person.home / "background.log").read_text(), "several peers were started"
     wait_until(lambda: lock_holder(ben.person.home) is None, 120, "the end of the peer", [])
 
 
@@ -244,13 +243,7 @@ assert not client.share("model", "lab").is_group_new
         lab.run("stop")
 
 
-def test_follow_keeps_a_peer_that_the_library_has_started(ben: Programmer) -> None:
-    ben.run("import trimaran; trimaran.connect().transfers.list()")
-    ben.person.answer("sync", "add", "crew", str(ben.folder / "crew"))
-    assert is_kept_running(ben.person.home)
-
-
-def test_a_client_of_another_version_says_so(ben: Programmer) -> None:
+def test_a_client_that_a_restart_does_not_help_names_the_versions(ben: Programmer) -> None:
     ben.person.answer("start")
     ben.run("""
 import trimaran
@@ -260,5 +253,5 @@ try:
     trimaran.connect().transfers.list()
     raise AssertionError
 except trimaran.errors.ConflictError as error:
-    assert error.code == "other-version" and "9.0.0" in error.message and error.hint.endswith("trimaran start")
+    assert error.code == "other-version" and "9.0.0" in error.message
 """)

@@ -172,7 +172,7 @@ def test_every_command_of_the_contract_exists() -> None:
         transfer/list transfer/pause transfer/resume transfer/cancel
         group/create group/list group/join group/leave group/delete group/log group/config
         member/list member/accept member/remove member/unban member/role device/list device/remove
-        peer/run config tracker/local tracker/init invite/create invite/list invite/revoke tracker/run
+        config tracker/local tracker/init invite/create invite/list invite/revoke tracker/run
         cluster/status cluster/config cluster/remove cluster/move-leader cluster/snapshot cluster/rotate-ca
     """
     for path in contract.split():

@@ -26,14 +26,6 @@ AnyPath: TypeAlias = str | os.PathLike[str]
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 
-class Runs(Enum):
-    """The process that performs a verb."""
-
-    IN_PEER = auto()  # the peer of the home, which is started if it does not run
-    ANYWHERE = auto()  # that peer if it runs; else a process for this call only
-    APART = auto()  # never that peer: the verb starts or stops it, or needs no account
-
-
 class Asks(Enum):
     """The cluster that gets a call, when the home has several."""
 
@@ -51,7 +43,6 @@ class Verb:
     is_for_page: bool
     is_repeatable: bool
     asks: Asks
-    runs: Runs
 
     @functools.cached_property
     def types(self) -> dict[str, Any]:
@@ -106,7 +97,7 @@ def name_of(method: Callable[..., Any]) -> str:
 
 
 def verb(
-    *, page: bool = False, repeatable: bool = False, asks: Asks = Asks.GROUP, runs: Runs = Runs.IN_PEER
+    *, page: bool = False, repeatable: bool = False, asks: Asks = Asks.GROUP
 ) -> Callable[[Method], Method]:
     """Declare a method of a `Subject` as a verb.
 
@@ -115,7 +106,7 @@ def verb(
     """
 
     def declare(method: Method) -> Method:
-        declared = Verb(name_of(method), method, page, repeatable, asks, runs)
+        declared = Verb(name_of(method), method, page, repeatable, asks)
         VERBS[declared.name] = declared
 
         @functools.wraps(method)

@@ -8,6 +8,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from trimaran.home import home_folder
+from trimaran.settings import variable_of
 
 _WITH_SUBCOMMANDS = frozenset(
     {
@@ -21,7 +22,6 @@ _WITH_SUBCOMMANDS = frozenset(
         "invite",
         "key",
         "trash",
-        "peer",
         "tracker",
         "cluster",
     }
@@ -52,6 +52,22 @@ def command_first(arguments: Sequence[str]) -> list[str]:
                 break
         index += 1
     return [*command, *options, *arguments[index:]]
+
+
+def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:
+    """Return the variables that pass the options of `trimaran --home DIR` to the menu. None if there are other words."""
+    variables = {}
+    words = iter(arguments)
+    for word in words:
+        option, _, value = word.partition("=")
+        if option in _OPTIONS_WITH_VALUE:
+            value = value or next(words, "")
+        elif word == "--insecure":
+            value = "true"
+        if not value or option not in (*_OPTIONS_WITH_VALUE, "--insecure"):
+            return None
+        variables[variable_of(option.removeprefix("--"))] = value
+    return variables
 
 
 def with_streams(words: Sequence[str]) -> list[str]:

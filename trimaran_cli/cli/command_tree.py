@@ -34,7 +34,7 @@ but resumable, 8 integrity, 9 no space, 130 interrupted.
 # list of commands loads none of their modules. A test compares the two. The first group must fit one screen.
 COMMANDS: dict[str, dict[str, str]] = {
     "Every day": {
-        "start first_steps.start:start": "Keep Trimaran running in the background, until `trimaran stop`.",
+        "start first_steps.start:start": "Keep the daemon running until `trimaran stop`.",
         "status status:status": "Show the state of this device, its trackers and its groups.",
         "ui ui:ui": "Open the web UI in a browser.",
         "share files:share": "Share files or folders with a group.",
@@ -75,9 +75,8 @@ COMMANDS: dict[str, dict[str, str]] = {
         "device device:app": "List and remove the devices on which you are logged in.",
     },
     "Running": {
-        "stop first_steps.start:stop": "Stop the background peer, and the tracker of this home if it has one.",
+        "stop first_steps.start:stop": "Stop the daemon, and the tracker of this home if it has one.",
         "config config:config": "Show the settings and their sources, or change one.",
-        "peer peer:app": "Run a peer.",
         "tracker operating.tracker:app": "Create a cluster of trackers, and run its nodes.",
         "cluster operating.cluster:app": "Show the state of the cluster, and manage it as an operator.",
         "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this computer.",

@@ -1,7 +1,7 @@
 """The entry point of the `trimaran` command: runs a command line, and ends with its exit code.
 
 `trimaran/__main__.py` calls `main`, and the menu calls `dispatch` for each command that the user chooses. A command's
-module is loaded when the command is used (`command_tree.py`). So are the four modules that are imported late here.
+module is loaded when the command is used (`command_tree.py`). So are the modules that are imported late here.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ from trimaran.ownership import refuse_planted
 from trimaran.processes import restart_peer
 from trimaran.settings import KEY_VARIABLES, HomeOptions, key_in_environment
 from trimaran.spool import NOTHING_KEPT
+from trimaran_cli.client import CommandClient, release_daemons
 from trimaran_cli.common_options import DEFAULTS
 from trimaran_cli.output import Output
 from trimaran_cli.signals import treat_signals_as_ctrl_c
 
-from .arguments import command_first, home_of, with_streams
+from .arguments import command_first, home_of, menu_environment, with_streams
 from .command_tree import build_app, overview
 from .usage_errors import parser_error
 
@@ -54,6 +55,8 @@ def main() -> NoReturn:
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open until the process ends
     exit_code = dispatch(sys.argv[1:])
+    with suppress(KeyboardInterrupt):
+        release_daemons()
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, AttributeError):  # the terminal is gone, or the stream was closed
             stream.flush()
@@ -77,12 +80,13 @@ def _run(arguments: list[str]) -> int:
     if arguments in (["--help"], ["-h"]):
         print(overview(), flush=True)
         return 0
-    if not arguments:
-        if sys.stdin.isatty() and sys.stdout.isatty():
-            from trimaran_cli.menu.main import run_menu  # noqa: PLC0415
+    if (variables := menu_environment(arguments)) is not None and sys.stdin.isatty() and sys.stdout.isatty():
+        from trimaran_cli.menu.main import run_menu  # noqa: PLC0415
 
-            key_in_environment()  # refuses an empty one
-            return run_menu(dispatch)
+        os.environ.update(variables)
+        key_in_environment()  # refuses an empty one
+        return run_menu(dispatch)
+    if not arguments:
         print(overview(), flush=True)
         return 2  # a missing command is a usage error, as it is for `uv`
     words = with_streams(command_first(arguments))
@@ -121,8 +125,6 @@ def _use_key(options: HomeOptions, key: str) -> None:
     """Sign in with the access key of the environment. No process that this one starts gets it."""
     for variable in KEY_VARIABLES:
         os.environ.pop(variable, None)
-    from trimaran_cli.client import CommandClient  # noqa: PLC0415
-
     with CommandClient(options) as client:
         client.account.use_key(key)
 

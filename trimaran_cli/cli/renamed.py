@@ -49,6 +49,7 @@ RENAMED = {
     "doctor": "tracker doctor",
     # The daemon.
     "peer limits": "config",
+    "peer run": "start --foreground",
     # Invites.
     "cluster invitation": "invite create --account",
     "tracker invite": "invite create --tracker",

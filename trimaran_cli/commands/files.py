@@ -117,7 +117,7 @@ def share(
     peer_settings(common)  # without trackers, all paths would fail alike
     for path in paths:
         path.expanduser().stat()  # a name with spaces and without quotes must share nothing
-    out, errors, is_waiting = Output.of(common), [], False
+    out, errors = Output.of(common), []
     with CommandClient(common) as client:
         group = group or client.only_group()
 
@@ -161,8 +161,7 @@ def share(
 
         for path in paths:
             try:
-                _print_share(out, report := share_one(path, creates_group=yes or not sys.stdin.isatty()))
-                is_waiting |= report.is_waiting
+                _print_share(out, share_one(path, creates_group=yes or not sys.stdin.isatty()))
             except TrimaranError as error:
                 if len(paths) == 1 or error.code in (
                     "declined",
@@ -176,8 +175,6 @@ def share(
                 errors.append(error)
         if wait and not errors and not out.json:
             out.lines("You can switch this computer off.")
-        if len(errors) < len(paths) and not wait and not (is_waiting and client.has_lasting_peer(group)):
-            client.serve_unless_peer_runs(group, out)
     return errors[0].exit_code if errors else Exit.DONE
 
 

@@ -12,7 +12,6 @@ import msgspec
 from cyclopts import Parameter
 
 from trimaran.client import own_umask
-from trimaran.connection import has_background_peer
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
@@ -65,7 +64,9 @@ def get(
         ),
     ] = (),
     limit_download: DownloadLimit = "",
-    seed: Annotated[bool, Parameter(help="When complete, go on sharing until Ctrl-C.")] = False,
+    seed: Annotated[
+        bool, Parameter(help="Keep seeding afterwards: until `stop`, or for a send link until Ctrl-C.")
+    ] = False,
     replace: Annotated[
         bool,
         Parameter(help="Replace what is in the folder under this name. Changes of yours go to the trash."),
@@ -129,14 +130,9 @@ def get(
                     f"{option} is not possible for magnet links and torrent files.", "Leave it out."
                 )
             _get_torrent(client, shared[0], output, rate, group, out)
-            if group and not seed and not has_background_peer(client.home_of(group)):
-                out.note(f"The group can get it while this peer runs: {command_line('peer run')}")
             exit_code: int = Exit.DONE
         else:
             selected = _selected(shared, include)
-            group, *other_groups = dict.fromkeys(name.partition("/")[0] for name in selected)
-            if seed and any(client.home_of(other) != client.home_of(group) for other in other_groups):
-                raise usage_error("--seed is for groups of one cluster.", "Run one command for each group.")
             with ProgressDisplay(out) as display:
                 get_one = partial(
                     client.get,
@@ -150,9 +146,9 @@ def get(
                     partial(get_one, name, include=patterns) for name, patterns in selected.items()
                 ]
                 exit_code = _get_all(client, calls, out, display)
-        if seed and exit_code == Exit.DONE and not client.has_lasting_peer(group):
-            out.note("Complete. Sharing until Ctrl-C.")
-            client.serve(group)
+        if seed and exit_code == Exit.DONE:
+            client.start(on_note=out.note)
+            out.note(f"The daemon keeps seeding. To end that: {command_line('stop')}")
         return exit_code
 
 

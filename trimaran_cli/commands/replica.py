@@ -55,14 +55,8 @@ def add(
     quota_bytes = parse_size(quota) if quota else None
     out = Output.of(common)
     with CommandClient(common) as client:
-        report = _add(client, group, folder or None, quota_bytes)
+        report = client.replicas.add(group, folder or None, quota_bytes=quota_bytes)
     out.answer(report, lambda: _print_local(out, [report]))
-
-
-def _add(client: CommandClient, group: str, folder: str | None, quota_bytes: int | None) -> KeepReport:
-    if not client.has_lasting_peer(group):
-        client.start()
-    return client.replicas.add(group, folder, quota_bytes=quota_bytes)
 
 
 @app.command
@@ -224,7 +218,7 @@ def offer_replica(client: CommandClient, out: Output, report: JoinReport) -> Non
     for group in [name for name in groups if name not in excluded][:SHOWN_MAX]:
         may_ask = sys.stdin.isatty() and not report.home and has_tracker(client.home_of(group))
         if may_ask and agrees(f"Also store a replica of {group} on this device, for redundancy?"):
-            _print_local(out, [_add(client, group, None, None)])
+            _print_local(out, [client.replicas.add(group)])
         else:
             command = command_line("replica add", group, home=report.home)
             out.note(f"If this device is usually on, it can store a replica of {group}: {command}")

@@ -94,13 +94,11 @@ def add(
         trimaran sync add prod /srv/models --mode mirror --exec /usr/local/bin/reload
         trimaran sync add crew/campaign ~/Campaign --mode send-only
     """
-    out, group = Output.of(common), shared.partition("/")[0]
+    out = Output.of(common)
     max_size_bytes, quota_bytes = parse_size(max_size or "0"), parse_size(quota or "0")
 
     def begin() -> None:
         with CommandClient(common) as client, ProgressDisplay(out) as display:
-            if not foreground and not client.has_lasting_peer(group):
-                client.start()
             report = client.sync.add(
                 shared,
                 folder or None,
@@ -120,9 +118,9 @@ def add(
     if not foreground:
         begin()
         return 0
-    from trimaran_cli.own_peer import run_peer_for  # noqa: PLC0415 - the engine takes long to load
+    from trimaran_cli.foreground import run_in_foreground  # noqa: PLC0415 - the engine takes long to load
 
-    return run_peer_for(common, begin, out.note)
+    return run_in_foreground(common, begin, out.note)
 
 
 @app.command

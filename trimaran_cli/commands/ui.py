@@ -12,7 +12,6 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.hints import command_line
 from trimaran.settings import options_of_home
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -41,16 +40,11 @@ def ui(
             webbrowser.open(address)
 
     if not common.tracker_urls:
-        from trimaran_cli.own_peer import welcome  # noqa: PLC0415 - the server takes long to load
+        from trimaran_cli.foreground import welcome  # noqa: PLC0415 - the server takes long to load
 
         return welcome(show, lambda name, link: asyncio.to_thread(_begin, common.home_folder, name, link))
     with CommandClient(common) as client:
         show(client.ui())
-        if not client.has_lasting_peer():
-            out.note(
-                f"It is there until you press Ctrl-C. To keep it without this command: {command_line('start')}"
-            )
-            client.serve(None, is_lasting=True)
     return None
 
 
@@ -60,11 +54,10 @@ def _has_screen() -> bool:
 
 
 def _begin(home: Path, name: str, link: str) -> str:
-    """Make the account and start the background peer. Return the address of its page."""
+    """Make the account and start the daemon. Return the address of its page."""
     with CommandClient(options_of_home(home)) as client:
         if link:
             client.join(link, name=name)
         else:
             client.start(name=name)
-    with CommandClient(options_of_home(home)) as client:  # now with trackers
         return client.ui()

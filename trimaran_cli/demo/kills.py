@@ -56,6 +56,6 @@ class Kills:
         self._narrator.tell(f"After {seconds:.1f} s {new_leader} is the new leader.", style="green")
 
     async def _kill_seeder(self) -> None:
-        self._network.peers["ben"].kill()
+        self._network.kill_peer("ben")
         self.report["seeder_killed"] = "ben"
         self._narrator.tell("kill -9 of ben's peer, a seeder. ana's peer sends the rest.", style="red")

@@ -32,7 +32,7 @@ async def lose_the_sharers_computer(network: Network, narrator: Narrator) -> boo
     narrator.tell(
         f"In another group, dan's computer is a keeper. ana shares {file.name}, and waits until it has it."
     )
-    network.peers["ana"].kill()
+    network.kill_peer("ana")
     await asyncio.to_thread(shutil.rmtree, network.folder / "ana")
     narrator.tell(
         "ana's computer is destroyed: kill -9 of her peer, and her home and file are deleted.", style="red"

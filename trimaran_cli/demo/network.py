@@ -8,17 +8,18 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 from cluster.api.network.ports import free_port
+from cluster.node.local_cluster import LocalCluster, prepare
 from trimaran.client import Client
 from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.processes import BackgroundCommand
-from trimaran.reports import GetReport, Progress, Trackers
+from trimaran.processes import start_daemon, stop_daemon, wait_for_exit
+from trimaran.reports import GetReport, Progress, StartReport, Trackers
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
@@ -30,33 +31,29 @@ class Network:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.nodes: list[dict[str, Any]] = []  # id, http and pid of each tracker
-        self.peers: dict[str, BackgroundCommand] = {}  # by user
+        self.peers: dict[str, StartReport] = {}  # by user
+        self._homes: set[Path] = set()  # in which a daemon may run
         self._ca = ""
-        self._cluster: BackgroundCommand | None = None
+        self._cluster: LocalCluster | None = None
 
     async def start_trackers(self) -> None:
         # Two demos at a time begin at different ports. Three nodes need three ports, and three more for Raft.
         base_port = free_port(17000 + os.getpid() % 1000 * 10, also_above=(1, 2, 100, 101, 102))
-        self._cluster = self._command(
-            *("tracker", "local", "--nodes", "3", "--base-port", str(base_port)),
-            *("--data-dir", str(self.folder / "trackers")),
-            log="trackers.log",
-        )
-        ready = await asyncio.to_thread(self._cluster.wait_until_ready)
-        self.nodes = ready["nodes"]
-        self._ca = ready["ca"] or ""
+        self._cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port, insecure=False))
+        await self._cluster.start()
+        self.nodes = [{"id": node.id, "http": node.http, "pid": node.pid} for node in self._cluster.nodes]
+        self._ca = str(self._cluster.ca)
 
     async def start_peer(self, user: str) -> None:
         """Register a user, and run a peer that is signed in as that user."""
         password = os.urandom(12).hex()
+        await asyncio.to_thread(start_daemon, self._options(user), {"TRIMARAN_MACHINE": user})
         await self.call(user, lambda client: client.account.register(user, password))
-        options = self._options(user)
-        self.peers[user] = self._command(
-            *("peer", "run", "--home", options.home, "--listen", "127.0.0.1:0"),
-            log=f"{user}.log",
-            environment=options.environment() | {"TRIMARAN_MACHINE": user},  # as if on a computer of its own
-        )
-        await asyncio.to_thread(self.peers[user].wait_until_ready)
+        self.peers[user] = await self.call(user, lambda client: client.start(listen="127.0.0.1:0"))
+
+    def kill_peer(self, user: str) -> None:
+        os.kill(self.peers[user].pid, signal.SIGKILL)
+        wait_for_exit(self.peers[user].pid)
 
     async def create_group(self, group: str, owner: str, members: Iterable[str]) -> None:
         await self.call(owner, lambda client: client.groups.create(group))
@@ -122,17 +119,13 @@ class Network:
 
     async def stop(self) -> None:
         """Stop all peers, then the trackers."""
-        await asyncio.gather(*(asyncio.to_thread(peer.stop) for peer in self.peers.values()))
+        await asyncio.gather(*(asyncio.to_thread(stop_daemon, home) for home in self._homes))
         if self._cluster is not None:
-            await asyncio.to_thread(self._cluster.stop)
-
-    def _command(
-        self, *arguments: str, log: str, environment: Mapping[str, str] | None = None
-    ) -> BackgroundCommand:
-        return BackgroundCommand(*arguments, log=self.folder / log, environment=environment)
+            await self._cluster.stop()
 
     def _options(self, user: str) -> HomeOptions:
         """The options of a command that `user` runs."""
+        self._homes.add(self.folder / user)
         return HomeOptions(
             home=str(self.folder / user), trackers=",".join(node["http"] for node in self.nodes), ca=self._ca
         )

@@ -81,7 +81,7 @@ class Story:
         peers = [(user, self.network.peers[user]) for user in USERS]
         self.narrator.tell(
             "Three users run a peer each.",
-            *(f"{user}  {peer.ready['listen']}  process {peer.pid}" for user, peer in peers),
+            *(f"{user}  {peer.listen}  process {peer.pid}" for user, peer in peers),
         )
 
     async def _create_group(self) -> None:

@@ -1,44 +1,33 @@
-"""The peer of this home, which runs while the menu is open, unless `trimaran start` keeps it running anyway.
-
-The menu (`main.py`) starts and stops it. The settings that the user chooses in the menu are written to this process's
-environment, where commands read them.
-"""
+"""The menu's home and daemon. The settings that the user chooses go into the environment, where commands read them."""
 
 from __future__ import annotations
 
 import os
+import threading
 from contextlib import suppress
 from pathlib import Path
 
-from rich.console import Console
-
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count
-from trimaran.hints import command_line
-from trimaran.home import has_tracker, lock_holder
-from trimaran.processes import BackgroundCommand
+from trimaran.home import has_tracker
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
-from trimaran_cli.output import Output
 
 
 class BackgroundProcesses:
-    """Stops the peer at the end of the `with` block."""
+    """Keeps the daemon from exiting until the end of the `with` block, so that downloaded files are seeded."""
 
-    def __init__(self, console: Console) -> None:
-        self._console = console
-        self._peer: BackgroundCommand | None = None
+    def __init__(self) -> None:
+        self._client: CommandClient | None = None
+        self._waiting: threading.Thread | None = None
 
     def __enter__(self) -> BackgroundProcesses:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._peer is not None and self._peer.is_alive:
-            with suppress(OSError):  # the terminal may be gone
-                self._console.print(
-                    f"Sharing ends with the menu. To share without it, run: {command_line('peer run')}"
-                )
-            self._peer.stop()
+        if self._client is not None and self._waiting is not None:
+            self._client.close()
+            self._waiting.join()
 
     def knows_trackers(self) -> bool:
         return bool(HomeOptions().resolved().tracker_urls)
@@ -56,26 +45,21 @@ class BackgroundProcesses:
             return client.account.saved().user
 
     def start_peer(self) -> None:
-        """Start the home's peer unless it runs, so that downloads and shares continue between the commands."""
-        common = HomeOptions().resolved()
-        if (self._peer is not None and self._peer.is_alive) or lock_holder(common.home_folder):
+        """Keep a call open in a thread. A daemon is not idle while it has a call."""
+        if self._waiting is not None and self._waiting.is_alive():
             return
-        self._peer = BackgroundCommand(
-            *("peer", "run", "--home", str(common.home_folder)),
-            log=common.home_folder / "peer.err",
-            environment=common.environment(),
-        )
-        try:
-            self._peer.wait_until_ready()
-        except TrimaranError as error:
-            Output().error(error)
+        client = self._client = CommandClient(HomeOptions().resolved())
+
+        def wait() -> None:
+            with suppress(TrimaranError):  # The commands that need the daemon report what is wrong.
+                client._keep_serving()
+
+        self._waiting = threading.Thread(target=wait, daemon=True)
+        self._waiting.start()
 
     def summary(self) -> str:
-        """The state of trackers and peer, for the menu's title."""
-        common = HomeOptions().resolved()
-        trackers = f"{format_count(len(common.tracker_urls), 'tracker')} known"
-        if has_tracker(common.home_folder):  # it has several URLs
-            trackers = "this home has a tracker"
-        if self._peer is not None and self._peer.is_alive:
-            return f"{trackers} · sharing while this menu is open"
-        return f"{trackers} · a peer runs in this home" if lock_holder(common.home_folder) else trackers
+        """The state of the trackers, for the menu's title."""
+        options = HomeOptions().resolved()
+        if has_tracker(options.home_folder):  # it has several URLs
+            return "this home has a tracker"
+        return f"{format_count(len(options.tracker_urls), 'tracker')} known"

@@ -36,7 +36,7 @@ def run_menu(dispatch: Dispatch) -> int:
     """Run commands with `dispatch` until the user quits. Returns the exit code."""
     console = Console(highlight=False)
     console.print(Panel.fit("[bold]Trimaran[/bold]\nShare files with groups of people", border_style="cyan"))
-    with BackgroundProcesses(console) as background, _orderly_exit():
+    with BackgroundProcesses() as background, _orderly_exit():
         try:
             _loop(console, background, dispatch)
         except (KeyboardInterrupt, EOFError):
@@ -80,7 +80,7 @@ def _loop(console: Console, background: BackgroundProcesses, dispatch: Dispatch)
 
 
 def _orderly_exit() -> AbstractContextManager[None]:
-    """SIGTERM and a closed terminal quit the menu, so that its background processes are stopped.
+    """SIGTERM and a closed terminal quit the menu, so that an idle daemon exits with it.
 
     Ctrl-C also works if the program that started the menu ignores SIGINT.
     """

@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 import pytest
 
 from cluster.node.process import configure_log
+from peer.process.log import log_to_home
 from peer.settings import GuestAddress
 from peer.verbs.errors import user_error
 from testkit.peers.devices import Devices
-from trimaran_cli.log import log_to_home
 
 SECRET = secrets.token_urlsafe(16)
 MALFORMED = [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import itertools
 import os
 import socket
@@ -19,13 +18,12 @@ from peer.process.serving import ServingHost
 from testkit.peers.sessions import Peers, Session, get, open_session, options_of, serve, share
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
-from trimaran.connection import peer_lifetime
-from trimaran.errors import Exit, NotFoundError, TrimaranError, UnavailableError, UnfinishedError, UsageError
-from trimaran.protocol import HELLO, Call, Lifetime, build, encode_message
-from trimaran.reports import GetReport, Progress, State
+from trimaran.connection import ask_to_exit
+from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError, UsageError
+from trimaran.protocol import Call, build, encode_message
+from trimaran.reports import Progress, State
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
-from trimaran_cli.own_peer import HostThread
 
 SIZE = 8 << 20
 SLOW = 1 << 20
@@ -74,22 +72,6 @@ async def test_a_waiting_get_reports_that_its_download_was_cancelled(
     assert "was cancelled" in error.value.message
     assert "kept" not in error.value.hint
     assert list((tmp_path / "there").iterdir()) == []
-
-
-@pytest.mark.parametrize("verb", ["cancel", "pause"])
-async def test_cancel_and_pause_are_answered_although_they_end_the_process_that_runs_the_peer(
-    peers: Peers, two: tuple[Session, Session], tmp_path: Path, verb: str
-) -> None:
-    """The `get` that runs the peer ends when its download is cancelled. It must finish the cancelling first."""
-    _, ben = two
-    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
-    await under_way(ben)
-    ending = in_thread(getattr(trimaran.connect(peers.folder / "ben").downloads, verb), "boats/hull.bin")
-    with pytest.raises(TrimaranError, match="by another command"):
-        await waiting
-    await peers.close(ben)
-    await ending
-    assert len(list((tmp_path / "there").iterdir())) == (verb == "pause")
 
 
 async def test_get_waits_while_its_download_is_verified(two: tuple[Session, Session], tmp_path: Path) -> None:
@@ -192,11 +174,11 @@ async def test_verbs_have_the_same_results_through_the_socket(
     )
     assert report.sha256
     assert progress[-1].size_bytes == SIZE
-    assert (await in_thread(client.downloads.verify, "boats/hull.bin")).state is State.COMPLETE
-    assert [row.path for row in await in_thread(client.ps)] == [report.path]
-    assert (await in_thread(client.files.unshare, "boats/hull.bin", force=True)).revision > 0
+    assert (await in_thread(client.verify, "boats/hull.bin")).state is State.COMPLETE
+    assert [row.path for row in await in_thread(client.transfers.list)] == [report.path]
+    assert (await in_thread(client.unshare, "boats/hull.bin", force=True)).revision > 0
     with pytest.raises(NotFoundError):
-        await in_thread(client.downloads.pause, "boats/hull.bin")
+        await in_thread(client.transfers.pause, "boats/hull.bin")
     serving.cancel()
 
 
@@ -205,7 +187,7 @@ async def test_a_cancelled_get_has_paused_its_download_when_it_returns(
     peers: Peers, two: tuple[Session, Session], tmp_path: Path, way: str
 ) -> None:
     _, ben = two
-    serving = await serve(ben, is_peer_run=True)
+    serving = await serve(ben)
     client = trimaran.connect(peers.folder / "ben")
 
     def on_progress(progress: Progress) -> None:
@@ -226,11 +208,11 @@ async def test_a_cancelled_get_has_paused_its_download_when_it_returns(
     serving.cancel()
 
 
-async def test_stopping_peer_run_ends_waiting_calls_and_the_next_start_continues(
+async def test_stopping_the_daemon_ends_waiting_calls_and_the_next_start_continues(
     peers: Peers, two: tuple[Session, Session], tmp_path: Path
 ) -> None:
     _, ben = two
-    serving = await serve(ben, is_peer_run=True)
+    serving = await serve(ben)
     client = trimaran.connect(peers.folder / "ben")
     waiting = in_thread(client.get, "boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW)
     await under_way(ben)
@@ -245,41 +227,10 @@ async def test_stopping_peer_run_ends_waiting_calls_and_the_next_start_continues
     serving.cancel()
 
 
-async def test_waiting_commands_continue_when_the_command_that_ran_the_peer_ends(
-    peers: Peers, two: tuple[Session, Session], tmp_path: Path
-) -> None:
-    """One of them runs the peer then, and the others use it."""
-    _, ben = two
-    first = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
-    await under_way(ben)
-    progress: list[list[Progress]] = [[], [], []]
-
-    def command(progress: list[Progress]) -> GetReport:
-        with CommandClient(options_of(peers.settings("ben"))) as client:
-            return client.get(
-                "boats/hull.bin",
-                tmp_path / "there",
-                down_bytes_per_second=4 << 20,
-                on_progress=progress.append,
-            )
-
-    commands = [in_thread(command, each) for each in progress]
-    await until(lambda: all(progress))
-    first.cancel()
-    await asyncio.wait({first})
-    before = [len(each) for each in progress]
-    await peers.close(ben)
-    reports = await asyncio.gather(*commands)
-    assert {Path(each.path).stat().st_size for each in reports} == {SIZE}
-    assert all(len(each) > count for each, count in zip(progress, before, strict=True)), (
-        "one showed no more progress"
-    )
-
-
 async def test_only_share_and_files_take_none_for_the_only_group(peers: Peers) -> None:
     await (await peers.open("ada")).start_engine()
     client = trimaran.connect(peers.folder / "ada")
-    assert await in_thread(client.files.list, None) == []
+    assert await in_thread(client.ls, None) == []
     with pytest.raises(UsageError):
         await in_thread(client.groups.delete, None)
 
@@ -288,43 +239,21 @@ async def test_numbers_out_of_range_are_refused(peers: Peers) -> None:
     await (await peers.open("ada")).start_engine()
     client = trimaran.connect(peers.folder / "ada")
     for call in (
-        lambda: client.guest_links.create("boats/x", valid_seconds=10**15),
-        lambda: client.follow("boats", room_bytes=-1),
+        lambda: client.links.create("boats/x", valid_seconds=10**15),
+        lambda: client.sync.add("boats", quota_bytes=-1),
     ):
         with pytest.raises(UsageError, match="Expected `int`"):
             await in_thread(call)
 
 
-async def test_trackers_that_a_client_names_are_asked_although_a_peer_runs(
+async def test_a_serving_daemon_rejects_a_call_for_another_cluster(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await (await peers.open("ada")).start_engine()
     monkeypatch.setenv("TRIMARAN_INSECURE", "1")
-    with pytest.raises(UnavailableError):
+    with pytest.raises(TrimaranError) as error:
         await in_thread(trimaran.connect(peers.folder / "ada", trackers=["http://127.0.0.1:1"]).trackers)
-
-
-async def test_only_a_repeatable_verb_is_repeated(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
-    ada, calls = await peers.open("ada"), []
-    await ada.start_engine()
-
-    async def never_ends(*arguments: object) -> None:
-        calls.append(arguments)
-        await asyncio.Event().wait()
-
-    monkeypatch.setattr((await ada.start_engine()).publisher, "unshare", never_ends)
-    monkeypatch.setattr(ada, "whoami", never_ends)
-    with CommandClient(options_of(peers.settings("ada"))) as client:
-        unsharing, whoami = (
-            in_thread(client.files.unshare, "boats/hull.bin", force=True),
-            in_thread(client.account.whoami),
-        )
-        await until(lambda: len(calls) == 2)
-        await peers.close(ada)
-        with pytest.raises(TrimaranError) as error:
-            await unsharing
-        assert (error.value.code, error.value.outcome) == ("peer-stopped", "indefinite")
-        assert (await whoami).user == "ada"
+    assert error.value.code == "other-cluster"
 
 
 async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(peers: Peers) -> None:
@@ -332,7 +261,7 @@ async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(peers: P
     await ada.start_engine()
     reader, writer = await asyncio.open_unix_connection(peers.folder / "ada/control.sock")
     # After this answer, the server has also accepted the first connection.
-    assert await in_thread(peer_lifetime, peers.folder / "ada") is Lifetime.COMMAND
+    assert not await in_thread(ask_to_exit, peers.folder / "ada", if_idle=True)
     await peers.close(ada)
     writer.write(encode_message(Call("transfers.list", {}, build())))
     assert await reader.read() == b""
@@ -346,7 +275,7 @@ async def test_an_unexpected_error_of_the_running_peer_leaves_a_crash_log(
     await ada.start_engine()
     monkeypatch.setattr(ada, "ps", lambda: {}["defect"])
     with pytest.raises(TrimaranError) as error:
-        await in_thread(trimaran.connect(peers.folder / "ada").ps)
+        await in_thread(trimaran.connect(peers.folder / "ada").transfers.list)
     assert (error.value.exit_code, error.value.code, error.value.outcome) == (
         Exit.UNEXPECTED,
         "unexpected",
@@ -373,7 +302,7 @@ async def test_only_the_owner_may_use_the_socket_and_other_files_keep_their_mode
         for _ in range(20):
             await server.listen(tmp_path / "control.sock")
             assert stat.S_IMODE((tmp_path / "control.sock").stat().st_mode) == 0o600
-            assert await in_thread(peer_lifetime, tmp_path) is Lifetime.COMMAND
+            assert not await in_thread(ask_to_exit, tmp_path, if_idle=True)
             await server.stop()
     finally:
         writing.cancel()
@@ -401,7 +330,7 @@ async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.Mo
         stale.bind("control.sock")
     server = ServingHost(HomeOptions(home=str(home))).control
     await server.listen(home / "control.sock")
-    assert await in_thread(peer_lifetime, home) is Lifetime.COMMAND
+    assert not await in_thread(ask_to_exit, home, if_idle=True)
     await server.stop()
     assert not (home / "control.sock").exists()
 
@@ -416,29 +345,6 @@ def test_a_call_that_begins_after_the_closing_does_not_run(
     client = connect(tmp_path / "home")
     client.close()
     with pytest.raises(TrimaranError) as raised:
-        client.ps()
+        client.transfers.list()
     assert raised.value.code == "interrupted"
     assert not (tmp_path / "home").exists()
-
-
-def test_a_call_that_is_still_on_its_way_outlasts_the_garbage_collector(tmp_path: Path) -> None:
-    host = HostThread(HomeOptions(home=str(tmp_path / "home")))
-
-    def opened() -> socket.socket:
-        ours, theirs = socket.socketpair()
-        ours.settimeout(30)
-        host.serve(theirs)
-        return ours
-
-    def is_answered(ours: socket.socket) -> bool:
-        with ours:
-            ours.sendall(encode_message(Call(HELLO, {}, build())))
-            return bool(ours.recv(1))
-
-    try:
-        slow = opened()
-        assert is_answered(opened())  # by now the host waits for the first call, too
-        gc.collect()
-        assert is_answered(slow)
-    finally:
-        host.close()

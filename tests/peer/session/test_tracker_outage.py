@@ -45,7 +45,7 @@ async def test_a_new_download_starts_from_the_cache(devices: Devices, tmp_path: 
 async def test_whoami_answers_soon_without_trackers(devices: Devices) -> None:
     ada = await devices.add("ada")
     await all_gone(devices.trackers)
-    async with asyncio.timeout(6):  # `peer run` asks it before it serves
+    async with asyncio.timeout(6):  # A starting daemon asks it before it serves
         assert (await ada.call(lambda client: client.account.whoami())).user == "ada"
 
 

@@ -15,11 +15,10 @@ import pytest
 
 from peer.paths import staging_name
 from testkit.peers.devices import Devices
-from testkit.people import Person, first_answer
+from testkit.people import Person
 from testkit.torrents import Aria2, missing, python_path
 from testkit.waiting import until
 from trimaran.errors import DeniedError
-from trimaran_cli.cli.main import dispatch
 from trimaran_cli.commands.get import get as get_command
 from trimaran_cli.common_options import CommonOptions
 
@@ -64,15 +63,12 @@ async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
     assert (answer["group"], answer["name"], answer["verified"]) == ("boats", FOLDER, True)
 
     # It is there already, so it is only verified.
-    seeding = Person(settings.home, python_path()).start(
+    await asyncio.to_thread(
+        Person(settings.home, python_path()).answer,
         *("get", magnet, "--group", "boats", "--output", str(downloads), "--seed"),
         *("--trackers", common.trackers, "--insecure"),
     )
-    try:
-        await asyncio.to_thread(first_answer, seeding)
-        await ben.get(f"boats/{FOLDER}", tmp_path / "bens")
-    finally:
-        assert await asyncio.to_thread(seeding.stop, 30, signal.SIGINT) == 0
+    await ben.get(f"boats/{FOLDER}", tmp_path / "bens")
     assert contents(tmp_path / "bens" / FOLDER) == contents(seeder.folder / FOLDER)
 
 
@@ -113,13 +109,12 @@ def test_what_is_there_stays(seeder: Aria2, tmp_path: Path) -> None:
     assert person.refusal("get", "./missing/x.torrent")[0] == 3
 
 
-def test_without_libtorrent_the_command_says_how_to_install_it(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    monkeypatch.setitem(sys.modules, "libtorrent", None)
-    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
-    assert dispatch(["get", "magnet:?xt=urn:btih:" + 40 * "0"]) == 2
-    assert f"{Path(__file__).parents[3]}[torrent]'" in capsys.readouterr().err
+def test_without_libtorrent_the_command_says_how_to_install_it(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text('import sys\nsys.modules["libtorrent"] = None\n')
+    root = Path(__file__).parents[3]
+    done = Person(tmp_path / "home", f"{tmp_path}:{root}").run("get", "magnet:?xt=urn:btih:" + 40 * "0")
+    assert done.returncode == 2
+    assert f"{root}[torrent]'" in done.stderr
 
 
 @needs_libtorrent

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.background.at_login import do_not_start_at_login, start_at_login
+from trimaran.at_login import do_not_start_at_login, start_at_login
 
 
 @pytest.fixture(autouse=True)

@@ -15,9 +15,8 @@ from cluster.api.invite_links import new_secret, parse_link
 from cluster.api.types import JoinBody
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, UnknownOutcome
-from peer.process.serving import ServingHost
 from peer.verbs.link_use import use_link
-from testkit.people import Person
+from testkit.people import FILES_OF_AN_UNUSED_HOME, Person
 from trimaran.settings import options_of_home
 from trimaran_cli.common_options import CommonOptions
 
@@ -74,11 +73,9 @@ async def test_a_member_takes_a_working_address_only_from_a_real_link(ben: Perso
     settings = ben.home / "config.toml"
     before, common = settings.read_text(), options_of_home(ben.home)
     moved = parse_link(link)._replace(tracker=re.sub(r"//[^:]+", "//localhost", parse_link(link).tracker))
-    assert (
-        await use_link(ServingHost(common), common, moved._replace(secret=new_secret()), None, None, print)
-    )[0] == common
+    assert (await use_link(common, moved._replace(secret=new_secret()), None, None, print))[0] == common
     assert settings.read_text() == before
-    await use_link(ServingHost(common), common, moved, None, None, print)
+    await use_link(common, moved, None, None, print)
     assert moved.tracker in settings.read_text()
 
 
@@ -94,7 +91,7 @@ def test_a_refused_link_leaves_a_signed_out_home_its_account(ben: Person, link: 
 async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person, tmp_path: Path) -> None:
     sent = ana.answer("invite", "create", "--tracker")["link"]
     assert Person(tmp_path / "home").refusal("join", sent, "--name", "ana")[0] == 5
-    assert [path.name for path in (tmp_path / "home").rglob("*") if path.suffix != ".log"] == []
+    assert {path.name for path in (tmp_path / "home").rglob("*")} <= FILES_OF_AN_UNUSED_HOME
     await ask_for_the_cas_key(ana, sent)
     assert [(act["action"], act["outcome"]) for act in ana.answer("cluster", "log")["acts"][:2]] == [
         ("join_node", "done"),
@@ -131,9 +128,9 @@ async def test_after_a_lost_answer_the_same_link_goes_on(
     with monkeypatch.context() as patch:
         patch.setattr(TrackerClient, call, lose_answer)
         with pytest.raises(UnknownOutcome):
-            await use_link(ServingHost(common), common, sent, name, None, print)
+            await use_link(common, sent, name, None, print)
     assert not (tmp_path / "config.toml").exists()
-    _, asked = await use_link(ServingHost(common), common, sent, name, None, print)
+    _, asked = await use_link(common, sent, name, None, print)
     assert asked == ("--ask" in words)
     assert (tmp_path / "session.json").exists()
     assert not list(tmp_path.glob("joining-*"))
@@ -148,7 +145,7 @@ async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person, tmp
         await ask_for_the_cas_key(ana, made["link"])
     refused = Person(tmp_path / "home").run("join", made["link"])
     assert refused.returncode == 4 and "--device" not in refused.stderr
-    assert [path.name for path in (tmp_path / "home").rglob("*") if path.suffix != ".log"] == []
+    assert {path.name for path in (tmp_path / "home").rglob("*")} <= FILES_OF_AN_UNUSED_HOME
 
 
 def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) -> None:

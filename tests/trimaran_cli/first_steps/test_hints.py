@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from testkit.people import Person
+from testkit.ports import free_base_port
 from testkit.processes import wait_until
 
 GROUP = "-crew$(touch ran) it's"
@@ -79,7 +80,11 @@ def test_the_hints_of_a_first_week(ana: Person, person: Callable[[str], Person],
 @pytest.mark.slow
 def test_the_hints_of_a_home_that_is_new_stopped_or_signed_out(person: Callable[[str], Person]) -> None:
     cho = person("cho")
-    cho.variables = {"LOGNAME": "cho", "TRIMARAN_LISTEN": "127.0.0.1:0"}
+    cho.variables = {
+        "LOGNAME": "cho",
+        "TRIMARAN_BASE_PORT": str(free_base_port(1)),
+        "TRIMARAN_LISTEN": "127.0.0.1:0",
+    }
     paste(cho, says(cho, "group", "list", exit_code=2))
     says(cho, "stop")
     paste(cho, says(cho, "status"), "Start it: ")

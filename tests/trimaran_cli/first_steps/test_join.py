@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.api.invite_links import InviteLink, new_secret, parse_link
-from testkit.people import Person
+from testkit.people import FILES_OF_AN_UNUSED_HOME, Person
 from testkit.ports import free_base_port, free_ports
 from testkit.waiting import until
 
@@ -83,7 +83,7 @@ def test_a_link_that_does_not_work_leaves_nothing(
     got_code, message = stranger.refusal("join", change(parse_link(link_to_crew)), "--name", "cia")
     assert got_code == code
     assert says in message
-    assert {path.name for path in stranger.home.glob("*")} <= {"peer.log"}
+    assert {path.name for path in stranger.home.rglob("*")} <= FILES_OF_AN_UNUSED_HOME
 
 
 def test_a_link_is_not_sent_to_other_trackers_that_an_option_names(link_to_crew: str, tmp_path: Path) -> None:

@@ -92,7 +92,8 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
         return (person.home.with_suffix(".crew") / name).exists()
 
     connect(ana)
-    assert "no network" in ana.answer("start", "--name", "ana")["own_tracker"]
+    ana.answer("start", "--name", "ana")
+    assert "no network" in ana.answer("status")["own_tracker"]
     share(ana, "first")
     assert "only on this device" in ana.run("invite", "create", "crew").stderr
 

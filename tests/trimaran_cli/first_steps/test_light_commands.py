@@ -50,16 +50,18 @@ def test_several_paths_go_to_the_only_group(
 
 
 @pytest.mark.slow
-def test_start_replaces_a_daemon_of_another_version(person: Callable[[str], Person], tmp_path: Path) -> None:
+def test_any_command_replaces_a_daemon_of_another_version(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
     (tmp_path / "sitecustomize.py").write_text('import trimaran\ntrimaran.__version__ = "9.0.0"\n')
     current = person("dan")
     other = Person(current.home, python_path=f"{tmp_path}:{ROOT}")
     before = other.answer(
         "start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
     )
-    assert json.loads(current.run("transfer", "list", "--json").stderr)["error"]["code"] == "other-version"
-    assert current.answer("start")["pid"] != before["pid"]
-    assert current.answer("transfer", "list") == []
+    status = current.answer("status")
+    assert status["pid"] not in (None, before["pid"])
+    assert status["trackers"] == {"answering": 1, "all": 1}
 
 
 def test_a_port_in_use_is_not_kept_for_the_tracker(person: Callable[[str], Person]) -> None:

@@ -106,7 +106,8 @@ async def test_on_another_computer_the_tracker_waits_for_a_member(ana: Person, b
     ben.answer("stop")
     ana.answer("stop")
     copy = Person(ana.home, variables={"TRIMARAN_MACHINE": "another"})
-    assert "calls no members" in copy.answer("start")["own_tracker"]
+    copy.answer("start")
+    assert "calls no members" in copy.answer("status")["own_tracker"]
     ben.answer("start")
     await until(lambda: not DataFolder(ana.home / "tracker").new_computer_marker.exists())
     assert copy.answer("status")["own_tracker"].startswith("Members last reached")

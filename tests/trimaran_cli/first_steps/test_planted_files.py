@@ -88,13 +88,13 @@ def test_a_file_that_another_user_put_into_the_home_is_refused(tmp_path: Path, n
 @pytest.mark.parametrize(
     ("command", "is_refused"),
     [
-        ("whoami --home other", True),
-        ("whoami --home tmp/other/new", True),
-        ("whoami --config tmp/other/config.toml", True),
+        ("status --home other", True),
+        ("status --home tmp/other/new", True),
+        ("status --config tmp/other/config.toml", True),
         ("tracker run --data-dir tmp/other", True),
         ("cluster log --operator tmp/other", True),
         # As in a container, into which another user's files are mounted.
-        ("whoami --config other/config.toml", False),
+        ("status --config other/config.toml", False),
         ("tracker run --data-dir other", False),
     ],
 )

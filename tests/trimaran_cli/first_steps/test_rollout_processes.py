@@ -11,6 +11,7 @@ import pytest
 
 from testkit.people import Person
 from testkit.processes import wait_until
+from trimaran.home import lock_holder
 
 # It notes what it finds at its start and at its end. Between them it waits for a file with the number of its version.
 COMMAND = """cd {folder}; echo $PPID > supervisor
@@ -34,7 +35,7 @@ def test_no_kill_loses_a_run(ana: Person, person: Callable[[str], Person], tmp_p
 
     def kill_peer() -> None:
         os.kill(server.answer("status")["pid"], signal.SIGKILL)
-        wait_until(lambda: server.answer("status")["pid"] is None, 30, "the end of the peer")
+        wait_until(lambda: lock_holder(server.home) is None, 30, "the end of the peer")
 
     share("one")
     server.variables = {
@@ -42,7 +43,7 @@ def test_no_kill_loses_a_run(ana: Person, person: Callable[[str], Person], tmp_p
         "TRIMARAN_EXEC": f"touch {tmp_path}/from-the-environment",
     }
     assert ana.refusal("rollout", "fleet/model", "--wait")[0] == 3
-    follow = "follow", "fleet", str(tmp_path / "fleet")
+    follow = "sync", "add", "fleet", str(tmp_path / "fleet")
     assert server.answer(*follow)["command"] == ""
     server.answer(*follow, "--exec", COMMAND.format(folder=tmp_path))
     try:

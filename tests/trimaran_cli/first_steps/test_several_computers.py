@@ -16,7 +16,7 @@ import pytest
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from testkit.people import Person
+from testkit.people import FILES_OF_AN_UNUSED_HOME, Person
 from testkit.ports import free_base_port, free_ports
 from testkit.processes import wait_until
 
@@ -94,13 +94,14 @@ def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
     assert desktop.answer("join", link) == {"user": "ben", "computer": "desktop", "groups": ["crew"]}
     assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
     assert third.refusal("join", link) == (DENIED, "That link has expired, was revoked or was already used.")
-    assert {file.name for file in third.home.iterdir()} <= {"peer.log"}
+    assert {file.name for file in third.home.iterdir()} <= FILES_OF_AN_UNUSED_HOME
     assert re.search(r"desktop .* online .*\nlaptop .* this device", laptop.run("device", "list").stdout)
 
     desktop.answer("stop")
     after_months = {"user": "ben", "session": "expired", "expires_at": "2020-01-01T00:00:00Z"}
     (desktop.home / "session.json").write_text(json.dumps(after_months))
-    started = desktop.answer("start")
+    desktop.answer("start")
+    started = desktop.answer("status")
     assert (started["signed_in"], started["computer"], started["groups"]) == (True, "desktop", ["crew"])
 
 

@@ -59,7 +59,7 @@ def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callabl
     dan.answer("join", ana.answer("invite", "create", "leavers")["link"], "--name", "dan")
     ana.answer("cluster", "user", "disable", "dan")
     said = dan.run("status").stdout
-    assert "session of dan has ended" in said and "can reach" not in said
+    assert "trimaran login dan" in said and "can reach" not in said
     assert dan.answer("status")["signed_in"] is False
 
 
@@ -77,9 +77,11 @@ def test_the_address_that_works_is_kept_and_the_status_names_what_waits(
     assert eve.answer("start")["listen"] == listen
 
     eve.answer("group", "create", "crew")
-    assert "only *.jpg" in eve.run("sync", "add", "crew", str(tmp_path / "crew"), "--include", "*.jpg").stdout
+    assert eve.answer("sync", "add", "crew", str(tmp_path / "crew"), "--include", "*.jpg")["include"] == [
+        "*.jpg"
+    ]
     (tmp_path / "crew").rename(tmp_path / "moved")
-    assert "Nothing of crew arrives" in eve.run("status").stdout
+    assert eve.answer("status")["followed"][0]["reason"]
     eve.answer("stop")
 
 
@@ -200,10 +202,9 @@ def test_a_link_with_a_new_address_reaches_the_running_peer(
     ana.answer("group", "create", "nomads")
     fay = person("fay")
     fay.answer("join", ana.answer("invite", "create", "nomads")["link"], "--name", "fay")
-    before = fay.answer("start")["pid"]
     link = parse_link(ana.answer("invite", "create", "nomads")["link"])
     address = re.sub(r"//[^:]+", "//localhost", link.tracker)
     fay.answer("join", str(link._replace(tracker=address, others=())))
-    after = fay.answer("start")
-    assert not after["started"]
-    assert after["pid"] != before
+    assert not fay.answer("start")["started"]
+    assert address in fay.answer("config", "trackers")[0]["value"]
+    assert fay.answer("status")["groups"] == ["nomads"]

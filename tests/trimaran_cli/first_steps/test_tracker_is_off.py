@@ -63,7 +63,7 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
         assert shared.returncode == 0 and "crew/notes (1 file, 195.3 KiB) waits" in shared.stdout, shared
         ben.answer("stop")
         listed = ben.run("ls", "crew")  # no peer runs
-        assert "film" in listed.stdout and "this is old" in listed.stderr, listed
+        assert "film" in listed.stdout and "was cached" in listed.stderr, listed
         assert "crew/notes: not shared yet" in ben.run("start").stdout + ben.run("status").stdout
         heard_at = datetime.fromisoformat(ben.answer("ls", "--peers", "crew/film")["as_of"])
         assert heard_at < datetime.now(UTC) + timedelta(minutes=1)

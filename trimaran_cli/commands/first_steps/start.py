@@ -1,8 +1,9 @@
-"""The background peer: starting it with all that it needs, and stopping it."""
+"""The commands `start` and `stop`."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Awaitable
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -14,7 +15,7 @@ from trimaran.hints import command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartReport
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.arguments import Listen, MapPort, check_name
+from trimaran_cli.commands.arguments import Advertise, DownloadLimit, Listen, MapPort, UploadLimit, check_name
 from trimaran_cli.commands.questions import with_name
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran_cli.output import Output
@@ -25,39 +26,68 @@ def start(
     name: Annotated[
         str | None, Parameter(help="Your name, if this home has no account yet.", validator=check_name)
     ] = None,
+    foreground: Annotated[
+        bool, Parameter(help="Run the daemon in this process until Ctrl-C, for containers and services.")
+    ] = False,
     listen: Listen = "",
+    advertise: Advertise = "",
+    limit_upload: UploadLimit = "",
+    limit_download: DownloadLimit = "",
     base_port: Annotated[
         int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")
     ] = 0,
     map_port: MapPort = False,
     at_login: Annotated[bool, Parameter(help="Start it also whenever you sign in to this computer.")] = False,
     common: CommonOptions = DEFAULTS,
-) -> None:
-    """Keep Trimaran running in the background, until `trimaran stop`.
+) -> Awaitable[None] | None:
+    """Keep the daemon running until `trimaran stop`.
 
-    This home's peer then shares your files and continues your downloads. The first time you only choose a name. If no cluster is known, a
-    tracker is created on this computer too, so that you can invite others to your groups. Only people whom you or
-    your admins invite get an account there.
+    Every command starts the daemon on demand, but it then exits as soon as it has nothing to share or sync. After `start`
+    it stays, seeds what you have downloaded, and runs this home's tracker. Flags such as `--listen` are saved as settings,
+    except with `--foreground`.
+
+    The first time, you only choose a name. If no cluster is known, a tracker is created on this device, so that you can
+    invite others to your groups. Only invited people get an account there.
+
+    For example:
+
+        trimaran start
+        trimaran start --foreground --listen 0.0.0.0:7300
     """
     out = Output.of(common)
-    with CommandClient(common) as client:
-        start_as = partial(
-            client.start,
-            listen=listen or None,
-            tracker_port=base_port or None,
-            map_port=map_port,
-            at_login=at_login,
-            on_note=out.note,
-        )
-        report = with_name(name, lambda name: start_as(name=name))
-    if report.started:
-        lines = _started_lines(report, common.home_folder / BACKGROUND_LOG if map_port else None)
-    else:
-        lines = [f"The peer runs already (process {report.pid})."]
-        if map_port:
-            out.note(
-                f"If --map-port is new, it counts from the next start: `{command_line('stop')}`, then `{command_line('start')}`"
+    options = common.with_flags(
+        listen=listen,
+        advertise=advertise,
+        map_port=map_port,
+        limit_upload=limit_upload,
+        limit_download=limit_download,
+    )
+
+    def begin() -> None:
+        with CommandClient(options) as client:
+            start_as = partial(
+                client.start, tracker_port=base_port or None, at_login=at_login, on_note=out.note
             )
+            report = start_as(name=name) if foreground else with_name(name, lambda name: start_as(name=name))
+        if foreground:
+            out.answer(
+                report, f"The daemon of {report.user} listens on {report.listen} (process {report.pid})."
+            )
+        else:
+            _print_report(out, report, common.home_folder / BACKGROUND_LOG if map_port else None)
+
+    if not foreground:
+        begin()
+        return None
+    from trimaran_cli.foreground import run_in_foreground  # noqa: PLC0415 - the engine takes long to load
+
+    return run_in_foreground(options, begin, out.note)
+
+
+def _print_report(out: Output, report: StartReport, router_log: Path | None) -> None:
+    lines = [f"The daemon is already running (process {report.pid})."]
+    if report.started:
+        lines = _started_lines(report, router_log)
     if report.login_file is not None:
         lines.append(f"It starts whenever you sign in to this computer, by {report.login_file}")
         if sys.platform == "linux":
@@ -89,9 +119,14 @@ def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
 
 
 def stop(*, common: CommonOptions = DEFAULTS) -> None:
-    """Stop the background peer, and the tracker of this home if it has one.
+    """Stop the daemon, and the tracker of this home if it has one.
 
-    It does not start at the next login either.
+    It does not start at the next login either. Sharing and syncing resume with `trimaran start`, or with the next command
+    that transfers files.
+
+    For example:
+
+        trimaran stop
     """
     with CommandClient(common) as client:
         was_running = client.stop()
@@ -100,5 +135,5 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
         {"stopped": was_running},
         f"Stopped. This computer shares nothing now{tracker}. To start again: {command_line('start')}"
         if was_running
-        else "No peer runs in the background.",
+        else "The daemon is not running.",
     )

@@ -59,7 +59,6 @@ def create(
         out.answer(made, lambda: _print_link(out, made))
         if made.torrent:
             out.note(f"{made.torrent} contains the link. You can send that file instead.")
-        client.serve_unless_peer_runs(made.group, out)
 
 
 def _print_link(out: Output, made: GuestLinkReport) -> None:

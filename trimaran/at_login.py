@@ -1,4 +1,4 @@
-"""Starting the background peer when the user signs in to the machine: a systemd user unit, or a launchd agent on macOS.
+"""Starting the daemon when the user signs in to the machine: a systemd user unit, or a launchd agent on macOS.
 
 `trimaran start --at-login` writes the file, and `trimaran stop` removes it. Both services read such files at the next
 login, so no command of theirs is called here.
@@ -13,17 +13,17 @@ import sys
 from pathlib import Path
 
 # A service starts in the user's folder, where downloads may be. With -E and -P, Python imports only what is installed.
-_ARGUMENTS = ("-E", "-P", "-m", "trimaran", "peer", "run")
+_ARGUMENTS = ("-E", "-P", "-m", "trimaran", "start", "--foreground")
 _UNIT = """\
 [Unit]
-Description=Trimaran peer of {home}
+Description=Trimaran daemon of {home}
 
 [Service]
 ExecStart={python} {arguments}
 Environment="TRIMARAN_HOME={home}"
 Restart=on-failure
 RestartSec=2s
-# The peer runs already.
+# Another foreground daemon is running.
 RestartPreventExitStatus=5
 
 [Install]

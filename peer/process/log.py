@@ -1,7 +1,4 @@
-"""The log of a command: `HOME/peer.log`, with a limited size. Only `follow --foreground` shows a part of it.
-
-A command opens it before it runs a peer or a tracker. Trackers have a log of their own, on stderr (`cluster/node/node.py`).
-"""
+"""The log of a daemon or a command: `HOME/peer.log`, with a limited size. Trackers have a log of their own, on stderr."""
 
 from __future__ import annotations
 

@@ -1,0 +1,36 @@
+"""Runs the daemon in the command's own process, for `--foreground`. Import it late, because it loads the engine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from peer.page.welcome import welcome as welcome
+from peer.process.log import showing_log
+from peer.process.serving import RETRY_SECONDS, running_daemon
+from trimaran.errors import UnavailableError
+from trimaran.settings import HomeOptions
+
+
+async def run_in_foreground(
+    options: HomeOptions, begin: Callable[[], None], on_note: Callable[[str], None]
+) -> None:
+    """Run the daemon until Ctrl-C or SIGTERM, and call `begin` in a thread once it accepts calls.
+
+    An error of `begin` ends the daemon. If no tracker answers, the daemon serves what it has, and `begin` is retried.
+    """
+
+    async def begin_with_retries() -> None:
+        while True:
+            try:
+                return await asyncio.to_thread(begin)
+            except UnavailableError as error:
+                on_note(f"{error.message} Retrying in {RETRY_SECONDS:.0f} seconds.")
+            await asyncio.sleep(RETRY_SECONDS)
+
+    with suppress(asyncio.CancelledError), showing_log("trimaran.peer.follow", on_note):
+        async with running_daemon(options, is_on_demand=False) as daemon:
+            daemon.on_note = on_note
+            await begin_with_retries()
+            await daemon.wait_for_exit()
