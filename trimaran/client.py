@@ -82,7 +82,7 @@ class Client(Subject):
 
     # --- files ----------------------------------------------------------------------------------
 
-    @verb(page=True, repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def share(
         self,
         path: AnyPath,
@@ -184,7 +184,7 @@ class Client(Subject):
                     error.details += (note,)
             raise
 
-    @verb(repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(asks=Asks.UNAMBIGUOUS_GROUP)
     def _folder_for_copy(
         self, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
     ) -> str:
@@ -248,7 +248,7 @@ class Client(Subject):
             choices = msgspec.structs.replace(choices, only=(pattern_of(path),))
         return self._get(group, name, to, choices, on_progress)
 
-    @verb(repeatable=True)
+    @verb()
     def _get(
         self, group: str, name: str, to: AnyPath, choices: r.GetChoices, on_progress: r.OnProgress | None
     ) -> r.GetReport:
@@ -269,26 +269,26 @@ class Client(Subject):
         Without `force`, raises `ConflictError` (`last-copy`) if the trackers know of no other copy.
         """
 
-    @verb(repeatable=True)
+    @verb()
     def ls(self, group: str | None = None) -> list[r.SharedFile]:
         """List the shares of a group, which may be left out if you are in only one."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def log(self, shared: str) -> list[r.SharedFile]:
         """List the versions of GROUP/NAME, oldest first."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def diff(self, shared: str, other: str | None = None) -> list[r.Difference]:
         """List the files that differ between two versions (GROUP/NAME@N). `other` defaults to the current version."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def mv(self, shared: str, new_name: str) -> r.RenamedFile:
         """Rename a share within its group (its owner, and admins). Synced folders follow the rename.
 
         Version numbers are never reused under one name, so the versions may get new numbers; see `renumbered`.
         """
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def rm(self, shared: str) -> r.Done:
         """Delete a share from its group (its owner, and admins), or withdraw the earlier version GROUP/NAME@N.
 
@@ -302,7 +302,7 @@ class Client(Subject):
         With `orphaned`, erase the versions on this device's replica that the trackers lost in a restore.
         """
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def restore(
         self, shared: str, *, message: str = "", file_id: int | None = None, orphaned: bool = False
     ) -> r.RestoredFile:
@@ -315,11 +315,11 @@ class Client(Subject):
         `file_id`. With `orphaned`, it publishes the versions on this device's replica that the trackers lost in a restore.
         """
 
-    @verb(repeatable=True)
+    @verb()
     def verify(self, shared: str) -> r.PsRow:
         """Check every byte of this device's copy of GROUP/NAME. Raises `IntegrityError` if it has changed."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def rollout(
         self,
         shared: str,
@@ -474,11 +474,11 @@ class Client(Subject):
         another cluster only with `takes_group_name` (`group-name-taken`). Without `name`, a tracker link signs in as its maker.
         """
 
-    @verb(repeatable=True)
+    @verb()
     def status(self) -> r.Status:
         """Show what runs, whether others reach this peer, and who asks to join."""
 
-    @verb(repeatable=True)
+    @verb()
     def trackers(self) -> r.Trackers:
         """Show the trackers of the cluster. Needs no account."""
 
@@ -490,17 +490,17 @@ class Client(Subject):
         """
         return self._config(key, absolute_path(value) if value and key in PATH_KEYS else value)
 
-    @verb(repeatable=True)
+    @verb()
     def _config(self, key: str | None, value: str | None) -> list[ConfigEntry]:
         """`config`, for a value that does not depend on the working directory."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def limits(
         self, *, up_bytes_per_second: int | None = None, down_bytes_per_second: int | None = None
     ) -> r.Limits:
         """Return the settings `limit_upload` and `limit_download` as numbers, after changing those that are not None."""
 
-    @verb(repeatable=True)
+    @verb()
     def ui(self) -> str:
         """Return a single-use URL that opens the web UI in a browser on this device."""
 

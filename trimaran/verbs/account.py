@@ -19,7 +19,7 @@ class Account(Subject):
     ) -> r.WhoReport:
         """Sign in on this peer. Without `password`, use the one that the home keeps."""
 
-    @verb(repeatable=True)
+    @verb()
     def use_key(self, key: str) -> None:
         """Sign in with an access key, unless this home has done so. It keeps the key. The home of a person is refused."""
 
@@ -31,11 +31,11 @@ class Account(Subject):
     def logout(self) -> r.Done:
         """Log out. This device stops sharing."""
 
-    @verb(repeatable=True)
+    @verb()
     def whoami(self) -> r.WhoReport:
         """Show who is signed in. The trackers confirm it, if they answer."""
 
-    @verb(repeatable=True)
+    @verb()
     def saved(self) -> r.SavedAccount:
         """Show what the home has saved of its account. No tracker is asked."""
 

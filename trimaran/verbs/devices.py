@@ -7,21 +7,21 @@ from trimaran.verbs.verb import Subject, verb
 
 
 class Devices(Subject):
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def remove(self, device: str) -> r.Done:
         """Remove one of your devices, by name or peer id, and revoke your unused invites and your access keys.
 
         The device is locked out at once. So are homes that were copied from it, except this one.
         """
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def consequences(self, peer_id: str = "") -> r.Consequences:
         """Report the impact of removing this device or, without `peer_id`, of changing your password."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def after_removal(self) -> r.AfterRemoval:
         """Report the access that the last removed device may still have: peers that serve it, and a tracker."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def list(self) -> list[r.OwnPeer]:
         """List your devices. Each home in which you have logged in counts as one."""

@@ -21,15 +21,15 @@ ENTRIES_MAX: Final = 10_000  # in one answer of `browse`
 
 
 class Files(Subject):
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def info(self, shared: str) -> r.FileInfo:
         """Show a shared file and the peers that have it."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def stat(self, shared: str) -> r.Entry:
         """Describe GROUP/NAME[@N][/PATH]. A symbolic link is not followed."""
 
-    @verb(repeatable=True)
+    @verb()
     def browse(
         self,
         shared: str,
@@ -63,15 +63,15 @@ class Files(Subject):
             )
         return self._find_file(shared)
 
-    @verb(repeatable=True)
+    @verb()
     def _find_file(self, shared: str) -> r.Entry:
         """`find_file` for a name."""
 
-    @verb(repeatable=True)
+    @verb()
     def _follow(self, entry: r.Entry) -> r.Entry:
         """`find_file` for an entry."""
 
-    @verb(repeatable=True)
+    @verb()
     def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.Reach:
         """For fsspec: what a path leads to, and what is up to `depth` levels below that. Links are followed."""
 
@@ -100,7 +100,7 @@ class Files(Subject):
                 if error.code != "peer-ended" or restarts > RESTARTS_MAX:
                     raise
 
-    @verb()  # not repeatable: `on_data` would get the first bytes again
+    @verb()
     def _read(self, entry: r.Entry, start: int, end: int, on_data: Callable[[bytes], None]) -> None:
         """`read`, for as long as the peer runs."""
 
@@ -118,7 +118,7 @@ class Files(Subject):
             yield from found.entries
             offset, total = offset + ENTRIES_MAX, found.total
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def deleted(self, group: str) -> list[r.RemovedFile]:
         """List the removed files of a group with the keepers that hold them, the oldest first. A plain member sees
         only those that were removed since they joined."""
@@ -130,11 +130,11 @@ class Files(Subject):
 
 
 class Transfers(Subject):
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def pause(self, shared: str) -> r.Done:
         """Pause a download. Complete pieces are kept and still served."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def resume(self, shared: str) -> r.Done:
         """Resume a paused download."""
 
@@ -142,7 +142,7 @@ class Transfers(Subject):
     def cancel(self, shared: str) -> r.Done:
         """Cancel a download, and delete its partial data."""
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    @verb(asks=Asks.EACH_CLUSTER)
     def list(self) -> list[r.PsRow]:
         """List the downloads and shares of this device."""
 
@@ -150,7 +150,7 @@ class Transfers(Subject):
 class Trash(Subject):
     """What new versions have replaced or dropped on this computer. It stays for 30 days."""
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    @verb(asks=Asks.EACH_CLUSTER)
     def list(self, below: AnyPath | None = None) -> list[r.Trashed]:
         """List the trash, the oldest first; with `below`, what was at or below that path."""
 
@@ -183,6 +183,6 @@ class Links(Subject):
     def revoke(self, link: str) -> r.GuestLinkReport:
         """Revoke a public link, given by its id or URL, and abort the transfers that use it."""
 
-    @verb(page=True, repeatable=True, asks=Asks.EACH_CLUSTER)
+    @verb(page=True, asks=Asks.EACH_CLUSTER)
     def list(self) -> list[r.GuestLinkReport]:
         """List the public links of this device."""

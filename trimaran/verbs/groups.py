@@ -9,27 +9,27 @@ from trimaran.verbs.verb import Asks, Subject, verb
 
 
 class Groups(Subject):
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def create(self, group: str) -> r.Done:
         """Create a group. You become its owner."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def join(self, group: str) -> r.Done:
         """Ask to join a group. To use an invite, call `Client.join`."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def leave(self, group: str) -> r.Removal:
         """Leave a group, or withdraw your join request. The longest-serving admin, or else member, succeeds an owner."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def delete(self, group: str) -> r.Done:
         """Delete a group and its file list (owner). Downloaded files stay."""
 
-    @verb(repeatable=True)
+    @verb()
     def log(self, group: str) -> list[r.LogEntry]:
         """Return the group's audit log, oldest entry first (admins)."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def config(self, group: str, changes: r.GroupSettings | None = None) -> r.GroupSettings:
         """Apply `changes` to the group's settings, and return all settings by name (members).
 
@@ -37,18 +37,18 @@ class Groups(Subject):
         such as "true" or "12h". Raises `UsageError` for an unknown setting or an invalid value.
         """
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def consequences(self, group: str, act: r.Act, whom: str = "") -> r.Consequences:
         """Do a dry run: report what a change would revoke, and which files would lose their last copy.
 
         `whom` is a member or, for "unkeep", a replica. The default is you, or this device.
         """
 
-    @verb(repeatable=True)
+    @verb()
     def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
         """Report the changes of your groups in the home's first cluster, until Ctrl-C, or until `on_change` raises."""
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    @verb(asks=Asks.EACH_CLUSTER)
     def list(self, *, own: bool = False) -> list[r.Group]:
         """List all groups. With `own`, only those that you are in, or ask to join; while no tracker answers, those that
         the peer knew."""
@@ -76,11 +76,11 @@ class Invites(Subject):
         A device invite signs one device in as you. It lasts 15 minutes by default, and at most a day.
         """
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def revoke(self, invite_id: str, group: str = "", *, device: bool = False) -> r.InvitesRevoked:
         """Revoke an invite, or with "all" every one. Raises `NotFoundError` for an unknown id."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def list(self, group: str = "", *, device: bool = False) -> list[r.Invite]:
         """List the invites that can still be used, oldest first."""
 
@@ -96,10 +96,10 @@ class Keys(Subject):
         admin, change your password, or remove one of your devices.
         """
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def revoke(self, group: str, name: str) -> r.Done:
         """Revoke an access key (admins). Online peers stop sending to its devices at once."""
 
-    @verb(page=True, repeatable=True)
+    @verb(page=True)
     def list(self, group: str) -> list[r.AccessKey]:
         """List the access keys of a group (admins)."""

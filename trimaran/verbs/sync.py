@@ -9,7 +9,7 @@ from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
 
 
 class Sync(Subject):
-    @verb(page=True, repeatable=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
     def add(
         self,
         shared: str,
@@ -44,6 +44,6 @@ class Sync(Subject):
     def remove(self, shared: str) -> None:
         """Stop syncing GROUP, or the send-only share GROUP/NAME. The files stay, and are still served."""
 
-    @verb(repeatable=True, asks=Asks.EACH_CLUSTER)
+    @verb(asks=Asks.EACH_CLUSTER)
     def list(self) -> list[r.FollowReport]:
         """List the synced folders, with their conflicts and skipped shares."""

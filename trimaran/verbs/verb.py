@@ -41,7 +41,6 @@ class Verb:
     name: str  # such as "members.remove"
     method: Callable[..., Any]
     is_for_page: bool
-    is_repeatable: bool
     asks: Asks
 
     @functools.cached_property
@@ -96,17 +95,11 @@ def name_of(method: Callable[..., Any]) -> str:
     return re.sub(r"(?<=.)(?=[A-Z])", "_", method.__qualname__).lower().replace("._", ".")
 
 
-def verb(
-    *, page: bool = False, repeatable: bool = False, asks: Asks = Asks.GROUP
-) -> Callable[[Method], Method]:
-    """Declare a method of a `Subject` as a verb.
-
-    `page`: the page may call it. `repeatable`: a second call does no harm, so the client repeats it if the command that
-    ran the peer ends before it has answered.
-    """
+def verb(*, page: bool = False, asks: Asks = Asks.GROUP) -> Callable[[Method], Method]:
+    """Declare a method of a `Subject` as a verb. With `page`, the web UI may call it."""
 
     def declare(method: Method) -> Method:
-        declared = Verb(name_of(method), method, page, repeatable, asks)
+        declared = Verb(name_of(method), method, page, asks)
         VERBS[declared.name] = declared
 
         @functools.wraps(method)
