@@ -26,9 +26,7 @@ from state_machine.commands import PublishVersion
 from state_machine.invites import AccountGrant, GroupGrant, KeyGrant
 from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
-from testkit.peers.sessions import host_of, options_of
 from trimaran.errors import TrimaranError
-from trimaran_cli.client import CommandClient
 
 # Whether the access works now; None if the answer is "try again later".
 Probe = Callable[[], Awaitable[bool | None]]
@@ -60,7 +58,7 @@ async def serving(world: World) -> Probe:
 
 async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
     """Whether the member gets a piece, chunk lists or the manifest."""
-    swarm = f"https://{peer.session.listen_address}/v2/swarms/{world.file.manifest_id}"
+    swarm = f"https://{peer.address}/v2/swarms/{world.file.manifest_id}"
     headers, tls = {"Authorization": f"Bearer {member.token}", "Connection": "close"}, member.tls()
     lists = msgspec.msgpack.encode(ListsBody([0]))
     for method, part, body in (
@@ -136,7 +134,9 @@ async def _new_device_invite(world: World) -> str:
 async def device_invite(world: World) -> Probe:
     """The probe asks with the key of ana's peer, so that it does not use the link up."""
     body = new_computer_body(
-        await _new_device_invite(world), KeptAccount("ben", new_secret()), world.ana.session.identity.key
+        await _new_device_invite(world),
+        KeptAccount("ben", new_secret()),
+        certificates.load_or_make_key(world.ana.home / "peer.key"),
     )
     # This must run before the laptop signs out.
     world.revokers.insert(0, lambda: world.laptop.trackers.revoke_invite("device", "all"))
@@ -212,32 +212,31 @@ async def relay_connection(world: World) -> Probe:
 
 
 async def guest_link(world: World) -> Probe:
-    link = await world.ben.session.make_guest_link(GROUP, FILE, 3600)
+    link = await world.ben.links.create(f"{GROUP}/{FILE}", valid_seconds=3600)
 
     async def unlink() -> None:
-        with suppress(TrimaranError), CommandClient(options_of(world.ben.settings)) as command:
-            await asyncio.to_thread(
-                command.links.revoke, link.link_id
-            )  # signing out may have ended it already
+        call = world.ben.call if world.ben.is_running else world.ben.call_stopped
+        with suppress(TrimaranError):  # Signing out may have revoked it already.
+            await call(lambda client: client.links.revoke(link.link_id))
 
     async def probe() -> bool | None:
         try:
             async with world.http.head(link.url) as answer:
                 return {200: True, 404: False, 503: None}[answer.status]
         except aiohttp.ClientConnectionError:  # a peer without links opens no port for guests
-            return None if await world.ben.session.guest_links() else False
+            return None if await world.ben.links.list() else False
 
     world.revokers.append(unlink)
     return probe
 
 
 async def pages_token(world: World) -> Probe:
-    site, code = (await host_of(world.ben.session).open_page()).split("#")
+    site, code = (await world.ben.ui()).split("#")
     async with world.http.post(f"{site}api/enter", json={"code": code}) as answer:
         headers = {"Authorization": f"Bearer {(await answer.json())['token']}", "Connection": "close"}
 
     async def probe() -> bool:
-        site, _ = (await host_of(world.ben.session).open_page()).split("#")
+        site, _ = (await world.ben.ui()).split("#")
         async with world.http.post(f"{site}api/do/client.limits", json={}, headers=headers) as answer:
             return {200: True, 401: False}[answer.status]
 

@@ -24,9 +24,9 @@ from cluster.node.node import open_node
 from peer.home.identity import load_sign_in
 from peer.settings import GuestAddress, PeerSettings
 from state_machine.commands import PublishVersion
+from testkit.peers.devices import Device
 from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
-from testkit.peers.sessions import Session, open_session, serve, share
 from testkit.ports import free_ports
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
@@ -47,32 +47,21 @@ async def is_accepted(request: Awaitable[object]) -> bool:
     return True
 
 
-class ServingPeer:
-    """A home, and the peer that runs in it."""
+class ServingPeer(Device):
+    """A device with TLS. Its ports stay the same across restarts. `password` is the user's current one."""
 
     def __init__(self, user: str, folder: Path, tracker: str, ca: Path) -> None:
-        self.user, self.home, self.password = user, folder / user, PASSWORD
-        self.home.mkdir()
-        self.settings = PeerSettings(
-            home=self.home,
+        home, (port, guest_port) = folder / user, free_ports(2)
+        home.mkdir()
+        settings = PeerSettings(
+            home=home,
             trackers=(tracker,),
-            ca=Path(shutil.copy(ca, self.home)),
-            listen="127.0.0.1:0",
-            guests=GuestAddress(listen=f"127.0.0.1:{free_ports(1)[0]}"),
+            ca=Path(shutil.copy(ca, home)),
+            listen=f"127.0.0.1:{port}",
+            guests=GuestAddress(listen=f"127.0.0.1:{guest_port}"),
         )
-        self._running = AsyncExitStack()
-
-    async def start(self, *, signs_in: bool = False) -> None:
-        session = await open_session(self.settings)
-        assert isinstance(session, Session)
-        self.session = session
-        self._running.push_async_callback(session.close)
-        if signs_in:
-            await session.login(self.user, self.password)
-        self._running.callback((await serve(session)).cancel)
-
-    async def stop(self) -> None:
-        await self._running.aclose()
+        super().__init__(settings, user, PASSWORD, user)
+        self.password = PASSWORD
 
 
 class World:
@@ -99,8 +88,8 @@ class World:
         (self.folder / FILE).write_bytes(os.urandom(100_000))
         for peer in self.peers:
             self.stack.push_async_callback(peer.stop)
-            await peer.start(signs_in=True)
-            await share(peer.session, self.folder / FILE)
+            await peer.start()
+            await peer.share(self.folder / FILE, "boats")
         self.file = (await self.owner.show_file(GROUP, FILE)).file
 
     async def _start_tracker(self) -> None:

@@ -24,7 +24,6 @@ from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accep
 from peer.home.identity import load_sign_in
 from testkit.peers.piece_requester import PieceRequester
 from testkit.peers.processes import PASSWORD
-from testkit.peers.sessions import share
 from testkit.waiting import until
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.status import status_rows
@@ -92,10 +91,10 @@ async def test_an_act_ends_what_the_table_says_and_nothing_else(world: World, ac
     for peer in world.peers:
         is_signed_in = await is_accepted(world.client_of(peer).whoami())
         if state == "off":
-            await peer.start(signs_in=not is_signed_in)
-        elif not is_signed_in:
-            await peer.session.login(peer.user, peer.password)
-    await share(world.ana.session, world.folder / FILE)  # so that a new group has the file, too
+            await peer.start()
+        if not is_signed_in:
+            await peer.login(peer.password)
+    await world.ana.share(world.folder / FILE, "boats")  # so that a new group has the file, too
     await expect(probes, ended, "after the act was undone", at_once=True)
 
 
@@ -107,12 +106,10 @@ def test_the_documents_print_the_table() -> None:
 
 
 async def test_a_refused_peer_cuts_its_running_transfers(world: World) -> None:
-    ben = world.ben.session
-    link = await ben.make_guest_link(GROUP, FILE, 3600)
-    await ben.limits(up_bytes_per_second=1024)
-    member = PieceRequester(
-        ben.listen_address, world.file.manifest_id, 1, lambda: world.cho.token, world.cho.tls()
-    )
+    ben = world.ben
+    link = await ben.links.create(f"{GROUP}/{FILE}", valid_seconds=3600)
+    await ben.limit(upload=1024)
+    member = PieceRequester(ben.address, world.file.manifest_id, 1, lambda: world.cho.token, world.cho.tls())
     world.stack.push_async_callback(member.stop)
     async with world.http.get(link.url) as guest:
         await until(lambda: member.bytes, WAIT_SECONDS)
@@ -145,7 +142,7 @@ async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world
 
 async def test_a_peer_that_starts_with_the_new_ca_serves_members_of_the_old_one(world: World) -> None:
     await world.act("CA rotation")
-    await (await world.ben.session.account()).trackers.status()  # replaces the home's copy of the CA
+    await world.ben.call(lambda client: client.trackers())  # replaces the home's copy of the CA
     await world.ben.stop()
     await world.ben.start()
     await expect({"serving": await KINDS["serving"](world)}, set(), "after the start")
@@ -158,7 +155,7 @@ async def test_without_trackers_guests_keep_half_an_hour_and_members_the_offline
 
     async def works_after(minutes: int) -> set[str]:
         for peer in world.peers:
-            (await peer.session.start_engine()).agent.clock.ahead_ms = -minutes * 60_000
+            peer.set_clock_ahead(minutes * 60)
         return {kind for kind, probe in probes.items() if await probe()}
 
     assert await works_after(20) == probes.keys()
@@ -182,7 +179,7 @@ async def test_only_the_peers_that_a_kick_names_serve_the_removed_member_without
     async def is_named(peer: ServingPeer) -> bool:
         answer = await world.owner.list_unaware_peers(GROUP, "cho")
         assert datetime.fromisoformat(answer.until or "") > datetime.now(UTC) + timedelta(days=3)
-        return peer.session.identity.peer_id in [each.peer_id for each in answer.peers]
+        return peer.peer_id in [each.peer_id for each in answer.peers]
 
     async def has_ana_confirmed() -> bool:
         return not await is_named(world.ana)
@@ -205,8 +202,8 @@ async def test_a_member_who_removes_a_computer_learns_which_peers_have_not_heard
         return {peer.peer_id for peer in (await phone.list_unaware_peers(GROUP, "cho")).peers}
 
     async def has_ana_confirmed() -> bool:
-        return world.ana.session.identity.peer_id not in await named()
+        return world.ana.peer_id not in await named()
 
     await until(has_ana_confirmed, WAIT_SECONDS)
-    assert world.ben.session.identity.peer_id in await named()
+    assert world.ben.peer_id in await named()
     assert not await is_accepted(phone.list_unaware_peers(GROUP, "ben"))
