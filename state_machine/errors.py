@@ -252,8 +252,10 @@ def _invite_noun(p: Any) -> str:
 
 
 def _see_invites(p: Any) -> str:
-    if p.type in ("group", "key"):
-        return f"List them: {command_line('key list' if p.type == 'key' else 'invite list', p.subject)}"
+    if p.type == "key":
+        return f"List them: {command_line('key list', p.subject)}"
+    if p.type == "group":
+        return f"List them: {command_line('invite list', p.subject)}"
     return f"List them: {command_line('invite list', **{p.type: True})}"
 
 

@@ -89,7 +89,9 @@ def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pyte
     lines = set()
     for call in calls:
         assert isinstance(call, ast.Call)
-        options = {str(keyword.arg): value(keyword.value) for keyword in call.keywords}
+        options = {keyword.arg: value(keyword.value) for keyword in call.keywords if keyword.arg}
+        if len(options) < len(call.keywords):  # `**{type: True}` selects the type of an invite.
+            options["device"] = True
         lines.add(command_line(ast.literal_eval(call.args[0]), *map(value, call.args[1:]), **options))
     for line in lines:
         parsed(line)

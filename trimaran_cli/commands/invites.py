@@ -208,7 +208,7 @@ def _instructions(invite: Invite) -> list[str]:
         return [f"To use it: {command_line('register', 'USER', invite='INVITE')}"]
     lines = [f"To use it, run this and paste it: {command_line('join')}"]
     if invite.type == "tracker":
-        lines.append(f"On a server, run instead: {command_line('tracker init', join='FILE')}")
+        lines.append(f"On a server, run instead: {command_line('tracker init', data_dir='DIR', join='FILE')}")
         lines.append(
             "Send it only to somebody whom you trust with all groups: a tracker can change everything."
         )
