@@ -93,7 +93,10 @@ def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
     link = laptop.answer("invite", "create", "--device")["link"]
     assert desktop.answer("join", link) == {"user": "ben", "computer": "desktop", "groups": ["crew"]}
     assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
-    assert third.refusal("join", link) == (DENIED, "That link has expired, was revoked or was already used.")
+    assert third.refusal("join", link) == (
+        DENIED,
+        "That invite has expired, was revoked or was already used.",
+    )
     assert {file.name for file in third.home.iterdir()} <= FILES_OF_AN_UNUSED_HOME
     assert re.search(r"desktop .* online .*\nlaptop .* this device", laptop.run("device", "list").stdout)
 
