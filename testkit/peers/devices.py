@@ -246,6 +246,11 @@ class Device(_AsyncView[Client]):
         return await asyncio.to_thread(run)
 
     @property
+    def options(self) -> HomeOptions:
+        """The options with which a client finds this device's home and trackers."""
+        return _home_options(self.settings)
+
+    @property
     def is_running(self) -> bool:
         return self._internals is not None
 

@@ -14,14 +14,16 @@ from typing import Any
 import pytest
 
 import trimaran
+from peer.home.identity import load_sign_in
 from peer.process.serving import ServingHost
-from testkit.peers.sessions import Peers, Session, get, open_session, options_of, serve, share
+from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
+from trimaran.client import Client
 from trimaran.connection import ask_to_exit
 from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError, UsageError
 from trimaran.protocol import Call, build, encode_message
-from trimaran.reports import Progress, State
+from trimaran.reports import Limits, Progress, State
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
@@ -29,71 +31,76 @@ SIZE = 8 << 20
 SLOW = 1 << 20
 
 
-async def under_way(session: Session) -> None:
-    async with asyncio.timeout(10):
-        while not any(row.done_bytes for row in await session.ps()):
-            await asyncio.sleep(0.01)
+async def under_way(device: Device) -> None:
+    await device.until_transfers(lambda rows: any(row.done_bytes for row in rows))
 
 
 @pytest.fixture
-async def two(peers: Peers, tmp_path: Path) -> tuple[Session, Session]:
+async def two(devices: Devices, tmp_path: Path) -> tuple[Device, Device]:
     """ada, who shares hull.bin, and ben."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(SIZE))
-    ada, ben = await peers.open("ada"), await peers.open("ben")
-    await share(ada, source)
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source, "boats")
     return ada, ben
 
 
 async def test_a_waiting_get_reports_that_its_download_was_paused(
-    two: tuple[Session, Session], tmp_path: Path
+    two: tuple[Device, Device], tmp_path: Path
 ) -> None:
     _, ben = two
-    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    waiting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW))
     await under_way(ben)
-    await ben.pause("boats", "hull.bin")
+    await ben.transfers.pause("boats/hull.bin")
     with pytest.raises(TrimaranError) as error:
         await waiting
     assert error.value.exit_code is Exit.UNFINISHED
-    assert "was paused" in error.value.message
+    assert (error.value.code, [row.state for row in await ben.transfers.list()]) == (
+        "unfinished",
+        [State.PAUSED],
+    )
     assert "trimaran transfer resume boats/hull.bin" in error.value.hint
 
 
 async def test_a_waiting_get_reports_that_its_download_was_cancelled(
-    two: tuple[Session, Session], tmp_path: Path
+    two: tuple[Device, Device], tmp_path: Path
 ) -> None:
     _, ben = two
-    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    waiting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW))
     await under_way(ben)
-    await ben.cancel("boats", "hull.bin")
+    await ben.transfers.cancel("boats/hull.bin")
     with pytest.raises(TrimaranError) as error:
         await waiting
     assert error.value.exit_code is Exit.UNFINISHED
-    assert "was cancelled" in error.value.message
+    assert error.value.code == "cancelled"
     assert "kept" not in error.value.hint
     assert list((tmp_path / "there").iterdir()) == []
 
 
-async def test_get_waits_while_its_download_is_verified(two: tuple[Session, Session], tmp_path: Path) -> None:
+async def test_get_waits_while_its_download_is_verified(two: tuple[Device, Device], tmp_path: Path) -> None:
     _, ben = two
-    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
+    waiting = asyncio.create_task(
+        ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=4 << 20)
+    )
     await under_way(ben)
-    await ben.verify("boats", "hull.bin")
+    await ben.verify("boats/hull.bin")
     report = await waiting
     assert Path(report.path).stat().st_size == SIZE
 
 
 async def test_one_of_several_waiting_gets_may_be_interrupted(
-    two: tuple[Session, Session], tmp_path: Path
+    two: tuple[Device, Device], tmp_path: Path
 ) -> None:
     _, ben = two
-    first = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
+    first = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=4 << 20))
     await under_way(ben)
-    second = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=4 << 20))
+    second = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=4 << 20))
     progress: list[Progress] = []
     second.cancel()
     third = asyncio.create_task(
-        get(ben, "hull.bin", tmp_path / "there", down=4 << 20, on_progress=progress.append)
+        ben.get(
+            "boats/hull.bin", tmp_path / "there", down_bytes_per_second=4 << 20, on_progress=progress.append
+        )
     )
     await until(lambda: progress)
     first.cancel()
@@ -101,56 +108,48 @@ async def test_one_of_several_waiting_gets_may_be_interrupted(
     assert Path(report.path).stat().st_size == SIZE
 
 
-async def test_several_gets_of_one_file_make_one_download(
-    two: tuple[Session, Session], tmp_path: Path
-) -> None:
+async def test_several_gets_of_one_file_make_one_download(two: tuple[Device, Device], tmp_path: Path) -> None:
     ada, ben = two
     reports = await asyncio.gather(
-        *(get(ben, "hull.bin", tmp_path / "there", down=4 << 20) for _ in range(3))
+        *(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=4 << 20) for _ in range(3))
     )
     assert {report.path for report in reports} == {str(tmp_path / "there/hull.bin")}
     assert list((tmp_path / "there").iterdir()) == [tmp_path / "there/hull.bin"]
-    assert (await ada.ps())[0].uploaded_bytes < 1.5 * SIZE
-    assert len(await ben.ps()) == 1
+    assert (await ada.transfers.list())[0].uploaded_bytes < 1.5 * SIZE
+    assert len(await ben.transfers.list()) == 1
 
 
 async def test_a_file_may_be_downloaded_into_two_folders_at_once(
-    two: tuple[Session, Session], tmp_path: Path
+    two: tuple[Device, Device], tmp_path: Path
 ) -> None:
     _, ben = two
-    waiting = asyncio.create_task(get(ben, "hull.bin", tmp_path / "there", down=SLOW))
+    waiting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW))
     await under_way(ben)
-    other = asyncio.create_task(get(ben, "hull.bin", tmp_path / "elsewhere"))
-    engine = await ben.start_engine()
-    await until(lambda: any(each.is_behind_other for each in engine.downloads.unfinished.values()))
+    other = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "elsewhere"))
+    await ben.until_transfers(lambda rows: len(rows) == 2)
     waiting.cancel()
     await asyncio.gather(waiting, return_exceptions=True)
     assert (await other).received_bytes < SIZE
     (tmp_path / "link").symlink_to(tmp_path / "there")
-    await get(ben, "hull.bin", tmp_path / "link")  # another path of the same folder
-    assert [row.state for row in await ben.ps()] == [State.COMPLETE] * 2
+    await ben.get("boats/hull.bin", tmp_path / "link")  # another path of the same folder
+    assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE] * 2
     for folder in ("there", "elsewhere"):
         assert (tmp_path / folder / "hull.bin").read_bytes() == (tmp_path / "hull.bin").read_bytes()
 
 
 async def test_a_complete_file_stays_complete_when_its_user_is_removed_from_the_group(
-    peers: Peers, two: tuple[Session, Session], tmp_path: Path
+    devices: Devices, two: tuple[Device, Device], tmp_path: Path
 ) -> None:
     _, ben = two
-    await get(ben, "hull.bin", tmp_path / "there")
-    reply = await peers.trackers.call("DELETE", "/v1/groups/boats/members/ben", session=peers.owner)
+    await ben.get("boats/hull.bin", tmp_path / "there")
+    reply = await devices.trackers.call(
+        "DELETE", "/v1/groups/boats/members/ben", session=devices.owner_session
+    )
     assert reply.status == 200, reply.body
-    async with asyncio.timeout(10):
-        while (row := (await ben.ps())[0]).state is State.COMPLETE:
-            await asyncio.sleep(0.02)
-    assert (row.state, row.done_bytes) == (State.WAITING, SIZE)
-    assert "no longer a member" in row.reason
-    await peers.close(ben)
-    ben = await open_session(peers.settings("ben"))
-    try:
-        assert (await ben.ps())[0].done_bytes == SIZE
-    finally:
-        await ben.close()
+    (row,) = await ben.until_transfers(lambda rows: rows[0].state is not State.COMPLETE)
+    assert (row.state, row.done_bytes, row.is_group_lost) == (State.WAITING, SIZE, True)
+    await ben.restart()
+    assert (await ben.transfers.list())[0].done_bytes == SIZE
 
 
 # --- over the socket ------------------------------------------------------------------------------
@@ -160,128 +159,101 @@ def in_thread(call: Callable[..., Any], *positional: Any, **named: Any) -> async
     return asyncio.create_task(asyncio.to_thread(call, *positional, **named))
 
 
-async def test_verbs_have_the_same_results_through_the_socket(
-    peers: Peers, two: tuple[Session, Session], tmp_path: Path
-) -> None:
+async def test_results_events_and_errors_cross_the_socket(two: tuple[Device, Device], tmp_path: Path) -> None:
     _, ben = two
-    serving = await serve(ben)
-    client = trimaran.connect(peers.folder / "ben")
-    assert await in_thread(client.account.whoami) == await ben.whoami()
-    assert await in_thread(client.limits) == await ben.limits()
+    who = await ben.call(lambda client: client.account.whoami())
+    assert (who.user, who.peer_id) == ("ben", ben.peer_id)
+    assert await ben.call(lambda client: client.limits()) == Limits()
     progress: list[Progress] = []
-    report = await in_thread(
-        client.get, "boats/hull.bin", tmp_path / "there", checksum=True, on_progress=progress.append
-    )
+    report = await ben.get("boats/hull.bin", tmp_path / "there", checksum=True, on_progress=progress.append)
     assert report.sha256
     assert progress[-1].size_bytes == SIZE
-    assert (await in_thread(client.verify, "boats/hull.bin")).state is State.COMPLETE
-    assert [row.path for row in await in_thread(client.transfers.list)] == [report.path]
-    assert (await in_thread(client.unshare, "boats/hull.bin", force=True)).revision > 0
+    assert (await ben.verify("boats/hull.bin")).state is State.COMPLETE
+    assert [row.path for row in await ben.transfers.list()] == [report.path]
+    assert (await ben.unshare("boats/hull.bin", force=True)).revision
     with pytest.raises(NotFoundError):
-        await in_thread(client.transfers.pause, "boats/hull.bin")
-    serving.cancel()
+        await ben.transfers.pause("boats/hull.bin")
 
 
 @pytest.mark.parametrize("way", ["callback", "close"])
 async def test_a_cancelled_get_has_paused_its_download_when_it_returns(
-    peers: Peers, two: tuple[Session, Session], tmp_path: Path, way: str
+    two: tuple[Device, Device], tmp_path: Path, way: str
 ) -> None:
     _, ben = two
-    serving = await serve(ben)
-    client = trimaran.connect(peers.folder / "ben")
 
-    def on_progress(progress: Progress) -> None:
-        if progress.done_bytes and way == "callback":
-            raise ConnectionResetError("the caller's own")
-        if progress.done_bytes:
-            client.close()
+    def download(client: Client) -> None:
+        def on_progress(progress: Progress) -> None:
+            if progress.done_bytes and way == "callback":
+                raise ConnectionResetError("the caller's own")
+            if progress.done_bytes:
+                client.close()
+
+        client.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW, on_progress=on_progress)
 
     with pytest.raises(ConnectionResetError if way == "callback" else TrimaranError):
-        await in_thread(
-            client.get,
-            "boats/hull.bin",
-            tmp_path / "there",
-            down_bytes_per_second=SLOW,
-            on_progress=on_progress,
-        )
-    assert [row.state for row in await ben.ps()] == [State.PAUSED]
-    serving.cancel()
+        await ben.call(download)
+    assert [row.state for row in await ben.transfers.list()] == [State.PAUSED]
 
 
 async def test_stopping_the_daemon_ends_waiting_calls_and_the_next_start_continues(
-    peers: Peers, two: tuple[Session, Session], tmp_path: Path
+    two: tuple[Device, Device], tmp_path: Path
 ) -> None:
     _, ben = two
-    serving = await serve(ben)
-    client = trimaran.connect(peers.folder / "ben")
-    waiting = in_thread(client.get, "boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW)
+    waiting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW))
     await under_way(ben)
-    serving.cancel()
-    await peers.close(ben)
-    with pytest.raises(UnfinishedError) as error:
-        await waiting
-    assert error.value.code == "peer-stopped"
-    ben = await peers.open("ben")
-    serving = await serve(ben)
-    await until(lambda: (tmp_path / "there/hull.bin").exists())
-    serving.cancel()
+    await ben.stop()
+    assert isinstance(await fails("peer-stopped", waiting), UnfinishedError)
+    await ben.start()
+    await until((tmp_path / "there/hull.bin").exists)
 
 
-async def test_only_share_and_files_take_none_for_the_only_group(peers: Peers) -> None:
-    await (await peers.open("ada")).start_engine()
-    client = trimaran.connect(peers.folder / "ada")
-    assert await in_thread(client.ls, None) == []
+async def test_only_share_and_ls_take_none_for_the_only_group(devices: Devices) -> None:
+    ada = await devices.add("ada")
+    assert await ada.ls(None) == []
     with pytest.raises(UsageError):
-        await in_thread(client.groups.delete, None)
+        await ada.call(lambda client: client.groups.delete(None))  # type: ignore[arg-type]
 
 
-async def test_numbers_out_of_range_are_refused(peers: Peers) -> None:
-    await (await peers.open("ada")).start_engine()
-    client = trimaran.connect(peers.folder / "ada")
-    for call in (
-        lambda: client.links.create("boats/x", valid_seconds=10**15),
-        lambda: client.sync.add("boats", quota_bytes=-1),
-    ):
-        with pytest.raises(UsageError, match="Expected `int`"):
-            await in_thread(call)
+async def test_numbers_out_of_range_are_refused(devices: Devices) -> None:
+    ada = await devices.add("ada")
+    for call in (ada.links.create("boats/x", valid_seconds=10**15), ada.sync.add("boats", quota_bytes=-1)):
+        assert "Expected `int`" in (await fails("usage", call)).message
 
 
 async def test_a_serving_daemon_rejects_a_call_for_another_cluster(
-    peers: Peers, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await (await peers.open("ada")).start_engine()
+    await devices.add("ada")
     monkeypatch.setenv("TRIMARAN_INSECURE", "1")
     with pytest.raises(TrimaranError) as error:
-        await in_thread(trimaran.connect(peers.folder / "ada", trackers=["http://127.0.0.1:1"]).trackers)
+        await in_thread(trimaran.connect(devices.directory / "ada", trackers=["http://127.0.0.1:1"]).trackers)
     assert error.value.code == "other-cluster"
 
 
-async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(peers: Peers) -> None:
-    ada = await peers.open("ada")
-    await ada.start_engine()
-    reader, writer = await asyncio.open_unix_connection(peers.folder / "ada/control.sock")
+async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(devices: Devices) -> None:
+    ada = await devices.add("ada")
+    reader, writer = await asyncio.open_unix_connection(ada.home / "control.sock")
     # After this answer, the server has also accepted the first connection.
-    assert not await in_thread(ask_to_exit, peers.folder / "ada", if_idle=True)
-    await peers.close(ada)
+    assert not await in_thread(ask_to_exit, devices.directory / "ada", if_idle=True)
+    await ada.stop()
     writer.write(encode_message(Call("transfers.list", {}, build())))
     assert await reader.read() == b""
     writer.close()
 
 
 async def test_an_unexpected_error_of_the_running_peer_leaves_a_crash_log(
-    peers: Peers, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ada = await peers.open("ada")
-    await ada.start_engine()
-    monkeypatch.setattr(ada, "ps", lambda: {}["defect"])
+    ada = await devices.add("ada")
+    monkeypatch.setattr(ada.internals.session, "ps", lambda: {}["defect"])
     with pytest.raises(TrimaranError) as error:
-        await in_thread(trimaran.connect(peers.folder / "ada").transfers.list)
+        await ada.transfers.list()
     assert (error.value.exit_code, error.value.code, error.value.outcome) == (
         Exit.UNEXPECTED,
         "unexpected",
         "indefinite",
     )
-    (log,) = (peers.folder / "ada").glob("crash-*.log")
+    (log,) = (devices.directory / "ada").glob("crash-*.log")
     assert str(log) in error.value.hint
     assert "KeyError: 'defect'" in log.read_text()
 
@@ -310,16 +282,15 @@ async def test_only_the_owner_may_use_the_socket_and_other_files_keep_their_mode
     assert modes == {0o644}
 
 
-async def test_signing_in_through_a_running_peer_keeps_its_socket(peers: Peers) -> None:
-    ada = await peers.open("ada")
-    await ada.start_engine()
-    socket_file = (peers.folder / "ada/control.sock").stat().st_ino
-    with CommandClient(options_of(peers.settings("ada"))) as client:
+async def test_signing_in_through_a_running_peer_keeps_its_socket(devices: Devices) -> None:
+    ada = await devices.add("ada")
+    socket_file = (ada.home / "control.sock").stat().st_ino
+    with CommandClient(ada.options) as client:
         for _ in range(2):
-            session = ada.identity.sign_in
+            before = load_sign_in(ada.home)
             await in_thread(client.account.login, "ada", PASSWORD)
-            assert ada.identity.sign_in is not session
-    assert (peers.folder / "ada/control.sock").stat().st_ino == socket_file
+            assert load_sign_in(ada.home) != before
+    assert (ada.home / "control.sock").stat().st_ino == socket_file
 
 
 async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
