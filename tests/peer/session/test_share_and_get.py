@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import resource
+import sys
 import threading
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from peer.sharing.listener import DESCRIPTORS
 from testkit.files import random_file
 from testkit.peers.devices import Devices, fails, fast
 from testkit.waiting import eventually, until
+from trimaran.client import Client
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import State
 
@@ -172,16 +174,25 @@ async def test_a_restarted_peer_shares_again_without_hashing(devices: Devices, t
     assert await listed("gone.bin") == []
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the limits of another process")
 async def test_the_daemon_raises_the_limit_of_open_files(devices: Devices) -> None:
     """Many systems allow a process 1024 open files unless it asks for more."""
+    ada = await devices.add("ada")
+    await ada.stop()
+
+    def limits_of_daemon(client: Client) -> tuple[int, int]:
+        client.start()
+        pid = client.status().pid
+        assert pid is not None
+        return resource.prlimit(pid, resource.RLIMIT_NOFILE)
+
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, limits[1]))
     try:
-        await devices.add("ada")
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        assert soft == min(DESCRIPTORS, hard)
+        soft, hard = await ada.call_stopped(limits_of_daemon)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert soft == min(DESCRIPTORS, hard)
 
 
 async def test_an_edited_file_is_not_served_any_more(devices: Devices, tmp_path: Path) -> None:
