@@ -8,6 +8,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -58,24 +59,35 @@ def test_the_first_commands_move_a_folder_between_two_hosts_and_let_no_stranger_
     assert subprocess.run(["diff", "-r", docs, tmp_path / "ben/docs"], check=False).returncode == 0
 
 
-def test_three_trackers_go_on_when_their_leader_is_killed(
+def test_the_core_example_moves_a_file_after_the_leader_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
+    shutil.copyfile(sys.executable, "holiday.mkv")
     port = free_base_port(3)
     block = re.sub(r":700(\d)", lambda found: f":{port + int(found[1])}", block_of("Three trackers"))
-    launch, register, kill, go_on, status = (
-        shlex.split(line, comments=True)[1:] for line in block.splitlines()
-    )
-    environment = {"TRIMARAN_HOME": "home", "TRIMARAN_PASSWORD": PASSWORD}
-    assert (launch.pop(), kill) == ("&", ["-9", "PROCESS"])
-    trackers = Process([*launch, "--base-port", str(port)], environment)
+    launch, *lines = (shlex.split(line, comments=True) for line in block.splitlines())
+    assert {"kill", "cmp"} <= {line[0] for line in lines}
+    environment = {"TRIMARAN_HOME": "operator", "TRIMARAN_PASSWORD": PASSWORD}
+    assert launch.pop() == "&"
+    trackers = Process([*launch[1:], "--base-port", str(port)], environment)
+    pids = {node["id"]: node["pid"] for node in trackers.ready["nodes"]}
     try:
-        assert run(*register, environment=environment).json["user"] == "ana"
-        leader = run(*status, environment=environment).json["leader"]
-        os.kill(next(node["pid"] for node in trackers.ready["nodes"] if node["id"] == leader), signal.SIGKILL)
-        assert run(*go_on, environment=environment).code == 0
-        nodes = run(*status, environment=environment).json["nodes"]
-        assert [node["id"] for node in nodes if not node["ready"]] == [leader]
+        result = {}
+        for program, *arguments in lines:
+            if program == "trimaran":
+                done = run(*arguments, environment=environment)
+                assert done.code == 0, (arguments, done)
+                result = done.json
+            elif program == "kill":
+                killed = result["leader"]
+                os.kill(pids[killed], signal.SIGKILL)
+            else:
+                subprocess.run([program, *arguments], check=True)
+        assert run("--home", "ben", "group", "create", "after", environment=environment).code == 0
+        nodes = run("--home", "ben", "cluster", "status", environment=environment).json["nodes"]
+        assert [node["id"] for node in nodes if not node["ready"]] == [killed]
     finally:
+        for home in ("ana", "ben"):
+            run("--home", home, "stop", environment=environment)
         trackers.stop()

@@ -36,7 +36,7 @@ def register(
 
     The command prompts for a password, unless you set TRIMARAN_PASSWORD or use --password-stdin.
 
-    Examples:
+    For example:
 
         trimaran register ana --trackers https://a:7000,https://b:7000 --ca ca.pem
     """
@@ -56,7 +56,7 @@ def login(
     The command prompts for the password, unless you set TRIMARAN_PASSWORD or use --password-stdin. On a new device, use
     `trimaran join` with a device invite instead.
 
-    Examples:
+    For example:
 
         trimaran login ana
     """
@@ -80,7 +80,7 @@ def login(
 def logout(*, common: CommonOptions = DEFAULTS) -> None:
     """Log out. This device stops sharing.
 
-    Examples:
+    For example:
 
         trimaran logout
     """
@@ -99,7 +99,7 @@ def passwd(
     or use --password-stdin with one password on each line. An account that `trimaran start` or `join` created has a
     random password, so only the new one is needed.
 
-    Examples:
+    For example:
 
         trimaran passwd
     """

@@ -25,7 +25,7 @@ app = App(name="device", help="List and remove the devices on which you are logg
 def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
     """List your devices. Each home in which you have logged in counts as one.
 
-    Examples:
+    For example:
 
         trimaran device list
     """
@@ -62,7 +62,7 @@ def remove(
     files stay on its disk. The command lists the devices that a thief may have added, and says what to do if the removed
     device ran a tracker.
 
-    Examples:
+    For example:
 
         trimaran device remove laptop
     """

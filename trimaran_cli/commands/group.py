@@ -26,7 +26,7 @@ app = App(name="group", help="Create, join and configure groups.")
 def create(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Create a group. You become its owner.
 
-    Examples:
+    For example:
 
         trimaran group create crew
     """
@@ -42,7 +42,7 @@ def list_groups(
 ) -> int | Awaitable[None]:
     """List the groups of the cluster, with your role in each.
 
-    Examples:
+    For example:
 
         trimaran group list
         trimaran group list --as-operator
@@ -80,7 +80,7 @@ def list_groups(
 def join(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Ask to join a group. An admin must accept the request.
 
-    Examples:
+    For example:
 
         trimaran group join crew
     """
@@ -97,7 +97,7 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
     If you are the owner, the longest-serving admin takes over or, without admins, the member who joined first. Readers
     come last. If you are the last member, the group is deleted.
 
-    Examples:
+    For example:
 
         trimaran group leave crew
     """
@@ -116,7 +116,7 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
 def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Delete a group and its file list (owner). Downloaded files stay on the members' devices.
 
-    Examples:
+    For example:
 
         trimaran group delete crew
     """
@@ -132,7 +132,7 @@ def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEF
 def log(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Show a group's audit log: who changed members, roles and settings, and when (admins).
 
-    Examples:
+    For example:
 
         trimaran group log crew
     """
@@ -172,7 +172,7 @@ def config(
       is reachable, and a device that missed a removal may serve the removed member for as long. Existing tokens keep
       their lifetime.
 
-    Examples:
+    For example:
 
         trimaran group config crew
         trimaran group config crew editors all

@@ -80,7 +80,7 @@ def create(
 
     An account invite lets one person register at a cluster whose registration is closed.
 
-    Examples:
+    For example:
 
         trimaran invite create crew
         trimaran invite create crew --uses 20 --expires 12h
@@ -119,7 +119,7 @@ def list_invites(
 ) -> Awaitable[None] | None:
     """List the invites that can still be used.
 
-    Examples:
+    For example:
 
         trimaran invite list crew
         trimaran invite list --tracker
@@ -158,7 +158,7 @@ def revoke(
 ) -> Awaitable[None] | None:
     """Revoke an invite, and drop the join requests that came by it.
 
-    Examples:
+    For example:
 
         trimaran invite revoke crew 3f9a02c1
         trimaran invite revoke --device all

@@ -43,7 +43,7 @@ def create(
     Put the key in `TRIMARAN_KEY`, or in a file named by `TRIMARAN_KEY_FILE`. One key serves up to 10,000 devices. It is
     revoked when you stop being an admin, change your password, or remove one of your devices.
 
-    Examples:
+    For example:
 
         trimaran key create crew --name ci --expires 90d
     """
@@ -72,7 +72,7 @@ def create(
 def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """List a group's access keys, with the number of devices that use each now and within the last hour (admins).
 
-    Examples:
+    For example:
 
         trimaran key list crew
     """
@@ -109,7 +109,7 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
 
     If devices are using the key, the command asks first, and a script must pass `--yes`.
 
-    Examples:
+    For example:
 
         trimaran key revoke crew ci
     """

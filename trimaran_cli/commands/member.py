@@ -30,7 +30,7 @@ UserNames = Annotated[str, Parameter(name="USER", help="One or more user names."
 def list_members(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """List a group's members and banned devices. Admins also see the pending join requests.
 
-    Examples:
+    For example:
 
         trimaran member list crew
     """
@@ -65,7 +65,7 @@ def accept(
 ) -> int:
     """Accept join requests (admins).
 
-    Examples:
+    For example:
 
         trimaran member accept crew ben cho
         trimaran member accept crew dev --role reader
@@ -96,7 +96,7 @@ def remove(
     The group's invites and the member's access keys are revoked. The command asks first if devices are using those keys,
     or if the member has the last copy of a file.
 
-    Examples:
+    For example:
 
         trimaran member remove crew ben
         trimaran member remove crew --pending
@@ -139,7 +139,7 @@ def unban(group: GroupName, /, *users: UserNames, common: CommonOptions = DEFAUL
     A device is banned when several members report corrupt pieces from it. It can then neither download nor upload in
     this group.
 
-    Examples:
+    For example:
 
         trimaran member unban crew ben
     """
@@ -172,7 +172,7 @@ def set_role(
     - `owner` can also configure and delete the group. The previous owner becomes an admin. If the owner is gone, a
       cluster operator can appoint a new one.
 
-    Examples:
+    For example:
 
         trimaran member role crew ben admin
         trimaran member role crew cho owner --as-operator

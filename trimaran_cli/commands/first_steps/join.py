@@ -45,6 +45,10 @@ def join(
 
     With a link from `trimaran invite create --tracker`, this computer gets a tracker of the cluster. If it has no account, it signs
     in as the maker of the link, and can keep their groups. With `--name`, it gets an account of its own instead.
+
+    For example:
+
+        trimaran join --name ben
     """
     out = Output.of(common)
     text = link or os.environ.get("TRIMARAN_LINK") or ask_text("Paste the link: ")

@@ -53,7 +53,7 @@ async def status(
 
     You need not be logged in. The exit code is 6 if there is no quorum.
 
-    Examples:
+    For example:
 
         trimaran cluster status
         trimaran cluster status --watch
@@ -115,7 +115,7 @@ async def config(
     `registration` is `open` to anyone, or by `invitation` only. The other settings are quotas. Lowering a quota removes
     nothing that exists.
 
-    Examples:
+    For example:
 
         trimaran cluster config
         trimaran cluster config registration invitation
@@ -155,7 +155,7 @@ async def log(
 
     The cluster keeps 10,000 entries. An outcome is unknown if the node failed during the operation.
 
-    Examples:
+    For example:
 
         trimaran cluster log --limit 20
     """
@@ -192,7 +192,7 @@ async def remove(
 
     Operators whose certificates are in that directory are revoked, except the one who runs this command.
 
-    Examples:
+    For example:
 
         trimaran cluster remove n3
     """
@@ -224,7 +224,7 @@ async def move_leader(
 ) -> None:
     """Transfer the Raft leadership to another node.
 
-    Examples:
+    For example:
 
         trimaran cluster move-leader n2
     """
@@ -255,7 +255,7 @@ async def snapshot(
     The snapshot has every committed change, but neither the shared files nor the nodes' keys. The file appears only when
     it is complete. Verify it with `trimaran tracker doctor FILE`, and restore it with `trimaran tracker restore FILE`.
 
-    Examples:
+    For example:
 
         trimaran cluster snapshot backups/ --with-keys --keep 30
     """
@@ -303,7 +303,7 @@ async def rotate_ca(
     All nodes must be running, and keep serving. After an interruption, run the command again. Online peers switch to the
     new CA within minutes, and the others when they next start. Unused invites stop working.
 
-    Examples:
+    For example:
 
         trimaran cluster rotate-ca
     """

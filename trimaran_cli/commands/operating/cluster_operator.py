@@ -41,7 +41,7 @@ async def add(
     The default node is this home's tracker. Without `--output`, the certificate is stored in the node's directory, and
     removing the node revokes it. Otherwise copy the output to the operator's machine, and use it with `--operator DIR`.
 
-    Examples:
+    For example:
 
         trimaran cluster operator add --data-dir /var/lib/trimaran --name ben -o ben
     """
@@ -62,7 +62,7 @@ async def add(
 async def list_operators(*, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
     """List the operators, including revoked ones.
 
-    Examples:
+    For example:
 
         trimaran cluster operator list
     """
@@ -99,7 +99,7 @@ async def revoke(
 ) -> None:
     """Permanently revoke an operator's certificate, and the unused invites that operators created.
 
-    Examples:
+    For example:
 
         trimaran cluster operator revoke ben
     """

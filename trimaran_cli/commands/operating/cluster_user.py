@@ -30,7 +30,7 @@ async def list_users(
     With a name, `--json` exports the user's groups, devices, addresses, shared files and audit log entries. The export
     has no password hash, and nothing from groups that the user has left.
 
-    Examples:
+    For example:
 
         trimaran cluster user list
         trimaran cluster user list ben --json
@@ -58,7 +58,7 @@ async def disable(
 ) -> None:
     """Block a user from logging in, and stop all of the user's sessions and transfers. The user stays in all groups.
 
-    Examples:
+    For example:
 
         trimaran cluster user disable ben
     """
@@ -75,7 +75,7 @@ async def enable(
 ) -> None:
     """Let a disabled user log in again.
 
-    Examples:
+    For example:
 
         trimaran cluster user enable ben
     """
@@ -93,7 +93,7 @@ async def delete(
     A group that the user owns passes to its longest-serving admin, or else member, and is deleted if it has no other
     members. The user's files stay in their groups. The name can never be registered again.
 
-    Examples:
+    For example:
 
         trimaran cluster user delete ben
     """
@@ -128,7 +128,7 @@ async def reset(
     with which the user logs in again. With `--set-password`, it instead prompts for a new password, or reads it from
     TRIMARAN_NEW_PASSWORD. `--password-stdin` implies `--set-password`.
 
-    Examples:
+    For example:
 
         trimaran cluster user reset ben
         trimaran cluster user reset ben --set-password

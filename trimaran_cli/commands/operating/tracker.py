@@ -59,7 +59,7 @@ async def local(
 
     A node that dies is not restarted, so you can watch the others fail over.
 
-    Examples:
+    For example:
 
         trimaran tracker local --data-dir cluster
     """
@@ -117,7 +117,7 @@ async def init(
 
     The directory holds the cluster's CA key, so protect it. Start the node with `trimaran tracker run`.
 
-    Examples:
+    For example:
 
         trimaran tracker init --data-dir /var/lib/trimaran --node-id n1 --http host1:7000 --raft host1:7100
     """
@@ -175,7 +175,7 @@ def run(
 
     A leader transfers its leadership before it stops.
 
-    Examples:
+    For example:
 
         trimaran tracker run --data-dir /var/lib/trimaran
     """

@@ -58,7 +58,7 @@ async def doctor(
 
     Each check is fine, soon (it will break soon) or broken. The exit code is that of the worst: 0, 1 or 2.
 
-    Examples:
+    For example:
 
         trimaran tracker doctor /var/lib/trimaran
         trimaran tracker doctor /var/lib/trimaran-snapshots

@@ -60,7 +60,7 @@ async def restore(
     A snapshot is restored into the new directory `--data-dir`. Given a directory of snapshots, the newest is used. The CA
     key comes from `--ca-key`, or from the snapshot, decrypted with TRIMARAN_SNAPSHOT_PASSPHRASE.
 
-    Examples:
+    For example:
 
         trimaran tracker restore /var/lib/trimaran
         trimaran tracker restore backups --data-dir /var/lib/trimaran --http host1:7000 --raft host1:7100

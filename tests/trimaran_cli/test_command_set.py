@@ -1,0 +1,91 @@
+"""The set of commands, their examples, and the suggestions for former names."""
+
+from __future__ import annotations
+
+import inspect
+import shlex
+from pathlib import Path
+
+import orjson
+import pytest
+from cyclopts import App
+
+from trimaran.errors import Exit
+from trimaran_cli.cli.arguments import command_first, with_streams
+from trimaran_cli.cli.command_tree import build_app
+from trimaran_cli.cli.main import dispatch
+from trimaran_cli.cli.renamed import RENAMED
+
+TOP_LEVEL_MAX = 36
+COMMANDS = """
+    start | stop | status | ui | config | share | unshare | get | cat | send | diff | verify | demo
+    ls | log | mv | rm | restore | rollout | join | register | login | logout | passwd
+    trash list restore empty
+    transfer list pause resume cancel
+    sync add remove list
+    replica add remove list approve
+    group create list join leave delete log config
+    member list accept remove unban role
+    invite create list revoke
+    key create list revoke
+    link create list revoke
+    device list remove
+    tracker local init run doctor restore
+    cluster status config log remove move-leader snapshot rotate-ca
+    cluster/user list disable enable delete reset
+    cluster/operator add list revoke
+"""
+
+
+def expected_commands() -> set[str]:
+    commands = set()
+    for entry in COMMANDS.strip().replace("|", "\n").splitlines():
+        noun, *actions = entry.split()
+        commands |= {f"{noun.replace('/', ' ')} {action}" for action in actions} or {noun}
+    return commands
+
+
+def commands_of(app: App, prefix: str = "") -> dict[str, App]:
+    """Return each runnable command below `app`, by its words."""
+    commands = {prefix.strip(): app} if app.default_command is not None else {}
+    for name in app:
+        if not name.startswith("-"):
+            commands |= commands_of(app[name], f"{prefix} {name}")
+    return commands
+
+
+@pytest.fixture(autouse=True)
+def empty_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
+
+
+def test_the_command_set() -> None:
+    commands = commands_of(build_app())
+    assert commands.keys() == expected_commands()
+    assert len({command.split()[0] for command in commands}) <= TOP_LEVEL_MAX
+
+
+@pytest.mark.parametrize("command", sorted(expected_commands()))
+def test_the_help_shows_examples_that_the_parser_accepts(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert dispatch([*command.split(), "--help"]) == Exit.DONE
+    assert f"trimaran {command}" in capsys.readouterr().out.partition("For example:")[2]
+    docstring = inspect.getdoc(commands_of(build_app())[command].default_command) or ""
+    for line in docstring.partition("For example:")[2].strip().splitlines():
+        # An example may be part of a pipeline, or set environment variables.
+        example = next(part for part in line.split(" | ") if "trimaran " in part).partition("trimaran ")[2]
+        words = shlex.split(example.partition(" < ")[0].partition(" > ")[0], comments=True)
+        build_app().parse_args(with_streams(command_first(words)), exit_on_error=False, print_error=False)
+
+
+@pytest.mark.parametrize(("former", "replacement"), RENAMED.items())
+def test_a_former_name_suggests_a_command_that_exists(
+    former: str, replacement: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert dispatch([*former.split(), "crew", "--json"]) == Exit.USAGE
+    error = orjson.loads(capsys.readouterr().err)["error"]
+    assert f'"{replacement}"' in error["message"]
+    nouns = {command.rpartition(" ")[0] for command in expected_commands()}
+    if not replacement.startswith("-") and replacement not in nouns:
+        assert any(f"{replacement} ".startswith(f"{command} ") for command in expected_commands())
