@@ -100,11 +100,11 @@ class RaftCore:
         )
         self.transfer = LeadershipTransfer(self.state)
         self.changes = MembershipChanges(self.raft, self.membership, self.transfer)
-        self.operator_requests = OperatorRequests(self.state, self.changes, self.transfer)
-        self.proposals = Proposals(
-            self.raft, runtime.random.getrandbits(62), is_paused=lambda: self.transfer.is_running
-        )
-        self.reads = ReadBarriers(self.raft)
+        # Requests to the leader are numbered from here, so that a late response to this node's previous process matches none.
+        origin = runtime.random.getrandbits(62)
+        self.operator_requests = OperatorRequests(self.state, self.changes, self.transfer, origin)
+        self.proposals = Proposals(self.raft, origin, is_paused=lambda: self.transfer.is_running)
+        self.reads = ReadBarriers(self.raft, origin)
         self.snapshot_sending = SnapshotSending(self.state, self.store)
         self.snapshot_creation = SnapshotCreation(
             self.state, self.store, replica, self.snapshot_sending, self.membership.at

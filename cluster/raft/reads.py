@@ -37,7 +37,7 @@ class _ConfirmedRead(NamedTuple):
 
 
 class ReadBarriers:
-    def __init__(self, raft: Raft) -> None:
+    def __init__(self, raft: Raft, origin: int) -> None:
         self._raft = raft
         self._state = raft.state
         self._runtime = raft.state.runtime
@@ -47,7 +47,7 @@ class ReadBarriers:
         self._confirmed_numbers = itertools.count()
         self._is_scheduled = False
         # On the leader:
-        self._round = 0
+        self._round = origin
         self._round_index = 0
         self._round_term = 0
         self._round_sent_at = 0.0

@@ -16,12 +16,14 @@ from cluster.raft.messages import ControlAnswer, ControlRequest
 
 
 class OperatorRequests:
-    def __init__(self, state: RaftState, changes: MembershipChanges, transfer: LeadershipTransfer) -> None:
+    def __init__(
+        self, state: RaftState, changes: MembershipChanges, transfer: LeadershipTransfer, origin: int
+    ) -> None:
         self._state = state
         self._changes = changes
         self._transfer = transfer
         self._forwarded: dict[int, tuple[float, OnOutcome]] = {}  # by request number: (due, callback)
-        self._last_number = 0
+        self._last_number = origin
 
     def submit(self, verb: str, argument: bytes, due: float, on_outcome: OnOutcome) -> None:
         """Carry out a request, on this node or on the leader.

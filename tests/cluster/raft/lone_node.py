@@ -38,6 +38,7 @@ class LoneNode:
     def __init__(self, size: int = 3, **tuning: Any) -> None:
         self.clock = Clock()
         self.disk = SimulatedDisk(random.Random(1), Counter())
+        self.random = random.Random(3)  # A restarted process draws new numbers.
         self.size = size
         self.tuning = tuning
         self.applied: list[int] = []
@@ -50,7 +51,7 @@ class LoneNode:
     def start(self) -> None:
         founders = tuple(info(number) for number in range(1, self.size + 1))
         self.syncer = SimulatedSyncer(self.clock, random.Random(2), lambda: None)
-        self.runtime = ProcessRuntime(self.clock, random.Random(3), self.syncer)
+        self.runtime = ProcessRuntime(self.clock, self.random, self.syncer)
         self.syncer.deliver = self.runtime.call_soon
         self.replica = SimulatedReplica(lambda revision, *_: self.applied.append(revision), lambda _: None)
         self.core = RaftCore(
