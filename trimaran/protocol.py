@@ -73,7 +73,7 @@ def encode_message(message: Struct) -> bytes:
 def build() -> str:
     """The version, and a checksum of the declarations of verbs and reports, which also change between versions."""
     folder = Path(__file__).parent
-    files = [folder / "client.py", folder / "reports.py", *sorted(folder.glob("verbs/*.py"))]
+    files = [folder / "client.py", *sorted(folder.glob("reports/*.py")), *sorted(folder.glob("verbs/*.py"))]
     return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
 
 
