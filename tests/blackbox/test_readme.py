@@ -59,6 +59,7 @@ def test_the_first_commands_move_a_folder_between_two_hosts_and_let_no_stranger_
     assert subprocess.run(["diff", "-r", docs, tmp_path / "ben/docs"], check=False).returncode == 0
 
 
+@pytest.mark.smoke
 def test_the_core_example_moves_a_file_after_the_leader_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
