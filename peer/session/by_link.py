@@ -14,8 +14,10 @@ from msgspec.structs import replace
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
+from peer.bitfield import PieceSet
 from peer.home.home import Home
 from peer.home.identity import SignIn
+from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
 from peer.settings import PeerSettings
 from peer.swarm.connection import SwarmConnection
@@ -63,10 +65,20 @@ class LinkSession(LocalSession):
         self._secret = secret
         # By peer id: the latest connection, and the pieces of its file.
         self._connections: dict[str, tuple[SwarmConnection, int]] = {}
+        # The pieces that were sent to each peer. One that streams the file to a pipe never announces what it has.
+        self._sent: dict[str, PieceSet] = {}
         self._link_trackers = FileLinkTrackers(keys, self.identity.peer_id, context, link, places)
 
     def _trackers_for_engine(self) -> Trackers:
         return self._link_trackers
+
+    async def start_engine(self, *, resume: bool = False) -> Engine:
+        engine = await super().start_engine(resume=resume)
+        engine.server.on_piece_sent = self._record_piece
+        return engine
+
+    def _record_piece(self, peer_id: str, index: int) -> None:
+        self._sent[peer_id] = self._sent.get(peer_id, 0) | 1 << index
 
     async def close(self) -> None:
         await super().close()
@@ -104,7 +116,7 @@ class LinkSession(LocalSession):
             Receiver(
                 peer_id=connection.peer_id,
                 address=next(iter(connection.addresses), ""),
-                share=connection.have.bit_count() / max(1, pieces),
+                share=(connection.have or self._sent.get(connection.peer_id, 0)).bit_count() / max(1, pieces),
                 is_here=not connection.is_closed,
             )
             for connection, pieces in self._connections.values()

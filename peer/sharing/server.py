@@ -88,6 +88,8 @@ class PieceServer:
     ) -> None:
         self.slots = UploadSlots()
         self.uploads = Uploads(seconds_left=authorizer.seconds_left, slots=self.slots)
+        # Called with the recipient's peer id and the index of the piece.
+        self.on_piece_sent: Callable[[str, int], None] = lambda peer_id, index: None
         self._peer_id = peer_id
         self._swarms = swarms
         self._authorizer = authorizer
@@ -301,7 +303,9 @@ class PieceServer:
             headers = {"Trimaran-Piece": str(index)} | (
                 {"Content-Encoding": "zstd"} if piece.is_compressed else {}
             )
-            return await self.uploads.send(request, claims, swarm, piece.body, headers)
+            response = await self.uploads.send(request, claims, swarm, piece.body, headers)
+            self.on_piece_sent(claims.peer_id, index)
+            return response
         except BaseException:
             swarm.seed_picker.send_failed(claims.peer_id, index)
             raise
