@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from msgspec import Struct
 
 from state_machine.fields import (
@@ -9,22 +11,111 @@ from state_machine.fields import (
     ROLE,
 )
 from state_machine.operations import Answer, Done
-from trimaran import reports
 
-# The library returns these unchanged, so it defines them. It cannot import them from here.
-CopyCount = reports.CopyCount
-GroupView = reports.Group
-OwnPeerView = reports.OwnPeer
-SwarmPeer = reports.SwarmPeer
-QuarantinedPeer = reports.QuarantinedPeer
-UnawarePeer = reports.UnawarePeer
-ComputerView = reports.Computer
-HolderView = reports.Holder
-KeeperView = reports.Keeper
-FollowerView = reports.FollowerStanding
-MemberView = reports.Member
-JoinRequestView = reports.JoinRequest
-LogView = reports.LogEntry
+
+class CopyCount(Struct, frozen=True, kw_only=True):
+    """The computers that have all of a version: `all` of them, those that are `online`, and keepers that hold it (`kept`)
+    of those that should (`wanted`). It is `at_risk` unless two of them have been heard of within a day."""
+
+    all: int
+    online: int
+    kept: int
+    wanted: int
+    at_risk: bool
+
+
+class GroupView(Struct, frozen=True, kw_only=True):
+    name: str
+    owner: str
+    members: int
+    role: ROLE | None  # the caller's; None when the caller is not a member
+    requested: bool = False  # the caller has asked to join
+
+
+class OwnPeerView(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    since: str  # when it was bound to the user
+    running: bool
+    current: bool  # the request comes from the session of this peer
+    addresses: list[str]
+    name: str | None = None  # of its computer; null until the peer signs in
+    copy_of: str | None = None  # the peer from whose home this one's was copied
+    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
+    added_through: str | None = None  # the name of a removed computer from which it came
+
+
+class SwarmPeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    addresses: list[str]
+    complete: bool
+    quarantined: bool = False
+    computer: str = ""  # its name, in a sample, if `user` is an access key
+
+
+class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
+    """`witnesses` are the members whose reports caused the quarantine. Only admins see them."""
+
+    witnesses: list[str] = []
+
+
+class UnawarePeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    running: bool
+
+
+class ComputerView(Struct, frozen=True, kw_only=True):
+    """`machine` is the same for all peers on one computer."""
+
+    peer_id: str
+    user: str
+    computer: str  # its name
+    machine: str
+    off_since: str | None
+
+
+class HolderView(ComputerView, frozen=True, kw_only=True):
+    """A peer that has all of a version."""
+
+    counts: bool  # false after a day of silence, while it is locked out, and in quarantine
+    kept: bool  # by a keeper that counts
+
+
+class KeeperView(ComputerView, frozen=True, kw_only=True):
+    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in quarantine."""
+
+    accepted: bool
+    counts: bool
+    full: bool
+    files: int  # that it has claimed
+
+
+class FollowerView(ComputerView, frozen=True, kw_only=True):
+    """`why` is the follower's own text."""
+
+    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
+    why: str
+
+
+class MemberView(Struct, frozen=True, kw_only=True):
+    user: str
+    role: ROLE
+    since: str
+
+
+class JoinRequestView(Struct, frozen=True, kw_only=True):
+    user: str
+    requested_at: str
+    role: Literal["member", "reader"]  # the highest role with which the request can be accepted
+
+
+class LogView(Struct, frozen=True, kw_only=True):
+    revision: int
+    at: str
+    actor: str
+    action: str  # a code, like kick or create_key
+    parameters: dict[str, str | int | bool]
 
 
 class InvitesRevokedAnswer(Done, frozen=True, kw_only=True):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Literal
 
+import msgspec
+
 from cluster.api import types as t
 from peer.home.account import stored_sign_in
 from peer.verbs.groups import remove_member_or_request
@@ -26,15 +28,8 @@ async def list_members(host: Host, group: str) -> r.MemberList:
         banned = (await account.trackers.list_quarantine(group)).peers if shown.role else []
         is_admin = shown.role in ("owner", "admin")
         requests = (await account.trackers.list_join_requests(group)).requests if is_admin else []
-    return r.MemberList(
-        name=shown.name,
-        owner=shown.owner,
-        role=shown.role,
-        member_count=shown.member_count,
-        members=shown.members,
-        requests=requests,
-        banned=banned,
-    )
+    fields = msgspec.structs.asdict(shown) | {"requests": requests, "banned": banned}
+    return msgspec.convert(fields, r.MemberList, from_attributes=True)
 
 
 @performs(Members.accept)
@@ -75,7 +70,9 @@ async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.Unawar
                 break
     peers = {peer.peer_id: peer for answer in answers.values() for peer in answer.peers}
     until = max((answer.until for answer in answers.values() if answer.until), default=None)
-    return r.UnawarePeers(peers=list(peers.values()), until=until)
+    return msgspec.convert(
+        {"peers": list(peers.values()), "until": until}, r.UnawarePeers, from_attributes=True
+    )
 
 
 @performs(Members.unban)

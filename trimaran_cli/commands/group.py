@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Annotated
 
+import msgspec
 from cyclopts import App, Parameter
 
 from trimaran.errors import usage_error
@@ -69,7 +70,8 @@ def list_groups(
         from trimaran_cli.operator_access import operator_client  # noqa: PLC0415 - slow to load
 
         async with operator_client(common, operator) as client:
-            show((await client.list_all_groups()).groups)
+            answer = await client.list_all_groups()
+        show(msgspec.convert(answer.groups, list[Group], from_attributes=True))
 
     if as_operator:
         return list_as_operator()
