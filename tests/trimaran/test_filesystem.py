@@ -293,16 +293,16 @@ def test_what_cannot_be_reached_never_looks_missing(
 def test_the_files_of_a_share_that_is_gone_never_look_missing(
     fs: Any, ana: Person, tmp_path: Path, change: str
 ) -> None:
-    name, files = f"array-to-{change}", trimaran.connect(ana.home).files
+    name, client = f"array-to-{change}", trimaran.connect(ana.home)
     share(ana, write_content(tmp_path / "1", {"0.0": b"chunk"}), name)
     pinned, folder = fsspec.url_to_fs(f"trimaran://crew/{name}")
     assert pinned.cat_file(f"{folder}/0.0") == b"chunk"
     assert pinned.get_mapper(folder).getitems(["0.0", "0.1"], on_error="omit") == {"0.0": b"chunk"}
     if change == "withdraw":
         share(ana, write_content(tmp_path / "2", {"0.0": b"other"}), name)
-        files.remove(f"{folder}@1")
+        client.rm(f"{folder}@1")
     else:
-        files.rename(folder, "renamed-array") if change == "rename" else files.remove(folder)
+        client.mv(folder, "renamed-array") if change == "rename" else client.rm(folder)
         assert_every_access_fails(fs, folder, "0.0")
     assert_every_access_fails(fs, f"{folder}@1", "0.0")
     assert_every_access_fails(fsspec.url_to_fs(f"trimaran://{folder}@1")[0], f"{folder}@1", "0.0")

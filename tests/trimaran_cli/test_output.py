@@ -67,7 +67,9 @@ def test_each_answer_is_one_json_document_on_one_line(capsysbinary: pytest.Captu
     Output(json=True).answer([source], "never")
     Output(json=True).answer({"revision": 3}, "never")
     first, second = capsysbinary.readouterr().out.splitlines()
-    assert orjson.loads(first) == [{"peer_id": "p", "bytes": 1, "pieces": 1, "user": "", "computer": ""}]
+    assert orjson.loads(first) == [
+        {"peer_id": "p", "bytes": 1, "pieces": 1, "user": "", "computer": "", "address": ""}
+    ]
     assert orjson.loads(second) == {"revision": 3}
 
 

@@ -135,7 +135,7 @@ def test_options_may_stand_anywhere(argv: tuple[str, ...]) -> None:
 
 
 def test_common_options_may_stand_before_the_subcommand() -> None:
-    assert parsed("group", "--json", "show", "crew") == {
+    assert parsed("group", "--json", "create", "crew") == {
         "group": "crew",
         "common": CommonOptions(json=True).resolved(),
     }

@@ -43,7 +43,8 @@ def test_a_leader_that_was_just_elected_says_that_it_is_busy() -> None:
     follower.append([entry(2, 1)])
     outcomes: list[str] = []
     follower.core.control("remove", b"n3", follower.runtime.now() + 5, lambda end, _: outcomes.append(end))
-    follower.hear("n2", answer)
+    (request,) = follower.of(ControlRequest)
+    follower.hear("n2", ControlAnswer(request.request, answer.outcome, answer.message))
     assert outcomes == ["busy"]
 
 
