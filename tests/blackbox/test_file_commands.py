@@ -34,7 +34,11 @@ def error_code(person: Person, *words: str) -> str:
 def share_and_replicate(ana: Person, path: Path, text: str) -> None:
     path.write_text(text)
     ana.answer("share", str(path), "--replace")
-    wait_until(lambda: ana.answer("log", f"crew/{path.name}")[-1]["copies"]["kept"] == 1, 60, "the replica")
+    wait_for_replica(ana, f"crew/{path.name}")
+
+
+def wait_for_replica(ana: Person, shared: str) -> None:
+    wait_until(lambda: ana.answer("log", shared)[-1]["copies"]["kept"] == 1, 60, "the replica")
 
 
 def test_restore_and_purge(ana: Person, tmp_path: Path) -> None:
@@ -44,11 +48,13 @@ def test_restore_and_purge(ana: Person, tmp_path: Path) -> None:
     share_and_replicate(ana, plan, "second")
     assert ana.answer("restore", "crew/plan@1", "-m", "back")["version"] == 3
     assert ana.run("cat", "crew/plan").stdout == "first"
+    wait_for_replica(ana, "crew/plan")
 
     ana.answer("rm", "crew/plan", "--yes")
     assert ana.answer("ls") == []
     assert error_code(ana, "restore", "crew/plan", "-m", "only for versions") == "usage"
     assert ana.answer("restore", "crew/plan")["version"] == 3
+    wait_for_replica(ana, "crew/plan")
 
     # An id selects the deleted share, and leaves its successor alone.
     ana.answer("rm", "crew/plan", "--yes")

@@ -192,7 +192,7 @@ def test_from_nothing_to_a_shared_file(
     menu.type("1")
     menu.expect("1  menu-ben")
     menu.type("1")
-    menu.expect("menu-ben is a member")
+    menu.expect("menu-ben is now a member")
     got = ben.ok("get", "menu-crew/letter to all.txt", "-o", str(tmp_path / "out"))
     assert Path(got["path"]).read_text() == source.read_text()
 
