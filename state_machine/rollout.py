@@ -53,7 +53,7 @@ def summarize(
         is_long_off = standing == "off" and census.off_ms(peer_id) >= LONG_OFF_MS
         kind = "long_off" if is_long_off and not is_locked_out(peer_id) else standing
         counts[kind] += 1
-        rows.append((_ORDER.index(kind), not why, peer_id, standing, why))
+        rows.append((_ORDER.index(kind), not why, census.peer(peer_id).name, peer_id, standing, why))
     return RolloutAnswer(
         group=group,
         name=name,
