@@ -47,7 +47,7 @@ def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, t
     environment = ana.environment | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     for line, word in (
         ("trimaran unsh", "unshare"),
-        ("trimaran group ki", "kick"),
+        ("trimaran member acc", "accept"),
         ("trimaran share --excl", "--exclude"),
         ("trimaran share scr", "script"),
         ("trimaran share x -g cr", "crew"),

@@ -121,7 +121,7 @@ def list_replicas(
             (f"{replica.user}/{replica.computer}", replica.files, _state(replica))
             for replica in listed.keepers
         ],
-        empty=f"{group} has no replicas. On a device that is usually on, run: {command_line('replica add', group)}",
+        empty=f"{group} has no replicas. Any member but a reader can add one, on a device that is usually on: {command_line('replica add', group)}",
     )
     return 0
 

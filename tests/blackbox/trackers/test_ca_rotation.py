@@ -105,7 +105,6 @@ def test_a_node_whose_folder_is_older_than_the_rotation_is_not_ready(tmp_path: P
             done = nodes.run(
                 "tracker",
                 "doctor",
-                "--data-dir",
                 folder,
                 TRIMARAN_TRACKERS=nodes.url("n3"),
                 TRIMARAN_CA=f"{folder}/ca.pem",

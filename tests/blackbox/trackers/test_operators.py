@@ -92,8 +92,11 @@ def test_a_removed_machine_can_make_no_operator(nodes: Nodes, tmp_path: Path) ->
     sign_operator(n3, thief)  # with the CA's key, which every node has
     refused = nodes.run(
         "cluster",
-        "reset-password",
+        "user",
+        "reset",
         "ana",
+        "--set-password",
+        "--yes",
         "--operator",
         str(thief),
         TRIMARAN_NEW_PASSWORD="known to the thief",

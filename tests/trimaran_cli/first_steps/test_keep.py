@@ -50,10 +50,10 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     follow_hint(ana, safety(ana))  # accept
     assert "it needs two keepers, and only ben/bens keeps it" in safety(ana)
     joined = ben.run("join", ana.answer("invite", "create", "--tracker")["link"])
-    assert "signed in as ben" in joined.stdout and "keep crew" not in joined.stderr
+    assert "signed in as ben" in joined.stdout and "replica add crew" not in joined.stderr
     # Cho's computer is a fresh server. One link and one yes are enough.
     said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
-    assert "signed in as ana" in said and "crew is kept in" in said and "must accept" not in said
+    assert "signed in as ana" in said and "crew-kept: " in said and "must accept" not in said
     assert "You can switch this computer off." in ana.run("share", str(film), "--wait").stdout
     wait_until(lambda: safety(ana) == "crew can lose any one computer.", 60, "three trackers")
 
@@ -61,7 +61,7 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     shutil.rmtree(ana.home)
     film.unlink()
     assert "3 (2 online)" in ben.run("ls").stdout
-    assert "ana/anas: off since" in ben.run("ls", "--peers", "crew/film.mkv").stdout
+    assert "ana/anas (offline since" in ben.run("ls", "--peers", "crew/film.mkv").stdout
     assert (
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
     )
@@ -69,7 +69,7 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's computer.
     wait_until(lambda: "the tracker anas-1 at" in safety(ben), 60, "the lost tracker is named")
     removal = safety(ben).split("`")[1]
-    assert "anas-1 is no longer a node" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
+    assert "Removed anas-1" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
     wait_until(lambda: "2 trackers, and needs three" in safety(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"
@@ -82,4 +82,4 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     assert "ben/bens" in cho.run("ls", "--deleted").stdout
     cho.answer("replica", "remove", "crew", "bens")
     assert "the last copy of 1 removed file" in cho.on_terminal("replica", "remove", "crew", typed="n\n")
-    assert "is back" in cho.run("restore", "crew/film.mkv").stdout
+    assert "Restored" in cho.run("restore", "crew/film.mkv").stdout

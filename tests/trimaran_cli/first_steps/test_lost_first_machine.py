@@ -26,7 +26,7 @@ async def test_the_home_that_is_left_recovers_and_members_go_on(
     )
     ana.answer("stop")
 
-    await until(lambda: "off or asleep" in ben.run("status").stdout, 30, "status misses the majority")
+    await until(lambda: "no quorum" in ben.run("status").stdout, 30, "status misses the majority")
     said = ben.run("status").stdout
     assert "recover" not in said and "trimaran cluster status" in said
     await until(lambda: "trimaran tracker restore" in ben.run("cluster", "status").stdout, 30, "the way out")

@@ -190,9 +190,9 @@ def test_a_reader_is_not_advised_to_keep(ana: Person, person: Callable[[str], Pe
     ray, next_computer = person("ray"), person("ray2")
     ray.answer("join", ana.answer("invite", "create", "library", "--read-only")["link"], "--name", "ray")
     joined = next_computer.run("join", ray.answer("invite", "create", "--device")["link"])
-    assert joined.returncode == 0 and "keep library" not in joined.stderr
-    said = ray.run("group", "keepers", "library")
-    assert "no reader" in said.stdout + said.stderr
+    assert joined.returncode == 0 and "replica add" not in joined.stderr
+    said = ray.run("replica", "list", "library")
+    assert "but a reader" in said.stdout + said.stderr
 
 
 @pytest.mark.slow
