@@ -41,7 +41,7 @@ def test_a_scenario_gives_a_row_for_each_contender(scenario: Scenario, tmp_path:
     only = "libtorrent" if scenario.name in VARIANTS else ""
     output = output_of(
         tmp_path,
-        f"benchmarks.swarm --include {scenario.name} --contenders={only} --rounds 1 --scale 0.01 --keep=",
+        f"benchmarks.swarm --only {scenario.name} --contenders={only} --rounds 1 --scale 0.01 --keep=",
     )
     assert output.count("'last_seconds'") == (1 if only else len(scenario.contenders))
 
@@ -53,7 +53,7 @@ def test_commands_are_timed(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_a_column_and_a_whole_file_are_read(tmp_path: Path) -> None:
-    output = output_of(tmp_path, "benchmarks.reading --include column,cat --scale 0.02 --rounds 1 --keep=")
+    output = output_of(tmp_path, "benchmarks.reading --only column,cat --scale 0.02 --rounds 1 --keep=")
     assert output.count("'verdict'") == 3
 
 

@@ -61,7 +61,8 @@ class Operator:
             wait_for(self._are_all_ready, "all nodes are ready")
         else:
             done = run(*argv, environment=self._environment, as_json=False)
-            assert done.code == 0, (line, done)
+            documented = re.search(r"# exits with (\d)", line)
+            assert done.code == (int(documented[1]) if documented else 0), (line, done)
             if output:
                 Path(output).write_text(done.out)
 
