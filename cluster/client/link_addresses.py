@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, new_secret, pin_of
+from cluster.api.types import StatusAnswer
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 
@@ -33,7 +34,7 @@ async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = 
     """Return a link with a new secret, which the caller must still register at the trackers. Raises `TrackerError`."""
     first, *others = await addresses_for_link(trackers)
     if link_type == "key":  # A key is used for months, so it names every node.
-        nodes = [node.address for node in (await trackers.status()).nodes if node.role != "removed"]
+        nodes = [node.address for node in (await _current_status(trackers)).nodes if node.role != "removed"]
         others += [url for url in nodes if is_only_here(first) or not is_only_here(url)]
         others = list(dict.fromkeys([first, *others]))[1:ADDRESSES_MAX]
     return InviteLink(
@@ -41,12 +42,26 @@ async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = 
     )
 
 
+async def _current_status(trackers: TrackerClient) -> StatusAnswer:
+    """Return the status from a node that has a quorum, if any does.
+
+    A node without one may have been removed, or belong to the cluster as it was before a restore.
+    """
+    first = await trackers.status()
+    for url in () if first.quorum else trackers.trackers:
+        with suppress(TrackerError):
+            status = await trackers.within(ANSWER_SECONDS_MAX).status(at=url)
+            if status.quorum:
+                return status
+    return first
+
+
 async def addresses_for_link(trackers: TrackerClient) -> list[str]:
     """Return the URLs of running nodes, the best one first. Raises `TrackerError`.
 
     A link to trackers with fixed addresses names only one of them, which keeps it short.
     """
-    status = await trackers.status()
+    status = await _current_status(trackers)
     running = {node.id: node.address for node in status.nodes if node.reachable}
     listed = {node.address for node in status.nodes} | set(status.addresses)
 
