@@ -1,7 +1,4 @@
-"""The metrics of a node's data folder: the room on its disk, the size of its log, and the ends of its certificates.
-
-`node.py` registers `FolderMetrics` with the service, which reads them at each request to `/metrics`.
-"""
+"""Prometheus metrics for a node's data directory: free disk space, Raft log size and certificate expiry."""
 
 from __future__ import annotations
 
@@ -19,30 +16,32 @@ from cluster.service.metrics import gauge, gauge_by
 
 
 class FolderMetrics(Collector):
+    """Reads the data directory on each scrape of `/metrics`. Runs in a worker thread."""
+
     def __init__(self, folder: DataFolder) -> None:
         self._folder = folder
 
     def collect(self) -> Iterable[Metric]:
-        with suppress(OSError):  # a disk that fails ends the node by itself
+        with suppress(OSError):  # A failing disk stops the node anyway.
             disk = shutil.disk_usage(self._folder.path)
-            yield gauge("trimaran_disk_free_bytes", "Room on the disk of the data folder", disk.free)
-            yield gauge("trimaran_disk_size_bytes", "Size of the disk of the data folder", disk.total)
-        yield gauge("trimaran_log_size_bytes", "Size of the log and its snapshots", self._log_bytes())
-        ends = {}
+            yield gauge("trimaran_disk_free_bytes", "Free space on the data directory's disk", disk.free)
+            yield gauge("trimaran_disk_size_bytes", "Size of the data directory's disk", disk.total)
+        yield gauge("trimaran_log_size_bytes", "Size of the Raft log and its snapshots", self._log_bytes())
+        expiries = {}
         for name, path in (
             ("ca", self._folder.ca),
             ("node", self._folder.certificate),
             ("peer-authority", self._folder.peer_authority),
         ):
-            with suppress(CertificateError):  # an insecure node has none
-                ends[name] = certificates.load_certificate(path).not_valid_after_utc.timestamp()
-        about = "End of a certificate in the data folder"
-        yield gauge_by("certificate", "trimaran_certificate_expiry_timestamp_seconds", about, ends)
+            with suppress(CertificateError):  # An insecure node has no certificates.
+                expiries[name] = certificates.load_certificate(path).not_valid_after_utc.timestamp()
+        description = "Expiry time of each certificate in the data directory"
+        yield gauge_by("certificate", "trimaran_certificate_expiry_timestamp_seconds", description, expiries)
 
     def _log_bytes(self) -> int:
         size = 0
         with suppress(OSError):
             for file in self._folder.raft.iterdir():
-                with suppress(FileNotFoundError):  # the node has just removed it
+                with suppress(FileNotFoundError):  # The node may have just deleted the file.
                     size += file.stat().st_size
         return size

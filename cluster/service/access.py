@@ -1,4 +1,8 @@
-"""Authorization of requests: the checks that a `Route` declares, which run before its handler."""
+"""Authorization of API requests.
+
+The dispatcher calls `authorize` before every handler to enforce the access rules that the `Route` declares.
+Handlers call the other functions for checks that depend on the request body, or that apply to a single route.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +21,10 @@ from trimaran.hints import command_line
 
 
 async def authorize(service: Service, request: Request) -> None:
-    """Wait until the state is as recent as the request needs, and check the caller's peer and role.
+    """Wait until the local state is as fresh as the request requires, then check the caller's peer and role.
 
-    Raises `ProblemError` or `RuleError`. The role is checked last, so that it still holds when the handler starts.
+    The role is checked after the last `await`, so that it is still current when the handler starts. Raises
+    `ProblemError` or `RuleError`.
     """
     route = request.route
     if route.role or isinstance(request.query, ReadQuery):
@@ -33,27 +38,27 @@ async def authorize(service: Service, request: Request) -> None:
 
 
 def require_member(service: Service, request: Request) -> Member:
-    """Return the caller's membership in the group of the request. Raises `ProblemError`.
+    """Return the caller's membership in the request's group, or raise `ProblemError`.
 
-    The error is the same for a group that does not exist. It reveals only the caller's own request to join.
+    A group that does not exist gives the same error, so that non-members cannot probe for group names.
     """
     membership = queries.membership(service.machine.state, request.group, request.user)
     if membership is None:
-        asked = service.machine.state.join_requests.get(request.group, request.user) is not None
+        if service.machine.state.join_requests.get(request.group, request.user) is not None:
+            hint = "You have asked to join; an admin of the group must accept."
+        else:
+            hint = f"If the name is right, ask to join: {command_line('group join', request.group)}"
         raise ProblemError(
-            kinds.DENIED,
-            f"{request.user!r} is not a member of group {request.group!r}.",
-            hint="You have asked to join; an admin of the group must accept."
-            if asked
-            else f"If the name is right, ask to join: {command_line('group join', request.group)}",
+            kinds.DENIED, f"{request.user!r} is not a member of group {request.group!r}.", hint=hint
         )
     return membership
 
 
 async def require_own_peer(service: Service, request: Request, peer_id: str) -> None:
-    """Raise `ProblemError` unless the peer has the caller's session.
+    """Raise `ProblemError` unless the caller's session belongs to the given peer.
 
-    Otherwise a stolen device could act as the user's other devices: forge or erase their copies, or take their relay.
+    Without this check, a stolen device could impersonate the user's other devices: it could forge or erase
+    their announcements, or take over their relay connections.
     """
     if not _is_session_of(service, request, peer_id):
         await service.barrier()  # This node may not know yet that the peer has signed in.
@@ -65,28 +70,34 @@ def _is_session_of(service: Service, request: Request, peer_id: str) -> bool:
     peer, session_id = service.machine.state.peers.get(peer_id), request.session.session_id
     if peer is None or peer.user != request.user:
         return False
-    if (began_on := peer_of_session(session_id)) is not None:
-        return began_on == peer_id
+    session_peer_id = peer_of_session(session_id)
+    if session_peer_id is not None:
+        return session_peer_id == peer_id
     return peer.session_id == session_id
 
 
 def not_your_peer(peer_id: str) -> ProblemError:
-    """Return the refusal for a peer that is not bound to the caller, whether or not another user has it."""
+    """Return the error for a peer that is not bound to the caller.
+
+    The error does not reveal whether the peer exists.
+    """
     return ProblemError(
         kinds.DENIED,
         f"Peer {peer_id} is not bound to your session.",
         field="peer_id",
-        hint=f"Sign in on that computer, which binds it (PUT /v1/peers/{{peer_id}}): {command_line('login', 'USER')}",
+        hint=f"Sign in on that device to bind it (PUT /v1/peers/{{peer_id}}): {command_line('login', 'USER')}",
     )
 
 
 def check_access_key(request: Request) -> None:
-    """Raise `ProblemError` unless access keys may use the route. A device acts only as its own peer."""
+    """Raise `ProblemError` unless the route allows access keys and any peer id in the path is the caller's
+    own.
+    """
     if not request.route.allows_keys:
         raise ProblemError(
             kinds.DENIED,
             "An access key may not do this.",
-            hint="Use the home of a person, without TRIMARAN_KEY.",
+            hint="Unset TRIMARAN_KEY, and use a home that is signed in to a user account.",
         )
     peer_id = request.params.get("peer_id")
     if peer_id not in (None, peer_of_session(request.session.session_id)):
@@ -94,20 +105,23 @@ def check_access_key(request: Request) -> None:
 
 
 def require_replica(service: Service, request: Request) -> Census:
-    """Raise `ProblemError` unless the peer in the path counts as a replica."""
-    census = service.census(request.group)
-    if request.params["peer_id"] not in census.keepers:
+    """Return the group's `CopyCounter`.
+
+    Raises `ProblemError` unless the peer in the path is an active replica.
+    """
+    copy_counter = service.census(request.group)
+    if request.params["peer_id"] not in copy_counter.keepers:
         raise ProblemError(
             kinds.DENIED,
-            f"This is no keeper of yours that counts in {request.group!r}.",
+            f"This device is not an active replica of {request.group!r}.",
             field="peer_id",
-            hint=f"See its keepers: {command_line('replica list', request.group)}",
+            hint=f"List the replicas: {command_line('replica list', request.group)}",
         )
-    return census
+    return copy_counter
 
 
 def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> bool:
-    """Whether a peer may use the relay now. The relay asks again and again while it serves the peer."""
+    """Return whether a peer may use the relay now. The relay repeats this check while it serves the peer."""
     state, user = service.machine.state, session.user
     return (
         service.sessions.is_valid(session)
@@ -115,19 +129,20 @@ def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> boo
         and peer_id in state.peers_by_user.get(user, ())
         and any(state.members.get(group, user) for group in state.groups_by_user.get(user, ()))
         and not is_stranger(state, user)
-        # Without a quorum this node hears of no removal. It goes on only for a while, whatever a group's offline time.
+        # A node without a quorum does not learn about removed members. It therefore stops relaying after the
+        # default token lifetime, even if a group has configured a longer one.
         and service.consensus.quorum_age_seconds() < service.settings.token_seconds
     )
 
 
 def require_relay_access(service: Service, request: Request, peer_id: str) -> None:
-    """Raise a `ProblemError` that says why, unless the caller's peer may use the relay."""
+    """Raise a `ProblemError` with the reason if the caller's peer may not use the relay."""
     if is_stranger(service.machine.state, request.user):
         raise ProblemError(
             kinds.DENIED,
-            "Your account is from before this tracker was closed. It gets the relay only while you are in a group "
-            "with the tracker's owner.",
-            hint=f"Ask the tracker's owner for a link to one of their groups, then run: {command_line('join')}",
+            "Your account was created before this tracker closed registration, so it can use the relay only "
+            "while you are in a group with the tracker's owner.",
+            hint=f"Ask the tracker's owner for a group invite, then run: {command_line('join')}",
         )
     if not may_use_relay(service, request.session, peer_id):
         raise ProblemError(

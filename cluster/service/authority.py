@@ -1,6 +1,7 @@
-"""The interfaces of the certificate authority that the service uses.
+"""Interfaces to the cluster's certificate authority (CA).
 
-`cluster/node/join.py` implements `Authority`, and `cluster/node/certificates/renewal.py` implements `CaRotation`.
+The service and the HTTP handlers depend only on these protocols. The node package, which owns the keys and
+certificates on disk, provides the implementations.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from cluster.api.certificates import SSLInfo
 
 
 class AuthorityError(Exception):
-    """The authority refused a certificate, an invite, or a node that wants to join. Nothing was changed.
+    """The CA rejected a certificate request, an invite or a joining node. Nothing was changed.
 
-    `field` names the wrong field of the request body, if there is one. `denied` means that the invite's secret is not
-    valid.
+    `field` names the invalid field of the request body, if any. `denied` is true if the invite's secret is
+    invalid.
     """
 
     def __init__(self, message: str, *, field: str = "", denied: bool = False, hint: str = "") -> None:
@@ -30,67 +31,75 @@ class AuthorityError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """The name in an operator's certificate, and the hex SHA-256 of its key."""
+    """An authenticated cluster operator: the name in the client certificate, and the hex SHA-256 of its key."""
 
     name: str
     key: str
-    node_id: str | None = None  # of a member node that acts like an operator, without a key in the list
+    node_id: str | None = None  # Set, with an empty `key`, when a member node acts as an operator.
 
 
 class Authority(Protocol):
-    """Issues certificates for peers and nodes. The coroutines do their work in a thread."""
+    """Issues certificates for peers, operators and nodes. The async methods do their work in a thread."""
 
     def ca_pem(self) -> str:
-        """Return the certificate of the cluster's CA."""
+        """Return the certificate of the cluster's CA in PEM format."""
 
     def new_cas(self) -> list[str]:
-        """Return the CAs of all rotations in which this node's certificate took part, as hex SHA-256 of their keys."""
+        """Return the hex SHA-256 key fingerprint of each CA from the rotations that this node took part in."""
 
     def published_new_ca(self) -> str | None:
-        """Return the one of `new_cas` that clients are told to trust; None before the first rotation."""
+        """Return the entry of `new_cas` that clients are told to trust, or None before the first rotation."""
 
     def names(self) -> list[str]:
-        """Return the hosts at which this node is dialled, besides that of its address."""
+        """Return the additional host names under which clients reach this node."""
 
     def operator_of(self, connection: SSLInfo) -> Operator | None:
-        """Return whom the CA has certified as an operator, at the other end of a verified connection; else None.
+        """Return the operator named in a verified client certificate, or None if the client is not an
+        operator.
 
-        The replicated state says whether that operator is listed.
+        The caller must still check in the replicated state that the operator is registered and not revoked.
         """
 
     def node_key_of(self, connection: SSLInfo) -> str | None:
-        """Return the hex SHA-256 of the key of a node at the other end of a verified connection; None for others."""
+        """Return the hex SHA-256 of the key in a verified node certificate, or None if the client is not a
+        node.
+        """
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
-        """Return an operator's certificate, the hex SHA-256 of its key, and the end of its validity in Unix epoch ms.
+        """Issue an operator certificate. Raises `AuthorityError`.
 
-        Raises `AuthorityError`.
+        Returns the certificate in PEM format, the hex SHA-256 of its key, and its expiry in Unix epoch ms.
         """
 
     def peer_client_context(self) -> ssl.SSLContext:
-        """Return the context with which this node connects to a peer. Blocks while it reads files."""
+        """Return the TLS context for connections from this node to peers. Blocks on file I/O."""
 
     async def certify_peer(self, peer_id: str, csr_pem: str) -> tuple[str, int]:
-        """Certify the key of a peer, after checking that `peer_id` belongs to it. Raises `AuthorityError`.
+        """Issue a peer certificate, after checking that `peer_id` matches the key. Raises `AuthorityError`.
 
-        Returns the peer's certificate and that of its issuer in PEM, and the expiry in Unix epoch ms.
+        Returns the certificate chain (peer, then issuer) in PEM format, and the expiry in Unix epoch ms.
         """
 
     async def signing_pin(self) -> str:
-        """Return the pin of the CA whose key this node has. Raises `AuthorityError` if it has none."""
+        """Return the pin of the CA that this node signs with. Raises `AuthorityError` if it has no CA key."""
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
-        """Return all that a new node needs, with the CA's key. The caller checks the invite. Raises `AuthorityError`."""
+        """Issue the certificates for a joining node, and return them together with the CA's private key.
+
+        The caller must check the invite first. Raises `AuthorityError`.
+        """
 
 
 class CaRotation(Protocol):
-    """One node's part in a rotation of the cluster's CA. Both methods may be repeated, and raise `AuthorityError`."""
+    """One node's steps in a rotation of the cluster's CA. Both are safe to retry, and raise `AuthorityError`."""
 
     async def next_ca(self) -> str:
-        """Make and use the next CA, and return its key and certificates.
+        """Generate a new CA, switch this node to it, and return its key and certificates in PEM format.
 
-        The key is new also after an interrupted rotation, because a node that is lost since may have the earlier one.
+        A retry generates a fresh key, because a node that was lost in the meantime may have the previous key.
         """
 
     async def use_ca(self, key_pem: str, *, publish: bool) -> None:
-        """Issue this node's certificates with that CA. With `publish`, tell clients to trust only that CA."""
+        """Reissue this node's certificates from the given CA. With `publish`, tell clients to trust only that
+        CA.
+        """

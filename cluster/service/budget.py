@@ -1,7 +1,9 @@
-"""Rate limits and pools that share a node's resources between callers.
+"""Rate limits (token buckets) and resource pools that share a node fairly between callers.
 
-Rates are limited for each user, each access key, and all keys of one maker. Pools are shared between owners
-(`owner_of`), so creating more keys or devices gains nothing.
+Rates are limited per user, per access key, and for all keys of one creator together. Pools are divided
+between quota owners (see `owner_of`), so creating more keys or devices does not increase a user's share.
+
+All state is in memory and local to one node. Use these classes only on the event loop.
 """
 
 from __future__ import annotations
@@ -17,76 +19,85 @@ from cluster.service.request import Request
 from state_machine.limits import MAKER_QUOTA_PERCENT
 from state_machine.state.state import State
 
-# The largest write to a caller's connection. Over TLS, asyncio encrypts a write of any size at once, keeps several
-# copies of it, and reports an empty buffer. So no budget would notice a large write that the caller never reads.
+# The maximum size of one write to a client connection. Over TLS, asyncio encrypts a write of any size at
+# once, keeps several copies of it, and reports an empty buffer. A larger write that the client never reads
+# would escape every memory limit.
 SLICE_BYTES: Final = 64 << 10
-CHANGES_SAVED_SECONDS: Final = 40  # who changed nothing for so long may make all these changes at once
-_CALLERS_MAX: Final = 100_000
-_FREE_ROWS_MAX: Final = 200  # in one request; they take no longer than the rest of it
-ROWS_SAVED_SECONDS: Final = 10
-_SMALL_SHARE: Final = 256  # an owner with less than 1/256 of a pool may use its reserve
+CHANGES_SAVED_SECONDS: Final = 40  # Burst size of the write rate limits, in seconds of the sustained rate.
+_CALLERS_MAX: Final = 100_000  # Buckets per `RateLimit`. The least recently used bucket is evicted.
+# Smaller requests are not charged: their rows cost less than the request overhead.
+_FREE_ROWS_MAX: Final = 200
+ROWS_SAVED_SECONDS: Final = 10  # Burst size of the row rate limits, in seconds of the sustained rate.
+_RESERVE_SHARE_DIVISOR: Final = 256  # An owner that holds at most 1/256 of a pool may use the pool's reserve.
 
 
 def owner_of(state: State, user: str) -> str:
-    """Return the name under which a user shares a node's pools with others.
+    """Return the quota owner of a user or access key: the name under which its use of a `Pool` is counted.
 
-    All access keys of one maker are one owner. The maker is a separate owner, and so can always revoke them.
+    All access keys of one creator share one owner. The creator is a separate owner, so that overloaded keys
+    cannot prevent the creator from revoking them.
     """
     maker = state.maker_of(user)
     return user if maker == user else f"{maker}/keys"
 
 
 class RateLimit:
-    """Each caller may do something `burst_max` times at once, and then `per_second` times a second.
+    """A token bucket per caller, which holds `burst_max` tokens and refills at `per_second`.
 
-    `what` completes "Too many ...".
+    Each bucket is stored as the time at which it will be full again, as in the generic cell rate algorithm
+    (GCRA). `what` completes the error message "Too many ...".
     """
 
     def __init__(self, what: str, burst_max: int, per_second: float, monotonic: Callable[[], float]) -> None:
         self._what = what
         self._burst_seconds = burst_max / per_second
-        self._seconds_each = 1 / per_second
+        self._seconds_per_token = 1 / per_second
         self._monotonic = monotonic
-        self._used_until: OrderedDict[str, float] = OrderedDict()  # when the caller has the whole burst again
+        # Monotonic seconds by caller, in LRU order.
+        self._full_at: OrderedDict[str, float] = OrderedDict()
 
     def take(self, caller: str, times: int = 1, kind: kinds.Kind = kinds.RATE_LIMITED) -> None:
-        """Count `times`, but at most one burst. Raises `ProblemError` when that is too many."""
+        """Take `times` tokens, capped at one burst. Raises a `ProblemError` of `kind` if too few are left."""
         now = self._monotonic()
-        used_until = self._used_until_after(caller, times, now)
-        wait_seconds = used_until - now - self._burst_seconds
+        full_at = self._full_at_after(caller, times, now)
+        wait_seconds = full_at - now - self._burst_seconds
         if wait_seconds > 1e-6:
             raise ProblemError(
                 kind,
                 f"Too many {self._what}; nothing was done.",
                 retry_after_seconds=wait_seconds,
             )
-        self._note(caller, used_until)
+        self._store(caller, full_at)
 
     def owe(self, caller: str, times: int) -> float:
-        """Count what is done already. Return the seconds until it is paid, which are at most those of one burst."""
+        """Take tokens for work that is already done, and go into debt if necessary.
+
+        Returns the seconds until the debt is repaid. The debt is capped at one burst. With `times=0`, this
+        method only reports the current debt.
+        """
         now = self._monotonic()
-        used_until = min(self._used_until_after(caller, times, now), now + 2 * self._burst_seconds)
-        self._note(caller, used_until)
-        return max(0.0, used_until - now - self._burst_seconds)
+        full_at = min(self._full_at_after(caller, times, now), now + 2 * self._burst_seconds)
+        self._store(caller, full_at)
+        return max(0.0, full_at - now - self._burst_seconds)
 
-    def _used_until_after(self, caller: str, times: int, now: float) -> float:
-        seconds = min(times * self._seconds_each, self._burst_seconds)
-        return max(now, self._used_until.get(caller, now)) + seconds
+    def _full_at_after(self, caller: str, times: int, now: float) -> float:
+        seconds = min(times * self._seconds_per_token, self._burst_seconds)
+        return max(now, self._full_at.get(caller, now)) + seconds
 
-    def _note(self, caller: str, used_until: float) -> None:
-        self._used_until[caller] = used_until
-        self._used_until.move_to_end(caller)
-        if len(self._used_until) > _CALLERS_MAX:
-            self._used_until.popitem(last=False)
+    def _store(self, caller: str, full_at: float) -> None:
+        self._full_at[caller] = full_at
+        self._full_at.move_to_end(caller)
+        if len(self._full_at) > _CALLERS_MAX:
+            self._full_at.popitem(last=False)
 
 
-def for_maker(of_key: int) -> int:
-    """Return the quota of all access keys of one maker, given that of one key."""
-    return of_key * MAKER_QUOTA_PERCENT // 100
+def for_maker(key_quota: int) -> int:
+    """Return the combined quota of all access keys of one creator, given the quota of a single key."""
+    return key_quota * MAKER_QUOTA_PERCENT // 100
 
 
 class KeyRate:
-    """A `RateLimit` for each access key, and a larger one for all keys of one maker, who can make keys at will."""
+    """A `RateLimit` per access key, plus a combined limit per creator, who could otherwise just add keys."""
 
     def __init__(
         self,
@@ -98,25 +109,27 @@ class KeyRate:
     ) -> None:
         self._burst_max = burst_max
         self._maker_of = maker_of
-        self._of_keys = RateLimit(f"{what} by this access key", burst_max, per_second, monotonic)
-        self._of_makers = RateLimit(
-            f"{what} by the access keys of this key's maker",
+        self._per_key = RateLimit(f"{what} by this access key", burst_max, per_second, monotonic)
+        self._per_creator = RateLimit(
+            f"{what} by the access keys of this key's creator",
             for_maker(burst_max),
             for_maker(per_second),
             monotonic,
         )
 
     def take(self, user: str, times: int, kind: kinds.Kind) -> None:
-        self._of_keys.take(user, times, kind)
-        self._of_makers.take(self._maker_of(user), min(times, self._burst_max), kind)
+        """Take tokens from the key's bucket and from its creator's bucket. See `RateLimit.take`."""
+        self._per_key.take(user, times, kind)
+        self._per_creator.take(self._maker_of(user), min(times, self._burst_max), kind)
 
     def owe(self, user: str, times: int) -> float:
-        of_maker = self._of_makers.owe(self._maker_of(user), min(times, self._burst_max))
-        return max(of_maker, self._of_keys.owe(user, times))
+        """Charge both buckets, and return the larger debt in seconds. See `RateLimit.owe`."""
+        creator_debt = self._per_creator.owe(self._maker_of(user), min(times, self._burst_max))
+        return max(creator_debt, self._per_key.owe(user, times))
 
 
 class RowRate:
-    """Limits the work of large requests, counted in rows that are listed or parsed."""
+    """Rate-limits large requests by their cost, measured in rows that are listed or parsed."""
 
     def __init__(
         self,
@@ -125,37 +138,40 @@ class RowRate:
         maker_of: Callable[[str], str],
         monotonic: Callable[[], float],
     ) -> None:
-        self._of_users = RateLimit(
+        self._per_user = RateLimit(
             "large requests by this caller", ROWS_SAVED_SECONDS * per_second, per_second, monotonic
         )
-        self._of_keys = KeyRate(
+        self._per_key = KeyRate(
             "large requests", ROWS_SAVED_SECONDS * key_per_second, key_per_second, maker_of, monotonic
         )
 
-    def _limit(self, request: Request) -> RateLimit | KeyRate:
-        return self._of_keys if request.is_of_key else self._of_users
+    def _limit_for(self, request: Request) -> RateLimit | KeyRate:
+        return self._per_key if request.is_of_key else self._per_user
 
     def take(self, request: Request, rows: int) -> None:
-        """Charge for rows before they are read. Raises the `ProblemError` `overloaded`, which clients retry."""
+        """Charge for rows before reading them. Raises `ProblemError` (`overloaded`, which clients retry)."""
         if rows > _FREE_ROWS_MAX:
-            self._limit(request).take(request.caller, rows, kinds.OVERLOADED)
+            self._limit_for(request).take(request.caller, rows, kinds.OVERLOADED)
 
     def admit(self, request: Request) -> None:
-        """Begin a request whose rows are known only after they are read. Raises as `take` while the caller owes any."""
-        self._limit(request).take(request.caller, 0, kinds.OVERLOADED)
+        """Admit a request whose cost is not known in advance.
+
+        Raises like `take` while the caller is in debt.
+        """
+        self._limit_for(request).take(request.caller, 0, kinds.OVERLOADED)
 
     def owe(self, request: Request, rows: int) -> float:
-        """Charge for rows without rejecting the request. Return the seconds that it should wait before it reads more."""
+        """Charge for rows that were already read. Returns the seconds to wait before reading more."""
         if rows <= _FREE_ROWS_MAX:
             return 0.0
-        return self._limit(request).owe(request.caller, rows)
+        return self._limit_for(request).owe(request.caller, rows)
 
 
 class Pool:
-    """A resource of which callers hold parts for a while, such as request slots or buffer memory.
+    """A non-blocking counting semaphore with per-caller quotas, for request slots or buffer memory.
 
-    The last quarter is a reserve for owners who hold little. So a few owners together cannot take everything.
-    `what` completes "This node has too many ...".
+    The last quarter of the pool is reserved for owners that hold very little, so a few heavy users cannot
+    starve everyone else. `what` completes the error message "This node has too many ...".
     """
 
     def __init__(self, what: str, size: int, retry_after_seconds: float = 0.5) -> None:
@@ -163,15 +179,16 @@ class Pool:
         self.used = 0
         self._what = what
         self._retry_after_seconds = retry_after_seconds
-        self._held = Counter[str]()  # by owner, and by each name that has a quota
+        self._held = Counter[str]()  # The amount held by each owner and each quota name.
 
     @contextmanager
     def hold(self, owner: str, quotas: Mapping[str, int], amount: int = 1) -> Iterator[None]:
-        """Hold an amount inside the `with` block. Raises the `ProblemError` `overloaded` if it is not available.
+        """Hold `amount` during the `with` block. Raises `ProblemError` (`overloaded`) if it is not available.
 
-        The amount also counts against each of `quotas`, which maps a name (such as a key) to the most that it may hold.
+        `quotas` maps a name, such as an access key, to the maximum that the name may hold. The amount counts
+        against every quota.
         """
-        may_use_reserve = self._held[owner] <= self.size // _SMALL_SHARE
+        may_use_reserve = self._held[owner] <= self.size // _RESERVE_SHARE_DIVISOR
         available = self.size if may_use_reserve else self.size * 3 // 4
         is_over_quota = any(self._held[name] + amount > quota for name, quota in quotas.items())
         if is_over_quota or self.used + amount > available:

@@ -1,8 +1,8 @@
-"""Background cleanup that makes progress although a command fails with an internal error.
+"""Background cleanup that isolates poison items, so that one bug cannot stall all garbage collection.
 
-A command that fails is rolled back as a whole, and would fail again in the next round. These helpers narrow the failure
-down to one peer, one sweep mark or one partition, so that all else is still cleaned up. What failed is retried every
-minute, and so is cleaned up once an upgrade fixes the bug.
+A command that hits an internal error is rolled back as a whole, and would fail again in the next round.
+`BatchWriter` and `Sweeper` narrow the failure down to one peer, partition or sweep mark, and clean up
+everything else. A failed item is retried after a minute, so it is cleaned up once an upgrade fixes the bug.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ BATCH_FIELDS: Final[dict[type[AnyCommand], str]] = {
 RETRY_SECONDS: Final = 60.0
 
 
-class _Failures:
-    """The items that have failed recently. They are skipped, because each failure is logged by every node."""
+class _RecentFailures:
+    """The set of recently failed items. Cleanup skips them, because every node logs every failed attempt."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
@@ -44,7 +44,8 @@ class _Failures:
         return item in self._retry_at and self._monotonic() < self._retry_at[item]
 
     def add(self, item: Hashable) -> None:
-        self._retry_at = {other: at for other, at in self._retry_at.items() if other in self}
+        # Drop the entries whose retry time has passed.
+        self._retry_at = {failed: retry_at for failed, retry_at in self._retry_at.items() if failed in self}
         self._retry_at[item] = self._monotonic() + RETRY_SECONDS
 
 
@@ -53,10 +54,13 @@ class BatchWriter:
 
     def __init__(self, write: Write, monotonic: Callable[[], float]) -> None:
         self._write = write
-        self._failed = _Failures(monotonic)
+        self._failed = _RecentFailures(monotonic)
 
     async def write(self, command: AnyCommand) -> None:
-        """Apply all items that can be applied. Raises `ProblemError` for every failure but an internal error."""
+        """Apply every item that can be applied.
+
+        Raises `ProblemError` for any failure except an internal error.
+        """
         kind = type(command)
         field = BATCH_FIELDS[kind]
         items = tuple(item for item in getattr(command, field) if (kind, item) not in self._failed)
@@ -76,16 +80,19 @@ class BatchWriter:
 
 
 class Sweeper:
-    """Removes the rows that kicks and deletions have left behind, one small command at a time."""
+    """Garbage-collects the rows that kicks and deletions have orphaned, one small command at a time."""
 
     def __init__(self, machine: StateMachine, write: Write, monotonic: Callable[[], float]) -> None:
         self._machine = machine
         self._write = write
-        self._failed = _Failures(monotonic)
+        self._failed = _RecentFailures(monotonic)
 
     async def run(self, is_leader: Callable[[], bool]) -> None:
-        """Sweep until nothing is left, this node loses leadership, or the cluster takes no writes."""
-        while is_leader() and (command := next_sweep(self._machine.state, self._failed)) is not None:
+        """Sweep until nothing is left, this node loses leadership, or the cluster rejects a write."""
+        while is_leader():
+            command = next_sweep(self._machine.state, self._failed)
+            if command is None:
+                return
             try:
                 await self._write(command)
             except ProblemError as problem:

@@ -1,11 +1,12 @@
-"""Limits the time that one caller's commands take from the state machine.
+"""Admission control for writes: limits how much state machine time one caller's commands can use.
 
-The cost of a command is known only after it has run. Each node therefore charges the caller when it applies the command,
-wherever it was proposed, and a caller in debt must wait before proposing more. That alone would not stop a burst of
-concurrent requests, so a caller's commands also take turns, unless they are known to be small.
+The cost of a command is known only after it has run. Every node therefore charges the caller's token bucket
+when it applies a command, whichever node proposed it, and a caller in debt must wait before proposing more.
+Debt alone would not stop a burst of concurrent requests, so a caller's commands are also queued and proposed
+one at a time, unless they are known to be cheap.
 
-Debts and turns are separate for each type of command. A kick, a key revocation or a password change therefore never waits
-for another kind of request. They are local to the node, and never affect the outcome of a command.
+Each command type has its own buckets and queues, so a kick, a key revocation or a password change never waits
+behind other kinds of request. This state is local to the node, and never affects the result of a command.
 """
 
 from __future__ import annotations
@@ -26,25 +27,26 @@ from state_machine.machine import StateMachine
 from state_machine.state.rows import file_key
 from state_machine.state.state import State
 
-WAIT_SECONDS_MAX: Final = 3.0  # for a turn; well below the client's timeout for one attempt
-_ACCESSES_PER_ROW: Final = 4  # fewer than in a read, because a command delays the writes of every node
-_FREE_ACCESSES_MAX: Final = 200  # they take no longer than the rest of the request
-_SMALL_FILE_ROWS_MAX: Final = 100  # versions and holdings
-_KEY_PEERS_HEADROOM: Final = 2_500  # more than one key may have requests in progress
+WAIT_SECONDS_MAX: Final = 3.0  # The longest wait in a queue. Well below the client's timeout per attempt.
+# A row access costs more than in a read, because a command delays writes on every node.
+_ACCESSES_PER_ROW: Final = 4
+_FREE_ACCESSES_MAX: Final = 200  # Cheaper commands are not charged: they cost less than the request overhead.
+_SMALL_FILE_ROWS_MAX: Final = 100  # Versions plus swarm entries of a file that is still cheap to publish.
+_KEY_PEERS_HEADROOM: Final = 2_500  # More than the number of concurrent requests that one key may have.
 
 
 def is_small(state: State, command: c.AnyCommand) -> bool:
-    """Whether a command is certain to be cheap, so that many of one caller may be proposed at once.
+    """Return whether a command is certain to be cheap, so that it may bypass the caller's queue.
 
-    Only the types that honest callers send at high rates need to be listed.
+    Only the command types that well-behaved clients send at high rates need to be listed here.
     """
     match command:
         case c.NoteHeard() | c.PutFollower() | c.ReportPeer():
             return True
-        case c.PublishVersion():  # it may prune versions, together with their swarms
+        case c.PublishVersion():  # Publishing may prune old versions together with their swarms.
             key = file_key(command.group, command.name)
             return len(state.versions.rows(key)) + state.holdings_by_file.get(key, 0) <= _SMALL_FILE_ROWS_MAX
-        case c.PutKeyPeer():  # a full key scans all its peers to make room
+        case c.PutKeyPeer():  # A key at its peer limit scans all its peers to find one to evict.
             peers = state.key_peers_by_maker.get(state.maker_of(command.user), ())
             return len(peers) + _KEY_PEERS_HEADROOM < limits.PEERS_PER_KEY_MAX
         case _:
@@ -52,7 +54,10 @@ def is_small(state: State, command: c.AnyCommand) -> bool:
 
 
 class CommandBudget:
-    """Token buckets and FIFO queues by caller and command type. An access key also pays for all keys of its maker."""
+    """Token buckets and FIFO queues, by caller and command type.
+
+    A command of an access key is charged both to the key and to an account shared by all keys of its creator.
+    """
 
     def __init__(
         self, machine: StateMachine, settings: ServiceSettings, monotonic: Callable[[], float]
@@ -61,23 +66,27 @@ class CommandBudget:
             return RateLimit("rows", ROWS_SAVED_SECONDS * rows_per_second, rows_per_second, monotonic)
 
         self._machine = machine
-        self._of_users = bucket(settings.user_rows_per_second)
-        self._of_keys = bucket(settings.key_rows_per_second)
-        self._of_makers = bucket(for_maker(settings.key_rows_per_second))
+        self._per_user = bucket(settings.user_rows_per_second)
+        self._per_key = bucket(settings.key_rows_per_second)
+        self._per_creator = bucket(for_maker(settings.key_rows_per_second))
         self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     def charge(self, user: str, command_type: type[c.Command], accesses: int) -> None:
-        """Charge a user or key for work that is done, in the unit of `METER`. The node's own commands have no user."""
+        """Charge a user or access key for an applied command, in row accesses as counted by `METER`.
+
+        `user` is empty for the node's own commands, which are free.
+        """
         if user and accesses > _FREE_ACCESSES_MAX:
             for account, bucket in self._accounts(user, command_type):
                 bucket.owe(account, accesses // _ACCESSES_PER_ROW)
 
     @asynccontextmanager
     async def turn(self, user: str, command_type: type[c.Command], *, is_small: bool) -> AsyncIterator[None]:
-        """Wait until the user's earlier commands of this type are done and paid for, and hold back the later ones.
+        """Wait until the user's earlier commands of this type are finished and paid for.
 
-        A small command waits only while the user is in debt. Raises the `ProblemError` `overloaded`, which clients
-        retry, rather than wait longer than `WAIT_SECONDS_MAX`.
+        Later commands wait until the `with` block exits. A small command skips the queue unless the user is
+        in debt. Raises `ProblemError` (`overloaded`, which clients retry) instead of waiting longer than
+        `WAIT_SECONDS_MAX`.
         """
         accounts = self._accounts(user, command_type) if user else []
         if is_small and not any(bucket.owe(account, 0) for account, bucket in accounts):
@@ -98,11 +107,11 @@ class CommandBudget:
             yield
 
     def _accounts(self, user: str, command_type: type[c.Command]) -> list[tuple[str, RateLimit]]:
-        """Return the name and the bucket of each account that pays. A key's own account comes before the shared one."""
+        """Return the name and bucket of each account to charge, in locking order: a key's own account first."""
         owner, prefix = owner_of(self._machine.state, user), command_type.__name__
         if owner == user:
-            return [(f"{prefix} {user}", self._of_users)]
-        return [(f"{prefix} {user}", self._of_keys), (f"{prefix} {owner}", self._of_makers)]
+            return [(f"{prefix} {user}", self._per_user)]
+        return [(f"{prefix} {user}", self._per_key), (f"{prefix} {owner}", self._per_creator)]
 
 
 def _overloaded(retry_after_seconds: float) -> ProblemError:

@@ -1,7 +1,10 @@
-"""The peers of access keys at one node: their sessions, their quotas, and forgetting those that are off.
+"""Lifecycle and quotas of the peers that sign in with an access key, such as the servers of a fleet.
 
-`cluster/http/` admits their requests here, and `service.py` runs `end_leases` and `forget_round` on the leader. A session of
-a key names its peer and that peer's computer. It lasts as long as the key, also after the peer was forgotten.
+The HTTP handlers use `KeyPeers` to bind such peers and to rate-limit their writes. On the leader, `Service`
+periodically expires the leases of revoked keys and deletes the peers that have been offline for too long.
+
+The session id of such a peer contains its peer id and device name. The session stays valid after the peer was
+deleted, so the peer is simply bound again on its next request.
 """
 
 from __future__ import annotations
@@ -18,18 +21,22 @@ from state_machine.commands import AnyCommand, ExpirePeers, ForgetKeyPeers, PutK
 from state_machine.machine import StateMachine
 from state_machine.rules.access_keys import is_due, rivals_of
 
-FORGET_SECONDS: Final = 30.0  # between two rounds
-_FORGOTTEN_PER_COMMAND_MAX: Final = 256
-_REJECTED_MS: Final = 300_000  # for which a rejected announcement shows that a peer runs; it retries sooner
-_ROOMS_PER_SECOND: Final = 5  # so often the full keys of one maker may look at all of their peers
+FORGET_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
+_DELETIONS_PER_COMMAND_MAX: Final = 256
+# How long a rejected announcement proves that a peer is alive. Peers retry sooner.
+_LOCKOUT_MS: Final = 300_000
+_EVICTIONS_PER_SECOND: Final = (
+    5  # Per creator. A key at its peer limit scans all its peers for each eviction.
+)
 
 
-def session_id_of(peer_id: str, computer: str) -> str:
-    return f"{peer_id}.{computer}"
+def session_id_of(peer_id: str, device_name: str) -> str:
+    """Return the session id for a peer of an access key. `KeyPeers.bind` parses this format."""
+    return f"{peer_id}.{device_name}"
 
 
 class KeyPeers:
-    """Binds the peers of access keys, limits their changes, and forgets those that stay offline."""
+    """Binds the peers of access keys, rate-limits their writes, and deletes peers that stay offline."""
 
     def __init__(
         self,
@@ -46,30 +53,30 @@ class KeyPeers:
         self._wall_ms = wall_ms
         rate = settings.key_changes_per_second
         self._changes = KeyRate("changes", CHANGES_SAVED_SECONDS * rate, rate, self._maker_of, monotonic)
-        self._rooms = RateLimit(
-            "new computers with this access key", _ROOMS_PER_SECOND, _ROOMS_PER_SECOND, monotonic
+        self._evictions = RateLimit(
+            "new devices with this access key", _EVICTIONS_PER_SECOND, _EVICTIONS_PER_SECOND, monotonic
         )
-        self._rejected_ms: dict[str, int] = {}  # by peer id: when this node last rejected its announcement
+        self._rejected_ms: dict[str, int] = {}  # The time of the last rejected announcement, by peer id.
 
     def _maker_of(self, user: str) -> str:
         return self._machine.state.maker_of(user)
 
     def count_change(self, user: str) -> None:
-        """Raises `ProblemError`, after which clients wait and try again."""
+        """Count one write by an access key. Raises `ProblemError` (`overloaded`, which clients retry)."""
         self._changes.take(user, 1, kinds.OVERLOADED)
 
     def note_rejected(self, peer_id: str) -> None:
-        """Record that this node has rejected a peer's announcement for a quota.
+        """Record that this node rejected a peer's announcement because a quota was exhausted.
 
-        Anyone who holds the key can use up its quotas, and the key's other peers then lose their leases. They must not
-        be taken for gone, or a rollout would succeed without them.
+        Anyone who has the key can exhaust its quotas, which makes the key's other peers lose their leases.
+        Those peers must not be treated as gone, or a rollout would report success without them.
         """
         if peer_id in self._machine.state.key_peers:
             self._rejected_ms[peer_id] = self._wall_ms()
 
     def is_locked_out(self, peer_id: str) -> bool:
-        """Whether the peer keeps trying to announce itself, and is rejected."""
-        return self._wall_ms() < self._rejected_ms.get(peer_id, 0) + _REJECTED_MS
+        """Return whether this node recently rejected an announcement from the peer because of a quota."""
+        return self._wall_ms() < self._rejected_ms.get(peer_id, 0) + _LOCKOUT_MS
 
     def prune_rejected(self) -> None:
         self._rejected_ms = {
@@ -77,23 +84,26 @@ class KeyPeers:
         }
 
     async def bind(self, user: str, session_id: str) -> None:
-        """Bind the peer of a session to its key, unless it is. Raises `ProblemError`."""
-        peer_id, _, computer = session_id.partition(".")
+        """Bind the session's peer to the access key `user`, unless it is already bound.
+
+        Raises `ProblemError`.
+        """
+        peer_id, _, device_name = session_id.partition(".")
         peer = self._machine.state.peers.get(peer_id)
         if peer is None or peer.user != user:
             self.count_change(user)
             if rivals_of(self._machine.state, user, peer_id) is not None:
-                self._rooms.take(self._maker_of(user), kind=kinds.OVERLOADED)
-            await self._write_for(user, PutKeyPeer(peer_id, user, computer, self._wall_ms()))
+                self._evictions.take(self._maker_of(user), kind=kinds.OVERLOADED)
+            await self._write_for(user, PutKeyPeer(peer_id, user, device_name, self._wall_ms()))
 
     async def end_leases(self) -> None:
-        """End the leases of the peers whose key has ended, because they serve nobody. Raises `ProblemError`."""
+        """Expire the leases of all peers whose key was revoked or has expired. Raises `ProblemError`."""
         state, now_ms = self._machine.state, self._wall_ms()
-        ended = [user for _, users in state.ended_keys.items() for user in users]
-        ended += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
+        inactive_keys = [user for _, users in state.ended_keys.items() for user in users]
+        inactive_keys += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
         leases = [
             (peer_id, counter)
-            for user in ended
+            for user in inactive_keys
             for peer_id in state.peers_by_user.get(user, ())
             if (counter := state.leases.get(peer_id)) is not None
         ]
@@ -101,7 +111,10 @@ class KeyPeers:
             await self._write(ExpirePeers(tuple(leases[start : start + EXPIRED_PER_COMMAND_MAX]), now_ms))
 
     async def forget_round(self) -> None:
-        """Forget the peers that are due. Raises `ProblemError`; the next round then does the rest."""
+        """Delete the peers that have been offline for too long.
+
+        After a `ProblemError`, the next round continues.
+        """
         due: list[str] = []
         state, now_ms = self._machine.state, self._wall_ms()
         for shard in state.key_peers.items_by_shard():
@@ -111,5 +124,5 @@ class KeyPeers:
                 if is_due(state, peer_id, now_ms) and not self.is_locked_out(peer_id)
             ]
             await asyncio.sleep(0)
-        for start in range(0, len(due), _FORGOTTEN_PER_COMMAND_MAX):
-            await self._write(ForgetKeyPeers(tuple(due[start : start + _FORGOTTEN_PER_COMMAND_MAX]), now_ms))
+        for start in range(0, len(due), _DELETIONS_PER_COMMAND_MAX):
+            await self._write(ForgetKeyPeers(tuple(due[start : start + _DELETIONS_PER_COMMAND_MAX]), now_ms))

@@ -1,6 +1,8 @@
-"""The level of the log on a running node: raising it, and refusing commands above it (`state_machine/levels.py`).
+"""Gates commands on the cluster version, so that a rolling upgrade is safe.
 
-`Service` (`service.py`) calls `common_level` regularly, and `require_level` before it proposes a command.
+As in etcd, the cluster version is the highest version of the replicated log's format that every node
+understands. The leader raises it to `common_level` periodically, and `Service` calls `require_level` before
+it proposes a command.
 """
 
 from __future__ import annotations
@@ -13,29 +15,34 @@ from cluster.consensus import Consensus
 from cluster.service.problems import ProblemError
 from state_machine.machine import StateMachine
 
-RAISE_SECONDS: Final = 0.25  # between two checks by the leader
+RAISE_SECONDS: Final = 0.25  # How often the leader checks whether it can raise the cluster version.
 _WAITS_MAX: Final = 6
 
 
 def common_level(consensus: Consensus) -> int:
-    """Return the highest level that all nodes understand; 0 while one of them is not connected."""
+    """Return the highest cluster version that all nodes support, or 0 while any node is disconnected."""
     return min((node.log_level for node in consensus.status().nodes), default=0)
 
 
 async def require_level(consensus: Consensus, machine: StateMachine, needed: int) -> None:
-    """Raise `ProblemError` unless the cluster has that level. Wait a moment if the leader is about to raise it."""
+    """Raise `ProblemError` unless the cluster version is at least `needed`.
+
+    If all nodes support that version, wait briefly for the leader to raise it.
+    """
     for _ in range(_WAITS_MAX):
         if needed <= machine.log_level:
             return
-        if old := sorted(node.info.node_id for node in consensus.status().nodes if node.log_level < needed):
+        nodes = consensus.status().nodes
+        outdated = sorted(node.info.node_id for node in nodes if node.log_level < needed)
+        if outdated:
             raise ProblemError(
                 kinds.UNSUPPORTED,
-                "Some nodes run a version of Trimaran that does not know this request yet. Nothing was done.",
-                hint=f"Upgrade the nodes, or wait until they are connected: {', '.join(old)}.",
+                "Some nodes run a version of Trimaran that does not support this request. Nothing was done.",
+                hint=f"Upgrade the nodes, or wait until they are connected: {', '.join(outdated)}.",
             )
         await asyncio.sleep(RAISE_SECONDS)
     raise ProblemError(
         kinds.UNAVAILABLE,
-        "The cluster is new, or was just upgraded, and does not take this request yet. Nothing was done.",
+        "The cluster is new, or was just upgraded, and does not accept this request yet. Nothing was done.",
         retry_after_seconds=RAISE_SECONDS,
     )

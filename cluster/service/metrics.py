@@ -1,8 +1,8 @@
-"""The metrics in `/metrics` that a node counts or reads from its files, in the text format of Prometheus.
+"""The Prometheus counters and histograms of a tracker node, and helpers that build gauges.
 
-`cluster/http/dispatcher.py` counts requests, `service.py` proposals, and the log its writes to the disk. `cluster/node/`
-registers what it reads from the data folder. `cluster/http/health.py` adds the gauges of the service, and serves all.
-Names and types follow the conventions of Prometheus: https://prometheus.io/docs/practices/naming/
+The dispatcher records requests, `Service` records proposals, and the Raft log records its disk writes. The
+`/metrics` handler adds gauges that it reads from the service on each scrape. Names follow
+https://prometheus.io/docs/practices/naming/
 """
 
 from __future__ import annotations
@@ -14,26 +14,29 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessColl
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-_SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+_LATENCY_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
 class Metrics:
-    """The metrics of one node. Each has its own registry, because tests run several nodes in one process."""
+    """The metrics of one node.
+
+    Each instance has its own registry, because tests run several nodes per process.
+    """
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
         requests = Counter(
-            "trimaran_http_requests", "Requests answered", ["route", "status"], registry=self._registry
+            "trimaran_http_requests", "HTTP requests handled", ["route", "status"], registry=self._registry
         )
         seconds = Histogram(
             "trimaran_http_request_seconds",
-            "Time from the request's headers to its answer",
+            "HTTP request latency, from receiving the headers to sending the response",
             ["route"],
-            buckets=_SECONDS,
+            buckets=_LATENCY_BUCKETS,
             registry=self._registry,
         )
         proposals = Counter(
-            "trimaran_proposals", "Proposals by how they ended", ["end"], registry=self._registry
+            "trimaran_proposals", "Raft proposals by result", ["end"], registry=self._registry
         )
         self._internal_errors = Counter(
             "trimaran_apply_errors",
@@ -42,27 +45,27 @@ class Metrics:
         )
         self._divergences = Counter(
             "trimaran_state_divergences",
-            "Times that this node's state differed from the majority's, so that it had to load a snapshot",
+            "Times this node's state diverged from the majority's and was reloaded from a snapshot",
             registry=self._registry,
         )
-        # `labels` checks its arguments under a lock, which takes longer than the counting.
+        # `labels` validates its arguments under a lock, which costs more than the increment itself.
         self._requests = cache(requests.labels)
-        self._seconds = cache(seconds.labels)
+        self._request_seconds = cache(seconds.labels)
         self._proposals = cache(proposals.labels)
         self._log_writes = Histogram(
             "trimaran_log_write_seconds",
-            "Time until a write to the log was synced to the disk",
-            buckets=_SECONDS,
+            "Latency of Raft log writes, including the sync to disk",
+            buckets=_LATENCY_BUCKETS,
             registry=self._registry,
         )
-        ProcessCollector(registry=self._registry)  # memory, descriptors and processor time, on Linux
+        ProcessCollector(registry=self._registry)  # Exports memory, file descriptors and CPU time on Linux.
 
     def request(self, route: str, status: int, seconds: float) -> None:
         self._requests(route, status).inc()
-        self._seconds(route).observe(seconds)
+        self._request_seconds(route).observe(seconds)
 
-    def proposal(self, end: str) -> None:
-        self._proposals(end).inc()
+    def proposal(self, result: str) -> None:
+        self._proposals(result).inc()
 
     def internal_error(self) -> None:
         self._internal_errors.inc()
@@ -74,11 +77,11 @@ class Metrics:
         self._log_writes.observe(seconds)
 
     def register(self, collector: Collector) -> None:
-        """Add metrics that `collector` reads at each request to `/metrics`, in a thread."""
+        """Add a collector. Its `collect` method runs in a worker thread on every scrape."""
         self._registry.register(collector)
 
     def text(self) -> bytes:
-        """Return all metrics. Blocks, because collectors may read files."""
+        """Return all metrics in the Prometheus text format. Blocks, because collectors may read files."""
         return generate_latest(self._registry)
 
 
@@ -87,7 +90,7 @@ def gauge(name: str, description: str, value: float) -> Metric:
 
 
 def gauge_by(label: str, name: str, description: str, values: Mapping[str, float]) -> Metric:
-    """Return a gauge that has a value for each value of one label."""
+    """Return a gauge with one label. `values` maps each label value to its sample."""
     family = GaugeMetricFamily(name, description, labels=[label])
     for key, value in values.items():
         family.add_metric([key], value)

@@ -1,4 +1,4 @@
-"""`PeriodicTasks`: work that a node repeats while it runs. `Service` (`service.py`) adds the tasks and stops them."""
+"""Runs the recurring background tasks of a node, such as heartbeats and lease expiry, for `Service`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ log = logging.getLogger("cluster.service")
 
 
 class PeriodicTasks:
+    """A set of asyncio tasks that each call a function at an interval. Rounds of one task never overlap."""
+
     def __init__(self) -> None:
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -22,7 +24,11 @@ class PeriodicTasks:
         seconds: float,
         later_seconds: Callable[[], float] | None = None,
     ) -> None:
-        """Call `work` after `seconds`, and then at that interval, or at the one that `later_seconds` returns."""
+        """Call `work` every `seconds`, starting after one interval. Exceptions are logged, and the task
+        continues.
+
+        If `later_seconds` is given, it returns the interval for every round after the first.
+        """
 
         async def repeat() -> None:
             loop = asyncio.get_running_loop()
@@ -31,9 +37,10 @@ class PeriodicTasks:
                 await asyncio.sleep(max(0.0, due - loop.time()))
                 try:
                     await work()
-                except Exception:  # a defect in one round must not end heartbeats or leases
+                except Exception:  # A bug in one round must not stop heartbeats or lease renewal.
                     log.exception("a periodic task failed unexpectedly: %s", name)
-                due = max(due + (later_seconds() if later_seconds else seconds), loop.time())
+                interval = later_seconds() if later_seconds else seconds
+                due = max(due + interval, loop.time())
 
         self._tasks.append(asyncio.create_task(repeat(), name=f"trimaran {name}"))
 

@@ -1,7 +1,7 @@
-"""`ProblemError`, the exception that refuses a request, and the translation of other refusals to it.
+"""`ProblemError`, the exception that rejects an API request, and its mapping from lower-level errors.
 
-The handlers and the service raise it, and `cluster/http/dispatcher.py` turns it into the answer. `service.py` calls the
-functions below for the refusals of the state machine and of Raft. `cluster/api/problems.py` has the kinds of problems.
+Handlers and the service raise `ProblemError`, and the dispatcher sends it as a problem details response (RFC
+9457). The functions in this module translate the errors of the state machine and of Raft.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from state_machine.outcomes import Refused
 
 
 class ProblemError(Exception):
-    """Refuses the present request. The caller gets its fields as a problem document (RFC 9457).
+    """Rejects the current request. The client receives the fields as a problem details document (RFC 9457).
 
-    `detail` and `hint` are for people, and must contain no secret.
+    `detail` and `hint` are shown to users, and must not contain secrets. `field` names the invalid parameter,
+    header or body field, if any.
     """
 
     def __init__(
@@ -36,12 +37,13 @@ class ProblemError(Exception):
         self.kind = kind
         self.detail = detail
         self.field = field
-        self.reason = reason  # the error code of the state machine
+        self.reason = reason  # The state machine's error code, if a rule rejected the command.
         self.hint = hint or kind.advice
         self.retry_after_seconds = retry_after_seconds
-        self.allow = allow  # the header `Allow`
+        self.allow = allow  # The value of the `Allow` header in a 405 response.
 
     def document(self, envelope: dict[str, Any]) -> dict[str, Any]:
+        """Return the JSON body of the response, including the `envelope` fields that every response has."""
         return {
             "type": self.kind.type,
             "title": self.kind.title,
@@ -56,7 +58,7 @@ class ProblemError(Exception):
         } | envelope
 
 
-_BY_CODE: dict[Code, Kind] = {
+_KIND_BY_CODE: dict[Code, Kind] = {
     Code.MALFORMED: kinds.INVALID,
     Code.INVALID: kinds.INVALID,
     Code.OVER_LIMIT: kinds.OVER_LIMIT,
@@ -67,9 +69,9 @@ _BY_CODE: dict[Code, Kind] = {
     Code.REQUEST_TOO_OLD: kinds.REQUEST_TOO_OLD,
     Code.INTERNAL: kinds.INTERNAL,
 }
-assert _BY_CODE.keys() == set(Code), "every refusal of the state machine has a kind of problem"
+assert _KIND_BY_CODE.keys() == set(Code), "every state machine error maps to a problem kind"
 
-_BY_REFUSAL: dict[consensus.Refusal, Kind] = {
+_KIND_BY_REJECTION: dict[consensus.Refusal, Kind] = {
     consensus.Refusal.NO_LEADER: kinds.UNAVAILABLE,
     consensus.Refusal.DISK_FULL: kinds.DISK_FULL,
     consensus.Refusal.OVERLOADED: kinds.OVERLOADED,
@@ -78,32 +80,35 @@ _BY_REFUSAL: dict[consensus.Refusal, Kind] = {
     consensus.Refusal.NOT_A_MEMBER: kinds.UNAVAILABLE,
     consensus.Refusal.DIVERGED: kinds.UNAVAILABLE,
 }
-assert _BY_REFUSAL.keys() == set(consensus.Refusal), "every refused proposal has a kind of problem"
+assert _KIND_BY_REJECTION.keys() == set(consensus.Refusal), "every Raft rejection maps to a problem kind"
 
-_REFUSAL_DETAIL: dict[consensus.Refusal, str] = {
+_DETAIL_BY_REJECTION: dict[consensus.Refusal, str] = {
     consensus.Refusal.NO_LEADER: "The cluster has no leader at the moment; nothing was done.",
     consensus.Refusal.DISK_FULL: "The disk of the leader, or of a majority of the nodes, is full; nothing was done.",
     consensus.Refusal.OVERLOADED: "Too many changes are waiting; nothing was done.",
     consensus.Refusal.STOPPING: "This node is stopping; nothing was done.",
-    consensus.Refusal.TOO_LARGE: "The change is too large for an entry of the log; nothing was done.",
+    consensus.Refusal.TOO_LARGE: "The change is too large for one Raft log entry; nothing was done.",
     consensus.Refusal.NOT_A_MEMBER: "This node is not (or no longer) a member of the cluster; nothing was done.",
     consensus.Refusal.DIVERGED: "This node is reloading its state from the leader; nothing was done.",
 }
 
 
-def command_refused(refused: Refused) -> ProblemError:
-    code, message, field, hint = refused.describe()
-    return ProblemError(_BY_CODE[code], message, field=field, hint=hint, reason=refused.error)
+def command_refused(rejection: Refused) -> ProblemError:
+    """Return the error for a command that a rule of the state machine rejected."""
+    code, message, field, hint = rejection.describe()
+    return ProblemError(_KIND_BY_CODE[code], message, field=field, hint=hint, reason=rejection.error)
 
 
 def proposal_rejected(rejected: consensus.Rejected) -> ProblemError:
-    kind = _BY_REFUSAL[rejected.refusal]
+    """Return the error for a proposal that Raft rejected, and that therefore had no effect."""
+    kind = _KIND_BY_REJECTION[rejected.refusal]
     return ProblemError(
-        kind, _REFUSAL_DETAIL[rejected.refusal], retry_after_seconds=0.2 if kind.retry else None
+        kind, _DETAIL_BY_REJECTION[rejected.refusal], retry_after_seconds=0.2 if kind.retry else None
     )
 
 
 def outcome_unknown() -> ProblemError:
+    """Return the error for a proposal that was not confirmed in time, and may still be committed."""
     return ProblemError(
         kinds.OUTCOME_UNKNOWN,
         "The cluster did not confirm in time; the change may or may not take effect.",
@@ -112,6 +117,7 @@ def outcome_unknown() -> ProblemError:
 
 
 def barrier_failed() -> ProblemError:
+    """Return the error for a linearizable read that could not reach a quorum."""
     return ProblemError(
         kinds.UNAVAILABLE,
         "The node could not confirm with a majority that its state is up to date; nothing was done.",

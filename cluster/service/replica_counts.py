@@ -1,4 +1,8 @@
-"""Counts of the copies of many files, in slices, so that a large group does not block the event loop."""
+"""Iterates over the files of a group to count their replicas, without blocking the event loop.
+
+A group can be very large, so the iterators yield to other tasks after each batch, and charge the work to the
+caller's rate limit. The replica handlers and the `/metrics` handler use them.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +20,10 @@ from state_machine.copies import Census
 from state_machine.state.meter import METER
 from state_machine.state.rows import File
 
-COPIES_PER_ROW: Final = 4  # that are counted in the time in which one file is listed
-ACCESSES_PER_ROW: Final = 16  # the same for row accesses, which `METER` counts
-SLICE_ROWS: Final = 500  # that are counted before other tasks may run
+# Rate limits are measured in rows. One row is the cost of listing one file.
+COPIES_PER_ROW: Final = 4  # Counting this many copies costs one row.
+ACCESSES_PER_ROW: Final = 16  # This many table accesses, as counted by `METER`, cost one row.
+SLICE_ROWS: Final = 500  # The work between two yields to the event loop.
 
 T = TypeVar("T")
 
@@ -26,64 +31,82 @@ T = TypeVar("T")
 async def in_slices(
     service: Service, group: str, items: Iterable[T], payer: Request | None
 ) -> AsyncIterator[tuple[Census, T]]:
-    """Yield each item with a census, because the state may change between two of them.
+    """Yield each item with an up-to-date `CopyCounter` for the group, pausing after each batch of work.
 
-    The request `payer`, which the caller has admitted, is charged for the rows that the loop's body reads, which
-    must not wait for anything. A count that has begun slows down,
-    but is not refused: that of a large group would never end.
+    The state may change during a pause, so the counter is rebuilt after it. Iteration stops early if the
+    group is deleted. The caller's loop body must not await.
+
+    The rows that the loop body reads are charged to `payer`, which must already have passed `RowRate.admit`.
+    A payer in debt is slowed down but never rejected, because the count of a large group could otherwise
+    never finish.
     """
 
-    def pay(rows: int) -> float:
+    def charge(rows: int) -> float:
         return service.row_rate.owe(payer, rows) if payer else 0
 
     if group not in service.machine.state.groups:
         return
-    census, accesses = service.census(group), 0
+    copy_counter, accesses = service.census(group), 0
     for item in items:
         accesses_before = METER.accesses
-        yield census, item
+        yield copy_counter, item
         accesses += ACCESSES_PER_ROW + METER.accesses - accesses_before
-        if (rows := accesses // ACCESSES_PER_ROW) >= SLICE_ROWS:
-            await asyncio.sleep(pay(rows))
+        rows = accesses // ACCESSES_PER_ROW
+        if rows >= SLICE_ROWS:
+            await asyncio.sleep(charge(rows))
             if group not in service.machine.state.groups:
                 return
-            census, accesses = service.census(group), 0
-    pay(accesses // ACCESSES_PER_ROW)
+            copy_counter, accesses = service.census(group), 0
+    charge(accesses // ACCESSES_PER_ROW)
 
 
 async def histories(
     service: Service, group: str, payer: Request | None
 ) -> AsyncIterator[tuple[Census, str, list[File]]]:
-    """Yield the files of a group, as `in_slices` does. Raises `ProblemError`."""
+    """Yield (copy counter, name, versions oldest first) for each file, in batches like `in_slices`.
+
+    Raises `ProblemError` if `payer` is over its rate limit at the start.
+    """
     state = service.machine.state
     if payer:
-        service.row_rate.admit(payer)  # before the names are sorted
-    async for census, name in in_slices(service, group, sorted(state.files.rows(group)), payer):
+        service.row_rate.admit(payer)  # Reject the request before paying for the sort.
+    async for copy_counter, name in in_slices(service, group, sorted(state.files.rows(group)), payer):
         if history := state.history(group, name):
-            yield census, name, history
+            yield copy_counter, name, history
 
 
 async def copy_metrics(service: Service) -> list[Metric]:
-    """Count the keepers, and the files of the groups that have an accepted one. Other groups have not asked for copies."""
-    keepers = Counter(dict.fromkeys(("online", "off", "silent", "full", "waiting"), 0))
-    groups, at_risk, short = [], 0, 0
+    """Return gauges for the replicas by state, and for the files that are at risk or under-replicated.
+
+    Files are counted only in groups with an accepted replica, because other groups have not opted in to
+    replication.
+    """
+    replicas_by_state = Counter(dict.fromkeys(("online", "off", "silent", "full", "waiting"), 0))
+    groups, at_risk, under_replicated = [], 0, 0
     for group, rows in service.machine.state.keepers.items():
-        census = service.census(group)
-        if any(each.is_accepted for each in rows.values()):
+        copy_counter = service.census(group)
+        if any(replica.is_accepted for replica in rows.values()):
             groups.append(group)
-        for peer_id, keeper in rows.items():
-            if not keeper.is_accepted:
-                keepers["waiting"] += 1
-            elif census.off_ms(peer_id):
-                keepers["silent" if census.is_silent(peer_id) else "off"] += 1
+        for peer_id, replica in rows.items():
+            if not replica.is_accepted:
+                replicas_by_state["waiting"] += 1
+            elif copy_counter.off_ms(peer_id):
+                replicas_by_state["silent" if copy_counter.is_silent(peer_id) else "off"] += 1
             else:
-                keepers["full" if keeper.is_full else "online"] += 1
+                replicas_by_state["full" if replica.is_full else "online"] += 1
     for group in groups:
-        async for census, name, (*_, file) in histories(service, group, payer=None):
-            at_risk += census.is_at_risk(name, file)
-            short += census.kept(name, file) < census.wanted_for(name, file)
+        async for copy_counter, name, history in histories(service, group, payer=None):
+            file = history[-1]
+            at_risk += copy_counter.is_at_risk(name, file)
+            under_replicated += copy_counter.kept(name, file) < copy_counter.wanted_for(name, file)
     return [
-        gauge_by("state", "trimaran_keepers", "Keepers of all groups", keepers),
-        gauge("trimaran_files_at_risk", "Files on fewer than two computers, in groups with keepers", at_risk),
-        gauge("trimaran_files_short", "Files that fewer keepers hold than their group wants", short),
+        gauge_by("state", "trimaran_keepers", "Replicas in all groups, by state", replicas_by_state),
+        gauge(
+            "trimaran_files_at_risk",
+            "Files stored on fewer than two devices, in groups with replicas",
+            at_risk,
+        ),
+        gauge(
+            "trimaran_files_short", "Files with fewer replicas than their group's target", under_replicated
+        ),
     ]

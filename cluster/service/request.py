@@ -1,7 +1,4 @@
-"""`Request`, which a handler receives: the caller, the checked parameters and the body.
-
-`cluster/http/dispatcher.py` creates it.
-"""
+"""The per-request context that the dispatcher builds and passes to each handler, and Idempotency-Key checks."""
 
 from __future__ import annotations
 
@@ -28,21 +25,23 @@ NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expi
 
 @dataclass(slots=True, eq=False, repr=False)
 class Request:
-    """`params` are the parameters in the path.
+    """An API request with its authenticated caller and validated input.
 
-    `query` and `body` have the types that the route derives. A handler gets their fields as its operation.
+    The dispatcher fills in the fields as its checks pass. `params` holds the path parameters. `query` and
+    `body` have the types that the route derives from its operation; handlers usually read the same values
+    from the operation.
     """
 
     http_request: web.BaseRequest
     route: Route
     params: dict[str, str]
-    # Who shares the node's pools with others: see `budget.owner_of`. Without a session, "/" and the caller's network.
+    # The quota owner (see `owner_of`). For an unauthenticated client, "/" followed by its network.
     owner: str = ""
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
-    is_of_key: bool = False  # the session is that of an access key
-    has_session_ended: bool = False  # it was revoked or has expired, but the route accepts that
-    request_id: str = ""
+    is_of_key: bool = False  # The session belongs to an access key.
+    has_session_ended: bool = False  # The session is revoked or expired, but the route accepts such sessions.
+    request_id: str = ""  # The Idempotency-Key. Empty on routes that do not need one.
     query: Any = None
     body: Any = None
 
@@ -56,24 +55,28 @@ class Request:
 
     @property
     def network(self) -> str:
-        """The caller's IPv4 address or IPv6 network, by which callers without a session are counted."""
+        """The client's IPv4 address or IPv6 network, which identifies unauthenticated clients in rate limits."""
         return network_of(self.http_request.remote or "")
 
     @property
     def caller(self) -> str:
-        """Who is charged: the user of an active session, or else the network after a "/", which no user name has."""
+        """The rate limit key: the user of an active session, or else "/" and the client's network.
+
+        User names cannot contain "/", so the two forms never collide.
+        """
         return self.user if self.user and not self.has_session_ended else f"/{self.network}"
 
     @property
     def computer(self) -> str:
-        """As `caller`, but each peer of an access key counts alone. Its key has quotas of its own (`key_peers.py`)."""
+        """The per-device rate limit key: like `caller`, but each peer of an access key is counted separately."""
         return f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_of_key else self.caller
 
     def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
-        """Return the SHA-256 of route, path, query and body, by which the state machine recognises a repeated request.
+        """Return the SHA-256 of the route, path, query and body, which the idempotency cache compares on a
+        retry.
 
-        `fields` replace or add fields of the body. The hash is written to the log, so a handler replaces passwords by
-        their slow hashes, which cannot be guessed from it.
+        `fields` overrides or adds body fields. The hash is written to the Raft log, so handlers must override
+        a password with its argon2 hash. Otherwise the log would allow fast password guessing.
         """
         body = msgspec.to_builtins(self.query) | (msgspec.to_builtins(self.body) or {}) | (fields or {})
         digest = hashlib.sha256(self.route.name.encode())
@@ -84,7 +87,10 @@ class Request:
 
 
 def check_request_id(key: str | None, now_ms: int, ahead_ms_max: int) -> str:
-    """Return the Idempotency-Key if it is a UUIDv7 in canonical form. Raises `ProblemError`."""
+    """Return the Idempotency-Key after checking that it is a canonical UUIDv7 (RFC 9562).
+
+    Raises `ProblemError` if the key is missing, malformed, or more than `ahead_ms_max` in the future.
+    """
     if key is None:
         raise ProblemError(
             kinds.INVALID,
@@ -104,6 +110,6 @@ def check_request_id(key: str | None, now_ms: int, ahead_ms_max: int) -> str:
             kinds.INVALID,
             "The time in the Idempotency-Key is in the future.",
             field="Idempotency-Key",
-            hint="Set this computer's clock, then send it again with a new key.",
+            hint="Correct this device's clock, then retry with a new key.",
         )
     return key

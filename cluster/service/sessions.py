@@ -1,8 +1,8 @@
-"""Authentication of users: passwords, the limit on failed sign-ins, and the check of sessions.
+"""User authentication: password hashing, throttling of failed sign-ins, and session validation.
 
-`cluster/http/dispatcher.py` checks the session of each request, and `cluster/http/users.py` the passwords.
-
-`cluster/api/tokens.py` owns the form of a session, and the replicated state knows which sessions have ended.
+A session is a signed bearer token that any node can verify, so the replicated state only has to record
+revocations. The dispatcher validates the session of each request with `Sessions`. The sign-in handlers use
+`Passwords` and `Attempts`.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ from trimaran.hints import NEW_KEY
 
 _R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
-# Of one account, with which it may sign in from an address that has failed too often.
+# An account with fewer failures than this may still sign in from a throttled address.
 _FEW_FAILURES: Final = 3
 
 
 class MaybeStaleError(ProblemError):
-    """The session is unknown or has ended, but this node may be behind the cluster.
+    """The session failed validation, but possibly only because this node's state is stale.
 
-    Check again after a read barrier.
+    The caller should validate the session again after a read barrier.
     """
 
 
 class Passwords:
-    """Hashes and verifies passwords with argon2id, which is slow by design, in a few threads with a limited queue."""
+    """Hashes and verifies passwords with argon2id, in a small thread pool with a bounded queue."""
 
     def __init__(self, settings: ServiceSettings) -> None:
         self._hasher = PasswordHasher(
@@ -56,18 +56,19 @@ class Passwords:
         )
         self._executor = ThreadPoolExecutor(settings.hash_threads, thread_name_prefix="argon2id")
         self._queue = Pool("waiting password checks", settings.hash_queue_max, retry_after_seconds=1.0)
-        self._registration = asyncio.Lock()  # one at a time, so that sign-ins need not wait for many
-        # Verified when the user does not exist, so that the time of the answer does not reveal it.
+        # Serializes registrations, so that they cannot crowd out sign-ins.
+        self._registration = asyncio.Lock()
+        # Verified in place of an unknown user's hash, so that timing does not reveal which users exist.
         self._dummy_hash = self._hasher.hash(secrets.token_urlsafe(16))
 
     async def hash(
         self, password: str, *, owner: str, user: str, request_id: str, is_registration: bool = False
     ) -> str:
-        """Return the password's hash as a PHC string.
+        """Return the password's hash as a PHC string. Raises `ProblemError` if the queue is full.
 
-        The salt is derived from the request id, which has 74 random bits. So a repeated request has the same hash on
-        every node. Registrations may fill only half of the queue, and a sign-in waits for at most one of them.
-        `owner` is that of the request, who is charged for the place in the queue.
+        The salt is derived from the request id, which has 74 random bits, so a retry produces the same hash
+        on every node. Registrations may fill only half of the queue, and a sign-in waits for at most one of
+        them. The queue slot is charged to the quota owner `owner`.
         """
         salt = hashlib.sha256(f"trimaran password\0{request_id}\0{user}".encode("utf-8", "surrogatepass"))
 
@@ -82,7 +83,10 @@ class Passwords:
             return await self._run(work)
 
     async def verify(self, password: str, password_hash: str | None, *, owner: str) -> bool:
-        """Whether this is the password. With None, for a user who does not exist, takes as long and returns False."""
+        """Return whether the password matches the hash. Raises `ProblemError` if the queue is full.
+
+        Pass None for an unknown user. The check then takes the usual time and returns False.
+        """
         exists = password_hash is not None
 
         def work() -> bool:
@@ -102,12 +106,12 @@ class Passwords:
 
 
 class Attempts:
-    """Counts failed sign-ins in fixed time windows: for each account from an address, and for each address.
+    """Throttles password guessing with fixed-window counters, per account and address, and per address.
 
-    A school or an office has one address for everyone. So when an address has failed too often, accounts that exist and
-    have rarely failed may still sign in from there. These failures have a limit of their own.
+    A school or an office shares one address. When an address reaches its limit, existing accounts with few
+    failures may therefore still sign in from there, up to twice that limit.
 
-    Each node counts for itself, in memory.
+    The counters are in memory and local to each node.
     """
 
     def __init__(self, settings: ServiceSettings, monotonic: Callable[[], float]) -> None:
@@ -115,13 +119,13 @@ class Attempts:
         self._address_max = settings.attempts_per_address
         self._window_seconds = settings.attempts_seconds
         self._monotonic = monotonic
-        # By account and address; None stands for all accounts. When the window began, and the failures in it.
+        # Maps (account, address) to (window start, failures). The account None holds the address's total.
         self._windows: OrderedDict[tuple[str | None, str], tuple[float, int]] = OrderedDict()
 
     def begin(self, account: str, address: str, *, exists: bool) -> None:
-        """Count an attempt as failed. `succeed` or `cancel` correct the count afterwards.
+        """Count an attempt as failed in advance, so that concurrent attempts cannot exceed the limit.
 
-        So attempts that run at the same time count too. Raises `ProblemError` when there were too many.
+        Call `succeed` or `cancel` to undo the count. Raises `ProblemError` if a limit is reached.
         """
         now = self._monotonic()
         address_max = self._address_max
@@ -134,7 +138,7 @@ class Attempts:
             if count >= attempts_max and now < started + self._window_seconds:
                 raise ProblemError(
                     kinds.RATE_LIMITED,
-                    "Too many failed attempts; this one was not tried.",
+                    "Too many failed attempts; this attempt was not checked.",
                     retry_after_seconds=started + self._window_seconds - now,
                 )
         for key in limits:
@@ -146,12 +150,12 @@ class Attempts:
             self._windows.popitem(last=False)
 
     def succeed(self, account: str, address: str) -> None:
-        """The password was correct: forget the earlier failures for this account."""
+        """Record a correct password, which clears the account's failures from this address."""
         self._windows.pop((account, address), None)
         self._uncount(None, address)
 
     def cancel(self, account: str, address: str) -> None:
-        """The password was not checked."""
+        """Undo `begin` for an attempt whose password was never checked."""
         self._uncount(account, address)
         self._uncount(None, address)
 
@@ -164,7 +168,7 @@ class Attempts:
 
 
 class Sessions:
-    """Checks the session in a request's Authorization header."""
+    """Validates the session token in a request's Authorization header."""
 
     def __init__(
         self,
@@ -179,48 +183,51 @@ class Sessions:
         self._skew_ms = round(settings.skew_seconds * 1000)
 
     def check(self, authorization: str | None) -> SessionClaims:
-        """Return the content of a valid session. Raises `ProblemError`."""
+        """Return the claims of a session that is correctly signed, unexpired and not revoked.
+
+        Raises `ProblemError`, or its subclass `MaybeStaleError` if a newer state could accept the session.
+        """
         claims = self.read(authorization)
         if not self.is_valid(claims):
             user = self._machine.state.users.get(claims.user)
             if user is None or user.session_epoch < claims.epoch or peer_of_session(claims.session_id):
-                ended = session_ended(claims.user)
-                raise MaybeStaleError(ended.kind, ended.detail, hint=ended.hint)
+                revoked = session_ended(claims.user)
+                raise MaybeStaleError(revoked.kind, revoked.detail, hint=revoked.hint)
             raise session_ended(claims.user)
         return claims
 
     def read(self, authorization: str | None, *, check_times: bool = True) -> SessionClaims:
-        """Return the content of a session after checking its signature and expiry. Raises `ProblemError`.
+        """Return the claims of a session after checking its signature and expiry, but not its revocation.
 
-        The session may have ended by signing out or by a change of password.
+        `check_times=False` also accepts an expired session. Raises `ProblemError`.
         """
         if authorization is None:
-            raise _unauthenticated("The request carries no session.")
+            raise _unauthenticated("The request has no session token.")
         scheme, _, token = authorization.partition(" ")
         if scheme.lower() != "bearer":
-            raise _unauthenticated("The request carries no bearer session.")
+            raise _unauthenticated("The request has no bearer token.")
         try:
             return verify_session(
                 token, self._keys, self._wall_ms(), skew_ms=self._skew_ms, check_times=check_times
             )
         except TokenError as error:
-            detail = _DETAILS.get(error.fault, "The session is not valid.")
+            detail = _DETAIL_BY_FAULT.get(error.fault, "The session is not valid.")
             if error.fault is TokenFault.KEY_UNKNOWN:
                 raise MaybeStaleError(kinds.UNAUTHENTICATED, detail, field="kid") from None
             raise _unauthenticated(detail) from None
 
     def is_active(self, claims: SessionClaims) -> bool:
-        """Whether the session has neither expired nor been revoked."""
+        """Return whether the session is neither expired nor revoked."""
         return self._wall_ms() < claims.expires_at_ms and self.is_valid(claims)
 
     def is_valid(self, claims: SessionClaims) -> bool:
-        """Whether the session has not ended by signing out or by a change of password."""
+        """Return whether the session is not revoked, for example by a sign-out. Ignores the expiry."""
         return queries.is_session_valid(
             self._machine.state, claims.user, claims.session_id, claims.epoch, claims.expires_at_ms
         )
 
 
-_DETAILS: Final[dict[Any, str]] = {
+_DETAIL_BY_FAULT: Final[dict[Any, str]] = {
     TokenFault.EXPIRED: "The session has expired.",
     TokenFault.KEY_RETIRED: "The session was signed with a key that is no longer in use.",
     TokenFault.KEY_UNKNOWN: "The session was signed with a key that this node does not know.",
@@ -228,17 +235,18 @@ _DETAILS: Final[dict[Any, str]] = {
 }
 
 
-_ENDED: Final = "The session was ended: by signing out, by a change of password, or by an operator."
+_REVOKED_DETAIL: Final = "The session was revoked by a sign-out, a password change or an operator."
 
 
 def session_ended(user: str) -> ProblemError:
-    return key_ended() if is_key_user(user) else _unauthenticated(_ENDED)
+    """Return the error for a revoked session of a user or an access key."""
+    return key_ended() if is_key_user(user) else _unauthenticated(_REVOKED_DETAIL)
 
 
 def key_ended() -> ProblemError:
     return ProblemError(
         kinds.UNAUTHENTICATED,
-        "This access key does not count: it was revoked, or has expired.",
+        "This access key was revoked or has expired.",
         hint=NEW_KEY,
     )
 

@@ -1,15 +1,13 @@
-"""The Ed25519 keys with which nodes sign sessions and tokens.
+"""The Ed25519 keys that nodes use to sign sessions and tokens, and their rotation.
 
-`service.py` calls `NodeKeys.update` every few seconds. The handlers in `cluster/http/` sign with `NodeKeys`, and
-`sessions.py` verifies with `KeyRing`.
+Each node has its own private keys (`NodeKeys`), which never leave its data directory. The public keys of all
+nodes are in the replicated state (`KeyRing`), so any node can verify any session. `Service` calls
+`NodeKeys.update` every few seconds.
 
-Each node has its own private keys, which never leave its data folder. The replicated state has the public keys of all
-nodes, so that every node can verify every session.
-
-Nodes replace their keys regularly. A new key is first published in the replicated state. It signs after
-`OVERLAP_SECONDS`, when every node and every connected peer has received it; only the node's first key signs at once.
-Then the old key is retired: it signs no longer, but its signatures stay valid until the last session or token that it
-signed has expired.
+Keys rotate with an overlap. A new key is published first, and starts signing `OVERLAP_SECONDS` later, when
+every node and connected peer has received it. Only a node without a current key signs with a new key
+immediately. The old key is then retired: it stops signing, but stays valid for verification until everything
+that it signed has expired.
 """
 
 from __future__ import annotations
@@ -39,11 +37,11 @@ log = logging.getLogger("cluster.keys")
 
 OVERLAP_SECONDS: Final = 60.0
 
-Propose = Callable[[AnyCommand], Awaitable[bool]]  # returns whether the command was applied
+Propose = Callable[[AnyCommand], Awaitable[bool]]  # Returns whether the command was applied.
 
 
 class KeyRing(Mapping[str, VerifyingKey]):
-    """The public keys of all nodes, by key id, read from the replicated state."""
+    """A live, read-only view of all nodes' public keys in the replicated state, by key id."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
@@ -62,7 +60,7 @@ class KeyRing(Mapping[str, VerifyingKey]):
 
 
 class NodeKeys:
-    """The private keys of this node."""
+    """This node's private signing keys, stored as `signing/KEY_ID.key` in the data directory."""
 
     def __init__(
         self,
@@ -79,16 +77,16 @@ class NodeKeys:
         self._wall_ms = wall_ms
         self._folder = settings.data_dir / "signing"
         self._private: dict[str, Ed25519PrivateKey] = {}
-        self._current: str | None = None
+        self._current: str | None = None  # The id of the key that signs.
 
     @property
     def ready(self) -> bool:
-        """Whether this node can sign, because the cluster knows one of its keys."""
+        """Whether this node can sign, which requires a published key."""
         return self._current is not None
 
     @property
     def key_id(self) -> str:
-        """The id of the key that signs. Only while `ready`."""
+        """The id of the current signing key. Requires `ready`."""
         assert self._current is not None
         return self._current
 
@@ -107,44 +105,48 @@ class NodeKeys:
             self._create()
 
     async def update(self) -> None:
-        """Publish new keys, choose the key that signs, and replace it when it is old. Called every few seconds."""
+        """Advance the rotation: publish new keys, select the signing key, retire old keys and create the
+        next.
+        """
         now_ms = self._wall_ms()
-        known = self._machine.state.signing_keys
+        published = self._machine.state.signing_keys
         for key_id, private in list(self._private.items()):
-            if known.get(key_id) is None:
+            if published.get(key_id) is None:
                 public = private.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
                 if not await self._propose(PutSigningKey(key_id, self._node_id, public, now_ms)):
                     return
-        rows = {
+        active = {
             key_id: row
             for key_id in self._private
-            if (row := known.get(key_id)) is not None and row.valid_until_ms is None
+            if (row := published.get(key_id)) is not None and row.valid_until_ms is None
         }
-        if not rows:
+        if not active:
             # All keys of this node are retired, for example because the node was removed and has joined again.
             self._current = None
             self._create()
             return
         # Until `is_settled`, some nodes and peers may not have received the newest key.
-        newest = max(rows, key=lambda key_id: (rows[key_id].added_ms, key_id))
-        is_settled = now_ms - rows[newest].added_ms >= min(
-            OVERLAP_SECONDS * 1000, self._settings.signing_key_seconds * 500
-        )
-        if self._current not in rows or (is_settled and newest != self._current):
+        newest = max(active, key=lambda key_id: (active[key_id].added_ms, key_id))
+        # The overlap is at most half of the rotation interval.
+        overlap_ms = min(OVERLAP_SECONDS * 1000, self._settings.signing_key_seconds * 500)
+        is_settled = now_ms - active[newest].added_ms >= overlap_ms
+        if self._current not in active or (is_settled and newest != self._current):
             self._current = newest
         if is_settled and newest == self._current:
             await self._retire_others(now_ms)
-            if now_ms - rows[newest].added_ms >= self._settings.signing_key_seconds * 1000:
+            if now_ms - active[newest].added_ms >= self._settings.signing_key_seconds * 1000:
                 self._create()
 
     async def _retire_others(self, now_ms: int) -> None:
-        signed_seconds = max(self._settings.session_seconds, longest_offline_seconds(self._machine.state))
-        until_ms = now_ms + round((signed_seconds + self._settings.skew_seconds) * 1000)
+        lifetime_seconds = max(self._settings.session_seconds, longest_offline_seconds(self._machine.state))
+        until_ms = now_ms + round((lifetime_seconds + self._settings.skew_seconds) * 1000)
         for key_id, row in list(self._machine.state.signing_keys.items()):
             if row.node_id != self._node_id or key_id == self._current:
                 continue
-            if row.valid_until_ms is None and not await self._propose(RetireSigningKey(key_id, until_ms)):
-                return
+            if row.valid_until_ms is None:
+                is_retired = await self._propose(RetireSigningKey(key_id, until_ms))
+                if not is_retired:
+                    return
             if self._private.pop(key_id, None) is not None:
                 self._path(key_id).unlink(missing_ok=True)
 

@@ -86,7 +86,7 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         assert "2 devices" in ana.run("key", "revoke", "crew", "ci", "--yes").stderr
         wait_until(lambda: not slow.is_alive and lock_holder(job.home) is None, 60, "the end of both peers")
         assert slow.exit_code == Exit.DENIED, slow.output()
-        ended = "This access key does not count: it was revoked, or has expired."
+        ended = "This access key was revoked or has expired."
         assert pod.refusal("ls", "crew") == (Exit.DENIED, ended)
         assert "TRIMARAN_KEY" in Person(job.home).run("status").stdout
 

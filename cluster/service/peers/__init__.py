@@ -1,1 +1,1 @@
-"""What the tracker service does for peers: announcements, leases, and the dial-back."""
+"""Tracker services for peers: announcements, leases, swarm samples, reachability checks and the relay."""

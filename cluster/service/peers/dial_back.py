@@ -1,10 +1,11 @@
-"""The dial-back: whether a peer can be reached from outside, at the addresses that it announces.
+"""Dial-back reachability checks, similar to libp2p's AutoNAT.
 
-`cluster/http/swarms.py` calls `DialBack.check` when a peer asks. This node then connects to the peer as another peer would.
+A peer asks whether its announced addresses are reachable from outside, and this node connects to them as
+another peer would.
 
-A member chooses the addresses, and must not make this node connect to other machines, or learn which ports are open. So
-the node connects only to the address from which the peer called, and every failure takes equally long. Many peers may
-ask at once, so the number of running checks is limited.
+The addresses are untrusted, so the check must not allow server-side request forgery or port scanning. The
+node connects only to the IP address that the request came from, every failure takes the same time, and the
+number of concurrent checks is limited.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from cluster.api.network.acceptor import network_of
 from cluster.api.network.addresses import HELLO_PATH, host_and_port
 from cluster.service.budget import Pool
 
-SECONDS: Final = 3.0  # that a failed check takes
+SECONDS: Final = 3.0  # The duration of every failed check.
 RUNNING_MAX: Final = 64
 RUNNING_PER_NETWORK_MAX: Final = 8
-_ANSWER_BYTES_MAX: Final = 8 << 10
+_RESPONSE_BYTES_MAX: Final = 8 << 10
 
 NO_ANSWER: Final = "this peer does not answer there; a firewall or a router may block the port"
 OTHER_PEER: Final = "another peer answers there"
@@ -36,7 +37,11 @@ IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class DialBack:
-    """`tls` returns the context for connections to peers; None in an insecure cluster. It is called in a thread."""
+    """Checks whether a peer is reachable at its addresses.
+
+    `tls` returns the TLS context for connections to peers, and is called in a worker thread. It is None in an
+    insecure cluster.
+    """
 
     def __init__(self, tls: Callable[[], ssl.SSLContext] | None) -> None:
         self._tls = tls
@@ -45,7 +50,11 @@ class DialBack:
     async def check(
         self, peer_id: str, addresses: list[str], caller: str, owner: str
     ) -> list[t.AddressCheck]:
-        """Connect to a peer that called from the IP address `caller`. Raises `ProblemError` when too many ask at once."""
+        """Try all `addresses` concurrently, and return one result for each.
+
+        `caller` is the source IP address of the request, and `owner` is its quota owner. Raises
+        `ProblemError` if too many checks are running.
+        """
         with self._running.hold(owner, {f"/{network_of(caller)}": RUNNING_PER_NETWORK_MAX}):
             context = await asyncio.to_thread(self._tls) if self._tls is not None else None
             return await asyncio.gather(
@@ -57,17 +66,17 @@ class DialBack:
     ) -> t.AddressCheck:
         try:
             host, port = host_and_port(address, is_encrypted=context is not None)
-            target = _target(host, caller)
+            target = _allowed_target(host, caller)
         except ValueError as error:
             return t.AddressCheck(address=address, result="untried", reason=str(error))
-        failed_at = asyncio.get_running_loop().time() + SECONDS
+        deadline = asyncio.get_running_loop().time() + SECONDS
         reason = NO_ANSWER
         try:
-            async with asyncio.timeout_at(failed_at):
-                if await _says_hello(peer_id, target, port, context):
+            async with asyncio.timeout_at(deadline):
+                if await _is_served_by_peer(peer_id, target, port, context):
                     return t.AddressCheck(address=address, result="reached")
         except ssl.SSLCertVerificationError as error:
-            # 0: the certificate is valid, but belongs to another peer.
+            # Without a code, the certificate is valid but belongs to another peer.
             code = getattr(error, "verify_code", 0)
             if code in DATE_ERRORS:
                 reason = WRONG_DATES
@@ -75,14 +84,14 @@ class DialBack:
                 reason = OTHER_PEER
         except (OSError, TimeoutError, ValueError):
             pass
-        await asyncio.sleep(failed_at - asyncio.get_running_loop().time())
+        await asyncio.sleep(deadline - asyncio.get_running_loop().time())
         return t.AddressCheck(address=address, result="unreached", reason=reason)
 
 
-def _target(host: str, caller: str) -> str:
-    """Return the IP address to connect to. Raises ValueError, with a reason for people, if it would be another machine.
+def _allowed_target(host: str, caller: str) -> str:
+    """Return the IP address to dial. Raises ValueError with a user-facing reason if it is not the caller's.
 
-    A host name is not resolved: it should lead to the address from which the peer called.
+    A host name is never resolved. The node assumes that the name points to the caller's address.
     """
     source = _parse(caller)
     try:
@@ -100,7 +109,7 @@ def _parse(address: str) -> IpAddress:
 
 
 def _is_local(address: IpAddress) -> bool:
-    """Whether this machine has the address."""
+    """Return whether the address belongs to this host, by trying to bind to it."""
     family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.bind((str(address), 0))
@@ -108,16 +117,16 @@ def _is_local(address: IpAddress) -> bool:
     return False
 
 
-async def _says_hello(peer_id: str, host: str, port: int, context: ssl.SSLContext | None) -> bool:
-    """Ask the peer for its id. Raises OSError, or ValueError if the answer is too long."""
+async def _is_served_by_peer(peer_id: str, host: str, port: int, context: ssl.SSLContext | None) -> bool:
+    """Send a hello request, and return whether the response contains `peer_id`. Raises OSError."""
     reader, writer = await asyncio.open_connection(
-        host, port, ssl=context, server_hostname=peer_id if context else None, limit=_ANSWER_BYTES_MAX
+        host, port, ssl=context, server_hostname=peer_id if context else None, limit=_RESPONSE_BYTES_MAX
     )
     try:
         writer.write(f"GET {HELLO_PATH} HTTP/1.1\r\nHost: peer\r\nConnection: close\r\n\r\n".encode())
-        answer = await reader.read(_ANSWER_BYTES_MAX)
-        while (part := await reader.read(_ANSWER_BYTES_MAX)) and len(answer) < _ANSWER_BYTES_MAX:
-            answer += part
-        return answer.startswith(b"HTTP/1.1 200 ") and peer_id.encode() in answer
+        response = await reader.read(_RESPONSE_BYTES_MAX)
+        while (part := await reader.read(_RESPONSE_BYTES_MAX)) and len(response) < _RESPONSE_BYTES_MAX:
+            response += part
+        return response.startswith(b"HTTP/1.1 200 ") and peer_id.encode() in response
     finally:
         writer.transport.abort()

@@ -1,14 +1,13 @@
-"""Leases of peers: renewing those of active peers, and ending those of silent peers.
+"""Peer leases, which track which peers are online. The design is similar to etcd's leases.
 
-`service.py` calls `Renewals.renew` and `Expiry.round` every few seconds.
-
-In the replicated state, a lease is a counter that rises with each renewal (`state_machine/rules/peers.py`). Every
-node collects the peers that it has heard from, and renews their leases together (`Renewals`). The leader measures by
-its monotonic clock how long each counter has been the same (`LeaseTimer`). When that is longer than the lease, it
-proposes to end the lease (`Expiry`). The proposal names the counter, so it has no effect on a lease that was renewed
+In the replicated state, a lease is a counter that increases with every renewal. Each node collects the peers
+that it has heard from, and renews their leases in batches (`Renewals`). The leader uses its monotonic clock
+to measure how long each counter has been unchanged (`LeaseTimer`), and proposes to expire the leases that
+have timed out (`Expiry`). The proposal includes the counter, so it has no effect on a lease that was renewed
 in the meantime.
 
-A new leader measures from its election, so a failover ends no lease early. Changes of a wall clock have no effect.
+A new leader restarts all timers, so a failover never expires a lease early. Wall clocks are not used.
+`Service` calls `Renewals.renew` and `Expiry.round` every few seconds.
 """
 
 from __future__ import annotations
@@ -22,102 +21,113 @@ from msgspec import Struct
 from state_machine.commands import ExpirePeers, RenewPeers
 
 PEERS_PER_COMMAND_MAX: Final = 8_192
-EXPIRED_PER_COMMAND_MAX: Final = 512  # fewer, because the end of a lease changes the peer's row, too
-SLICE_SECONDS: Final = 0.002  # the longest time that a round works before other tasks may run
-ROUNDS_PER_LEASE: Final = 10
+# Smaller than a renewal batch, because an expiry also updates the peer's row.
+EXPIRED_PER_COMMAND_MAX: Final = 512
+SLICE_SECONDS: Final = 0.002  # The longest time that a round runs without yielding to the event loop.
+ROUNDS_PER_LEASE: Final = 10  # The number of expiry checks per lease duration.
 
 
 class Renewals:
-    """The peers that this node has heard from since it last renewed their leases."""
+    """Collects the peers that this node has heard from, and renews their leases in batches."""
 
     def __init__(self, propose: Callable[[RenewPeers], Awaitable[bool]]) -> None:
         self._propose = propose
-        self._heard: dict[str, None] = {}
+        self._pending: dict[str, None] = {}  # An insertion-ordered set of peer ids.
 
     def __len__(self) -> int:
-        return len(self._heard)
+        return len(self._pending)
 
     def add(self, peer_id: str) -> None:
-        self._heard[peer_id] = None
+        self._pending[peer_id] = None
 
     async def renew(self) -> None:
-        """Propose to renew the leases of these peers. After a failure, the next round tries the rest again."""
-        heard = list(self._heard)
-        self._heard.clear()
-        for start in range(0, len(heard), PEERS_PER_COMMAND_MAX):
-            batch = heard[start : start + PEERS_PER_COMMAND_MAX]
+        """Propose renewals for all pending peers.
+
+        After a failure, the rest stay pending for the next round.
+        """
+        peer_ids = list(self._pending)
+        self._pending.clear()
+        for start in range(0, len(peer_ids), PEERS_PER_COMMAND_MAX):
+            batch = peer_ids[start : start + PEERS_PER_COMMAND_MAX]
             if not await self._propose(RenewPeers(tuple(batch))):
-                self._heard.update(dict.fromkeys(heard[start:]))
+                self._pending.update(dict.fromkeys(peer_ids[start:]))
                 return
 
 
-class _Seen(Struct, frozen=True, gc=False):
+class _Observation(Struct, frozen=True, gc=False):
     counter: int
-    since: float
+    since: float  # When the counter was first seen with this value, in monotonic seconds.
 
 
 class LeaseTimer:
-    """Measures how long each peer's counter has been the same. The caller gives the time.
+    """Measures how long each lease counter has been unchanged. The caller supplies the time.
 
-    The counters come in parts, so that a million of them need not be read at once. A peer is always in the same part.
+    Counters are observed one shard (`part`) at a time, so that a million leases need not be scanned at once.
+    A peer must always be in the same shard.
     """
 
     def __init__(self, lease_seconds: float) -> None:
         self._lease_seconds = lease_seconds
-        self.elections = 0
-        # By part: the number of elections when it was last observed, and its counters by peer.
-        self._seen: dict[int, tuple[int, dict[str, _Seen]]] = {}
+        self.elections = 0  # How often this node has become the leader.
+        # Maps each shard to the value of `elections` at its last scan, and to its observations by peer id.
+        self._seen: dict[int, tuple[int, dict[str, _Observation]]] = {}
 
     def __len__(self) -> int:
         return sum(len(seen) for election, seen in self._seen.values() if election == self.elections)
 
     def restart(self) -> None:
-        """Measure all counters from now. Called when this node becomes the leader."""
+        """Restart all timers. Called when this node becomes the leader."""
         self.elections += 1
 
     def observe(
         self, counters: Iterable[tuple[str, int]], now: float, part: int = 0
     ) -> list[tuple[str, int]]:
-        """Record the counters of all leases in a part. Return those that have been the same for longer than a lease."""
-        election, before = self._seen.get(part, (0, {}))
+        """Record all (peer id, counter) pairs of a shard, and return the pairs whose lease has timed out."""
+        election, previous = self._seen.get(part, (0, {}))
         if election != self.elections:
-            before = {}
-        after: dict[str, _Seen] = {}
-        silent: list[tuple[str, int]] = []
-        latest = now - self._lease_seconds
+            previous = {}
+        current: dict[str, _Observation] = {}
+        expired: list[tuple[str, int]] = []
+        cutoff = now - self._lease_seconds
         for peer_id, counter in counters:
-            known = before.get(peer_id)
+            known = previous.get(peer_id)
             if known is None or known.counter != counter:
-                after[peer_id] = _Seen(counter, now)
+                current[peer_id] = _Observation(counter, now)
             else:
-                after[peer_id] = known
-                if known.since <= latest:
-                    silent.append((peer_id, counter))
-        self._seen[part] = (self.elections, after)
-        return silent
+                current[peer_id] = known
+                if known.since <= cutoff:
+                    expired.append((peer_id, counter))
+        self._seen[part] = (self.elections, current)
+        return expired
 
 
 class Expiry:
-    """Ends the leases of silent peers. The leader runs a round `ROUNDS_PER_LEASE` times in each lease."""
+    """Expires the leases that have timed out.
+
+    Runs on the leader, `ROUNDS_PER_LEASE` times per lease duration.
+    """
 
     def __init__(self, timer: LeaseTimer, propose: Callable[[ExpirePeers], Awaitable[bool]]) -> None:
         self.timer = timer
         self._propose = propose
 
     async def round(self, parts: Iterable[Iterable[tuple[str, int]]], now: float) -> int:
-        """Return how many leases should end. If a proposal fails, the next round proposes them again."""
+        """Scan all shards, propose the expiries, and return how many leases have timed out.
+
+        If a proposal fails, the next round finds the same leases again.
+        """
         loop = asyncio.get_running_loop()
         election = self.timer.elections
-        silent: list[tuple[str, int]] = []
-        until = loop.time() + SLICE_SECONDS
+        expired: list[tuple[str, int]] = []
+        yield_at = loop.time() + SLICE_SECONDS
         for number, counters in enumerate(parts):
-            silent += self.timer.observe(counters, now, number)
-            if loop.time() >= until:
+            expired += self.timer.observe(counters, now, number)
+            if loop.time() >= yield_at:
                 await asyncio.sleep(0)
-                until = loop.time() + SLICE_SECONDS
+                yield_at = loop.time() + SLICE_SECONDS
                 if self.timer.elections != election:
-                    return 0  # an election took place, so all leases are measured again
-        for start in range(0, len(silent), EXPIRED_PER_COMMAND_MAX):
-            if not await self._propose(ExpirePeers(tuple(silent[start : start + EXPIRED_PER_COMMAND_MAX]))):
+                    return 0  # This node was re-elected during the scan, so all timers have restarted.
+        for start in range(0, len(expired), EXPIRED_PER_COMMAND_MAX):
+            if not await self._propose(ExpirePeers(tuple(expired[start : start + EXPIRED_PER_COMMAND_MAX]))):
                 break
-        return len(silent)
+        return len(expired)

@@ -1,15 +1,19 @@
-"""The relay: passes connections on to peers that nobody can connect to, because a router or a firewall is in the way.
+"""A TCP relay for peers that cannot accept connections, because they are behind NAT or a firewall.
 
-Such a peer keeps a request open to this node (`relay_peer` in `cluster/http/swarms.py`), and announces this node's
-address as one of its own. Other peers connect to it as to any peer: the TLS greeting names the peer that they want. The
-site (`cluster/http/server.py`) passes every new connection to `Relay.receive`, which reads the greeting. If it names a
-waiting peer, that peer is told, and opens a connection to this node. The relay then joins the two.
+The relay routes by TLS server name (SNI), and shares the port of the node's HTTP API:
 
-TLS runs from peer to peer inside. So the relay sees which addresses exchange how many bytes, and cannot read or change
-anything. Members' rights are checked by the peers, as on direct connections.
+- The unreachable peer keeps a control request open to this node, and announces the node's address as its own.
+- Another peer connects to that address. Its TLS ClientHello has the target's peer id as the server name.
+- The HTTP server offers every new connection to `Relay.receive`, which peeks at the ClientHello and sends the
+  target a one-time ticket over the control request.
+- The target opens a connection to this node and presents the ticket. The relay then copies bytes between the
+  two connections.
 
-A connection ends at the quota of the waiting peer's user, and with that peer's right to the relay. All access keys of one
-maker count as one user here.
+TLS runs end to end, so the relay sees addresses and byte counts, but cannot read or modify the traffic. The
+peers authorize each other, as on a direct connection.
+
+Traffic is charged to the target's user, and all access keys of one creator count as one user. A connection is
+closed when that user's quota is exhausted, or when the target loses permission to use the relay.
 """
 
 from __future__ import annotations
@@ -30,44 +34,49 @@ from cluster.api.network.acceptor import ConnectionSlots, network_of, until_read
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 
-GREETING_SECONDS: Final = 3.0
-ANSWER_SECONDS: Final = 10.0  # for the peer to open its connection
-IDLE_SECONDS: Final = 120.0  # peers close their idle connections sooner
+GREETING_SECONDS: Final = 3.0  # The timeout for the ClientHello or ticket on a new connection.
+ANSWER_SECONDS: Final = 10.0  # The timeout for the target peer to connect back.
+IDLE_SECONDS: Final = 120.0  # Peers close their idle connections sooner than this.
 DAY_SECONDS: Final = 86_400
 _CHUNK_BYTES: Final = 128 << 10
-# That a user may be ahead of the rate; shorter sleeps would take longer than they should.
+# How far a user may run ahead of the rate limit. Shorter sleeps would be too inaccurate.
 _BURST_SECONDS: Final = 0.05
-_POLL_SECONDS: Final = 0.01  # until the rest of a greeting has arrived
-_GREETING_BYTES_MAX: Final = 5 + (16 << 10)  # a TLS record with its header
+_POLL_SECONDS: Final = 0.01  # The polling interval while a ClientHello or ticket is incomplete.
+_GREETING_BYTES_MAX: Final = 5 + (16 << 10)  # The maximum size of a TLS record, including its header.
 _TICKET: Final = re.compile(rb"TRIMARAN-RELAY [0-9a-f]{32}\n")
 _TICKET_BYTES: Final = 48
 _TLS_HANDSHAKE: Final = b"\x16"
-# The extension "server name" of a TLS greeting (RFC 6066, section 3) with a name of 52 characters: a peer's id.
+# Matches a TLS server_name extension (RFC 6066, section 3) that holds a 52-character peer id.
 _PEER_NAME: Final = re.compile(rb"\x00\x00\x00\x39\x00\x37\x00\x00\x34([a-z2-7]{52})")
 
-_Joined: TypeAlias = "asyncio.Task[None]"
+_Circuit: TypeAlias = "asyncio.Task[None]"
 
 
-class _User:
-    """What the relay does for all waiting peers of one user."""
+class _UserQuota:
+    """The connection slots, bandwidth limit and daily quota that all relayed peers of one user share."""
 
     def __init__(self, settings: ServiceSettings) -> None:
         self._settings = settings
-        self.slots: ConnectionSlots[_Joined] = ConnectionSlots(settings.relay_user_connections_max)
-        self._free_at = 0.0
+        self.slots: ConnectionSlots[_Circuit] = ConnectionSlots(settings.relay_user_connections_max)
+        self._free_at = 0.0  # The loop time at which all counted bytes are paid for under the rate limit.
         self._day = 0
-        self._bytes = 0  # on that day
+        self._bytes_today = 0
 
     def has_quota(self, now: float) -> bool:
-        if (day := int(now // DAY_SECONDS)) != self._day:
-            self._day, self._bytes = day, 0
-        return self._bytes < self._settings.relay_user_bytes_per_day
+        """Return whether any of the daily quota is left. Resets the counter when a new day has begun."""
+        day = int(now // DAY_SECONDS)
+        if day != self._day:
+            self._day, self._bytes_today = day, 0
+        return self._bytes_today < self._settings.relay_user_bytes_per_day
 
     async def count(self, count: int) -> None:
-        """Count bytes before they are passed on, and wait as the user's rate demands. Raises OSError at the quota."""
+        """Count bytes before they are relayed, and sleep to enforce the rate.
+
+        Raises OSError if over quota.
+        """
         now = asyncio.get_running_loop().time()
-        self._bytes += count
-        if self._bytes > self._settings.relay_user_bytes_per_day:
+        self._bytes_today += count
+        if self._bytes_today > self._settings.relay_user_bytes_per_day:
             raise ConnectionAbortedError("the quota is used up")
         self._free_at = max(self._free_at, now) + count / self._settings.relay_user_bytes_per_second
         if self._free_at > now + _BURST_SECONDS:
@@ -75,7 +84,7 @@ class _User:
 
 
 class WaitingPeer:
-    """A peer that waits for connections. The handler of its request sends it the `messages`, until there is None."""
+    """A peer with an open control request. The request's handler streams `messages` until it gets None."""
 
     def __init__(self, user: str, is_allowed: Callable[[], bool]) -> None:
         self.user = user
@@ -84,62 +93,71 @@ class WaitingPeer:
 
 
 class Relay:
-    """For the event loop only. `address` returns the URL of this node."""
+    """The relay of one node. `address` returns the node's URL. Use this class only on the event loop."""
 
     def __init__(self, settings: ServiceSettings, address: Callable[[], str]) -> None:
         self._settings = settings
         self._address = address
         self._peers: dict[str, WaitingPeer] = {}
-        self._users: defaultdict[str, _User] = defaultdict(lambda: _User(settings))
-        self._taken: dict[bytes, asyncio.Future[socket.socket]] = {}  # by ticket: the connection of the peer
+        self._users: defaultdict[str, _UserQuota] = defaultdict(lambda: _UserQuota(settings))
+        # Each future resolves to the connection on which the target presents the ticket.
+        self._pending_tickets: dict[bytes, asyncio.Future[socket.socket]] = {}
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        # Each joined pair takes two descriptors, and most are for the users of this node.
+        # A circuit uses two file descriptors. Leave most descriptors for the node's API clients.
         connections_max = min(settings.relay_connections_max, max(1, descriptors // 16))
-        self._is_on = settings.relay_connections_max > 0 and not settings.insecure
-        self._slots: ConnectionSlots[_Joined] = ConnectionSlots(max(1, connections_max))
-        self._joined: dict[_Joined, WaitingPeer] = {}
+        self._is_enabled = settings.relay_connections_max > 0 and not settings.insecure
+        self._slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max))
+        self._circuits: dict[_Circuit, WaitingPeer] = {}
 
     def stop(self) -> None:
-        """End all connections. The waiting peers turn to another node."""
+        """Close all control requests and circuits. The peers then switch to another node."""
         for peer in self._peers.values():
             peer.messages.put_nowait(None)
-        for joined in self._joined:
-            joined.cancel()
+        for circuit in self._circuits:
+            circuit.cancel()
 
     def serves(self, peer: WaitingPeer) -> bool:
-        """Whether the peer still has the right to the relay, and its user some quota."""
+        """Return whether the peer may still use the relay, and its user has quota left."""
         return peer.is_allowed() and self._users[peer.user].has_quota(asyncio.get_running_loop().time())
 
     def tidy(self) -> None:
-        """End the connections of the peers that are no longer served. Call it several times a second."""
-        ended = {peer for peer in set(self._joined.values()) if not self.serves(peer)}
-        for peer in ended:
-            peer.messages.put_nowait(None)
-        for joined, peer in self._joined.items():
-            if peer in ended:
-                joined.cancel()
+        """Disconnect the peers that have lost their permission or quota.
 
-    # --- peers that wait for connections --------------------------------------------------------
+        Call this several times per second.
+        """
+        unserved = {peer for peer in set(self._circuits.values()) if not self.serves(peer)}
+        for peer in unserved:
+            peer.messages.put_nowait(None)
+        for circuit, peer in self._circuits.items():
+            if peer in unserved:
+                circuit.cancel()
+
+    # --- control requests ---------------------------------------------------------------------------
 
     @contextmanager
     def waiting(self, peer_id: str, user: str, is_allowed: Callable[[], bool]) -> Iterator[WaitingPeer]:
-        """Pass connections on to a peer inside the `with` block. They last while `is_allowed`. Raises `ProblemError`."""
-        if not self._is_on:
+        """Register a peer as a relay target for the duration of the `with` block.
+
+        Its circuits stay open while `is_allowed` returns True. Raises `ProblemError` if the relay is disabled
+        or the user's daily quota is exhausted.
+        """
+        if not self._is_enabled:
             raise ProblemError(
                 kinds.UNSUPPORTED,
-                "This node passes no connections on to peers.",
-                hint="Its operator can switch that on: relay_connections_max in node.toml.",
+                "The relay is disabled on this node.",
+                hint="An operator can enable it with relay_connections_max in node.toml.",
             )
         if not self._users[user].has_quota(asyncio.get_running_loop().time()):
             raise ProblemError(
                 kinds.OVERLOADED,
-                "This node has passed on as much for you as it does in one day.",
+                "Your daily relay quota on this node is used up.",
                 retry_after_seconds=3600.0,
             )
         peer = WaitingPeer(user, is_allowed)
         peer.messages.put_nowait(t.RelayMessage(address=self._address()))
-        if (before := self._peers.get(peer_id)) is not None:  # the peer has lost that request
-            before.messages.put_nowait(None)
+        previous = self._peers.get(peer_id)
+        if previous is not None:  # The peer has reconnected, so its previous control request is dead.
+            previous.messages.put_nowait(None)
         self._peers[peer_id] = peer
         try:
             yield peer
@@ -149,106 +167,115 @@ class Relay:
 
     # --- connections ----------------------------------------------------------------------------
 
-    async def receive(self, opened: socket.socket, address: str) -> bool:
-        """Take a new connection if it is for the relay. Return False, and leave it as it was, if it is for this node.
+    async def receive(self, connection: socket.socket, address: str) -> bool:
+        """Take over a new connection if it is meant for the relay, and return whether it was taken over.
 
-        Closes the connection when the other side is silent, or when the caller is cancelled.
+        A connection for the node's own API is left unread. The connection is closed if the client sends
+        nothing in time, or if this call is cancelled.
         """
-        if not self._is_on:
+        if not self._is_enabled:
             return False
         try:
             async with asyncio.timeout(GREETING_SECONDS):
-                await until_readable(opened, GREETING_SECONDS)
-                greeting = await _greeting(opened)
-        except OSError:  # includes TimeoutError
-            opened.close()
+                await until_readable(connection, GREETING_SECONDS)
+                greeting = await _peek_greeting(connection)
+        except OSError:  # This includes TimeoutError.
+            connection.close()
             return True
         except asyncio.CancelledError:
-            opened.close()
+            connection.close()
             raise
         if _TICKET.fullmatch(greeting):
-            self._take(opened, greeting)
+            self._redeem_ticket(connection, greeting)
             return True
         if greeting.startswith(_TLS_HANDSHAKE) and (name := _PEER_NAME.search(greeting)):
-            self._call(opened, address, name[1].decode())
+            self._open_circuit(connection, address, name[1].decode())
             return True
         return False
 
-    def _take(self, opened: socket.socket, ticket: bytes) -> None:
-        """Give the connection of a peer to the caller for whom the peer has opened it."""
-        taken = self._taken.pop(ticket, None)
-        if taken is None or taken.done():
-            opened.close()
+    def _redeem_ticket(self, connection: socket.socket, ticket: bytes) -> None:
+        """Hand the target's connection to the circuit that issued the ticket."""
+        target_connection = self._pending_tickets.pop(ticket, None)
+        if target_connection is None or target_connection.done():
+            connection.close()
             return
-        opened.recv(len(ticket))
-        taken.set_result(opened)
+        connection.recv(len(ticket))
+        target_connection.set_result(connection)
 
-    def _call(self, caller: socket.socket, address: str, peer_id: str) -> None:
-        """Join a caller and a waiting peer. Who has the most connections loses one when there are too many."""
+    def _open_circuit(self, caller: socket.socket, address: str, peer_id: str) -> None:
+        """Start a circuit from `caller` to a waiting peer.
+
+        At a connection limit, the network or user with the most circuits loses one.
+        """
         peer = self._peers.get(peer_id)
         if peer is None or not self.serves(peer):
             caller.close()
             return
         user = self._users[peer.user]
-        joined = asyncio.create_task(self._join(caller, peer, address, user))
-        self._joined[joined] = peer
-        for loser in (user.slots.take(joined, network_of(address)), self._slots.take(joined, peer.user)):
-            if loser is not None:
-                loser.cancel()
+        circuit = asyncio.create_task(self._run_circuit(caller, peer, address, user))
+        self._circuits[circuit] = peer
+        for evicted in (user.slots.take(circuit, network_of(address)), self._slots.take(circuit, peer.user)):
+            if evicted is not None:
+                evicted.cancel()
 
-        def ended(task: _Joined) -> None:
+        def release(task: _Circuit) -> None:
             caller.close()
-            del self._joined[task]
+            del self._circuits[task]
             user.slots.release(task)
             self._slots.release(task)
 
-        joined.add_done_callback(ended)
+        circuit.add_done_callback(release)
 
-    async def _join(self, caller: socket.socket, peer: WaitingPeer, address: str, user: _User) -> None:
-        """Ask the peer to open a connection, and pass bytes on between it and the caller until both have ended."""
+    async def _run_circuit(
+        self, caller: socket.socket, peer: WaitingPeer, address: str, user: _UserQuota
+    ) -> None:
+        """Ask the target to connect back, then copy bytes until both directions are closed."""
         ticket = b"TRIMARAN-RELAY %b\n" % secrets.token_hex(16).encode()
-        taken = self._taken[ticket] = asyncio.get_running_loop().create_future()
+        target_connection = self._pending_tickets[ticket] = asyncio.get_running_loop().create_future()
         peer.messages.put_nowait(t.RelayMessage(ticket=ticket.decode(), caller=address))
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                called = await taken
-            await _pass_on(caller, called, user.count)
+                target = await target_connection
+            await _copy_both_ways(caller, target, user.count)
         except TimeoutError:
-            pass  # the peer is gone, which its request will show
+            pass  # The target did not connect back. Its control request will detect if it is gone.
         finally:
-            self._taken.pop(ticket, None)
-            if taken.done() and not taken.cancelled():
-                taken.result().close()
+            self._pending_tickets.pop(ticket, None)
+            if target_connection.done() and not target_connection.cancelled():
+                target_connection.result().close()
 
 
-async def _greeting(opened: socket.socket) -> bytes:
-    """Return the first TLS record, or a ticket, without taking it from the connection. Raises OSError."""
+async def _peek_greeting(connection: socket.socket) -> bytes:
+    """Return the first TLS record or the ticket, without consuming it from the socket. Raises OSError."""
     while True:
-        data = opened.recv(_GREETING_BYTES_MAX, socket.MSG_PEEK)
+        data = connection.recv(_GREETING_BYTES_MAX, socket.MSG_PEEK)
         length = _TICKET_BYTES
         if data.startswith(_TLS_HANDSHAKE):
+            # A record has a 5-byte header, which ends with the payload length (RFC 8446, section 5.1).
             length = 5 + int.from_bytes(data[3:5], "big") if len(data) >= 5 else 5
         if not data or len(data) >= min(length, _GREETING_BYTES_MAX):
             return data[:length]
         await asyncio.sleep(_POLL_SECONDS)
 
 
-async def _pass_on(one: socket.socket, other: socket.socket, count: Callable[[int], Awaitable[None]]) -> None:
-    """Pass bytes on in both directions until both have ended, or nothing has come for a while."""
+async def _copy_both_ways(
+    first: socket.socket, second: socket.socket, count: Callable[[int], Awaitable[None]]
+) -> None:
+    """Copy bytes in both directions until both are closed, or until the circuit has been idle for too long."""
     loop = asyncio.get_running_loop()
 
-    async def pass_on(source: socket.socket, target: socket.socket) -> None:
+    async def copy(source: socket.socket, target: socket.socket) -> None:
         while data := await loop.sock_recv(source, _CHUNK_BYTES):
             idle.reschedule(loop.time() + IDLE_SECONDS)
             await count(len(data))
             await loop.sock_sendall(target, data)
         target.shutdown(socket.SHUT_WR)
 
-    for each in (one, other):
-        each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    for connection in (first, second):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     try:
         async with asyncio.timeout(IDLE_SECONDS) as idle, asyncio.TaskGroup() as directions:
-            directions.create_task(pass_on(one, other))
-            directions.create_task(pass_on(other, one))
-    except* OSError:  # one of the two is gone, both are silent (TimeoutError), or the quota is used up
+            directions.create_task(copy(first, second))
+            directions.create_task(copy(second, first))
+    except* OSError:  # One side disconnected, the circuit was idle (TimeoutError), or the quota ran out.
         pass

@@ -1,10 +1,11 @@
-"""Samples of swarms: the few peers that a tracker names to a download. The handler of `GET swarm` asks for them.
+"""Selects the random subset of a swarm that the tracker returns to a downloader, as in BitTorrent.
 
-A small swarm is named whole. Of a large one, the peers are listed once, and many samples are drawn from that list. So a
-sample costs the same in a swarm of any size.
+A small swarm is returned in full. A large swarm is listed once and cached briefly, and many samples are drawn
+from the cached list. The amortized cost of a sample is therefore independent of the swarm's size.
 
-Invented seeders can fill nearly all samples. So a download that is stuck also gets the sharer's computer and keepers, which
-nobody can invent. Other downloads get them only by chance, so that a fleet does not run to them.
+A malicious member could fill most samples with fake seeders (a Sybil attack). A download that reports itself
+as stuck therefore also gets the sharer's device and some replicas, which cannot be faked. Other downloads get
+these peers only by chance, so that a large fleet does not overload them.
 """
 
 from __future__ import annotations
@@ -21,49 +22,62 @@ from state_machine.state.rows import swarm_key
 from state_machine.state.state import State
 from state_machine.views import SwarmPeer
 
-_LISTS_MAX: Final = 64
-_LIST_SECONDS_MAX: Final = 2.0  # for so long a sample may name a peer that has left
-_PEERS_PER_USE: Final = 8  # a list of 800 peers gives 100 samples, so it follows a swarm that grows fast
-# So many seeders are drawn by user. A member with hundreds of invented seeders then hides no true one for long.
+_CACHED_SWARMS_MAX: Final = 64
+# The cache lifetime, and so how long a sample may include a peer that has left.
+_CACHE_SECONDS: Final = 2.0
+# A list of 800 peers serves 100 samples, so the cache keeps up with a fast-growing swarm.
+_PEERS_PER_USE: Final = 8
+# This many seeders are drawn by picking a user first, so that one member's fake seeders cannot hide the real
+# seeders for long.
 _BY_USER_SEEDERS: Final = 2
-_KEEPERS_MAX: Final = 2  # for a download that is stuck
+_REPLICAS_MAX: Final = 2  # The number of replicas added for a stuck download.
 
 _random = random.Random()  # noqa: S311 - spreads the load
 
 
 @dataclass(slots=True)
-class _Listed:
+class _CachedSwarm:
+    """The peers of a large swarm, grouped for sampling."""
+
     seeders: list[SwarmPeer]
     leechers: list[SwarmPeer]
     seeders_by_user: list[list[SwarmPeer]]
     sharers: list[SwarmPeer]
-    keepers: list[SwarmPeer]
-    news: int
-    ends_at: float
+    replicas: list[SwarmPeer]
+    event_count: int  # The file's count of swarm events when the list was built.
+    expires_at: float  # In monotonic seconds.
     uses_left: int
 
     def draw(self, *, is_stuck: bool) -> list[SwarmPeer]:
-        """Half are seeders. Where one kind has too few, the other fills up."""
-        count = min(len(self.seeders), max(SWARM_SAMPLE_PEERS // 2, SWARM_SAMPLE_PEERS - len(self.leechers)))
+        """Draw a sample of half seeders and half leechers. If one kind is scarce, the other fills the gap."""
+        wanted_seeders = max(SWARM_SAMPLE_PEERS // 2, SWARM_SAMPLE_PEERS - len(self.leechers))
+        count = min(len(self.seeders), wanted_seeders)
         users = _random.choices(self.seeders_by_user, k=_BY_USER_SEEDERS) if count else []
-        drawn = [*(_random.choice(peers) for peers in users), *_random.sample(self.seeders, count)]
+        drawn = [_random.choice(peers) for peers in users]
+        drawn += _random.sample(self.seeders, count)
         if is_stuck:
-            drawn = [*_some(self.sharers, 1), *_some(self.keepers, _KEEPERS_MAX), *drawn]
+            drawn = [*_sample_up_to(self.sharers, 1), *_sample_up_to(self.replicas, _REPLICAS_MAX), *drawn]
+        # Remove duplicates. The preferred seeders are first, so they survive the truncation.
         seeders = list({peer.peer_id: peer for peer in drawn}.values())[:count]
         return seeders + _random.sample(self.leechers, SWARM_SAMPLE_PEERS - count)
 
 
-def _some(peers: list[SwarmPeer], count_max: int) -> list[SwarmPeer]:
+def _sample_up_to(peers: list[SwarmPeer], count_max: int) -> list[SwarmPeer]:
     return _random.sample(peers, min(len(peers), count_max))
 
 
 class SwarmSamples:
-    """`news` returns a number that changes when members have been told of a new source of a file. Its list is then outdated."""
+    """Draws samples of swarms, with a small cache of large swarms.
 
-    def __init__(self, news: Callable[[str, str], int], monotonic: Callable[[], float]) -> None:
-        self._news = news
+    `event_count(group, name)` must change whenever members are notified of a new source for that file. A
+    change invalidates the cached list.
+    """
+
+    def __init__(self, event_count: Callable[[str, str], int], monotonic: Callable[[], float]) -> None:
+        self._event_count = event_count
         self._monotonic = monotonic
-        self._lists: OrderedDict[str, _Listed] = OrderedDict()  # the oldest first
+        # The oldest entry is first, and is evicted next.
+        self._cache: OrderedDict[str, _CachedSwarm] = OrderedDict()
 
     def sample(
         self,
@@ -71,19 +85,29 @@ class SwarmSamples:
         group: str,
         name: str,
         manifest_id: str,
-        pay: Callable[[int], None],
+        charge: Callable[[int], None],
         *,
         is_stuck: bool = False,
     ) -> list[SwarmPeer]:
-        """Return at most `SWARM_SAMPLE_PEERS` peers; fewer only if they are all. `pay` gets the rows that must be read."""
+        """Return up to `SWARM_SAMPLE_PEERS` peers of a swarm. Banned peers are left out of large swarms.
+
+        On a cache miss, `charge` is called first with the number of rows to read, and may raise to reject the
+        request.
+        """
         swarm, now = swarm_key(group, name, manifest_id), self._monotonic()
-        key = f"{queries.group_id(state, group)} {swarm}"  # a later group with this name must not see these peers
-        listed, news = self._lists.get(key), self._news(group, name)
-        if listed is not None and listed.uses_left and now < listed.ends_at and listed.news == news:
-            listed.uses_left -= 1
-            return listed.draw(is_stuck=is_stuck)
-        pay(len(state.holdings.rows(swarm)))
-        self._lists.pop(key, None)
+        # The group id keeps a later group with the same name from seeing these peers.
+        key = f"{queries.group_id(state, group)} {swarm}"
+        cached, event_count = self._cache.get(key), self._event_count(group, name)
+        if (
+            cached is not None
+            and cached.uses_left
+            and now < cached.expires_at
+            and cached.event_count == event_count
+        ):
+            cached.uses_left -= 1
+            return cached.draw(is_stuck=is_stuck)
+        charge(len(state.holdings.rows(swarm)))
+        self._cache.pop(key, None)
         peers = queries.swarm_peers(state, group, name, manifest_id) or []
         if len(peers) <= SWARM_SAMPLE_PEERS:
             return peers
@@ -95,22 +119,23 @@ class SwarmSamples:
         for peer in seeders:
             by_user[peer.user].append(peer)
         leechers = [peer for peer in peers if not peer.complete]
-        version, keepers = state.version_with(group, name, manifest_id), state.keepers.rows(group)
-        sharers = [
-            peer
-            for peer in (by_user.get(version.shared_by, []) if version else [])
-            if version and (row := state.peers.get(peer.peer_id)) and version.shared_on in ("", row.machine)
-        ]
-        listed = self._lists[key] = _Listed(
+        version, replicas = state.version_with(group, name, manifest_id), state.keepers.rows(group)
+        sharers = []
+        if version:
+            for peer in by_user.get(version.shared_by, []):
+                row = state.peers.get(peer.peer_id)
+                if row and version.shared_on in ("", row.machine):
+                    sharers.append(peer)
+        cached = self._cache[key] = _CachedSwarm(
             seeders,
             leechers,
             list(by_user.values()),
             sharers,
-            [peer for peer in seeders if peer.peer_id in keepers and keepers[peer.peer_id].is_accepted],
-            news,
-            now + _LIST_SECONDS_MAX,
+            [peer for peer in seeders if peer.peer_id in replicas and replicas[peer.peer_id].is_accepted],
+            event_count,
+            now + _CACHE_SECONDS,
             len(peers) // _PEERS_PER_USE,
         )
-        if len(self._lists) > _LISTS_MAX:
-            self._lists.popitem(last=False)
-        return listed.draw(is_stuck=is_stuck)
+        if len(self._cache) > _CACHED_SWARMS_MAX:
+            self._cache.popitem(last=False)
+        return cached.draw(is_stuck=is_stuck)

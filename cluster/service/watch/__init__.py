@@ -1,1 +1,4 @@
-"""The event streams of a node: their delivery, and their history."""
+"""The watch API, modelled on etcd's: streams of state changes that can resume from a revision.
+
+`WatchHub` is the entry point.
+"""

@@ -1,4 +1,4 @@
-"""Events as the bytes of a stream. `hub.py` writes them."""
+"""Encodes watch events as server-sent events (SSE) for `WatchHub`."""
 
 from __future__ import annotations
 
@@ -17,21 +17,27 @@ def frame(revision: int, events: Iterable[Event]) -> bytes:
 
 
 def _ahead_frame(events: Iterable[Event]) -> bytes:
-    """It has no id and the revision 0, so that the caller's place in the stream stays."""
+    """Encode out-of-order revocations.
+
+    The frame has no id and revision 0, so the client's position is unchanged.
+    """
     return b"event: ahead\ndata: %b\n\n" % orjson.dumps(
         {"revision": 0, "events": [], "ahead": _documents(events)}
     )
 
 
 def _documents(events: Iterable[Event]) -> list[dict[str, object]]:
-    return [{"type": e.type, "path": e.path, "value": e.value} for e in events]
+    return [{"type": event.type, "path": event.path, "value": event.value} for event in events]
 
 
 class Batch:
-    """Changes from the history. They are encoded once for all watchers that see the same of them."""
+    """A run of changes from the history, encoded once for all watchers with the same view and prefixes.
+
+    With `is_ahead`, the changes are revocations that are sent out of order, in a single frame.
+    """
 
     def __init__(self, changes: Sequence[Change], revision: int, *, is_ahead: bool = False) -> None:
-        self.revision = revision  # that a watcher has then reached
+        self.revision = revision  # The revision that a watcher has reached after this batch.
         self._changes = changes
         self._is_ahead = is_ahead
         self._encoded: dict[tuple[View, frozenset[str]], bytes] = {}
@@ -46,17 +52,22 @@ class Batch:
         return work
 
     def encoded(self, view: View, prefixes: frozenset[str]) -> bytes:
-        """Return the events under these prefixes that the view allows."""
+        """Return the SSE frames for the events that match `prefixes` and are visible in `view`. Cached."""
         if (view, prefixes) not in self._encoded:
-            seen = []
+            visible_changes = []
             for change in self._changes:
                 self._work += len(change.events)
-                watched = (each for each in change.events if not prefixes.isdisjoint(prefixes_of(each.path)))
-                if events := [each for each in watched if view.may_see(each, change.revision)]:
-                    seen.append((change.revision, events))
-            if self._is_ahead and seen:
-                data = _ahead_frame(event for _, events in seen for event in events)
+                events = [
+                    event
+                    for event in change.events
+                    if not prefixes.isdisjoint(prefixes_of(event.path))
+                    and view.may_see(event, change.revision)
+                ]
+                if events:
+                    visible_changes.append((change.revision, events))
+            if self._is_ahead and visible_changes:
+                data = _ahead_frame(event for _, events in visible_changes for event in events)
             else:
-                data = b"".join(frame(revision, events) for revision, events in seen)
+                data = b"".join(frame(revision, events) for revision, events in visible_changes)
             self._encoded[view, prefixes] = data
         return self._encoded[view, prefixes]

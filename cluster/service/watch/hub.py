@@ -1,25 +1,27 @@
-"""The hub between the state machine and the open event streams.
+"""Fans out the state machine's events to the open watch streams.
 
-The state machine calls `publish` once for each revision, in order (`state_machine/events.py` lists the events). The
-hub sends each event to the watchers that asked for a prefix of its path and may see it. A watcher is one open stream;
-`cluster/http/watch.py` gives each a `Sink`. `views.py` says who may see an event.
+The state machine calls `WatchHub.publish` once per revision, in order. The hub sends each event to every
+watcher (one open stream) that subscribed to a prefix of the event's path and is authorized to see it
+(`View`).
 
-The hub checks this while the event is applied. So the stream of a removed member shows the removal, and no later
-event of the group. When a session ends, its streams end too.
+Like etcd's watchable store, the hub has two kinds of watchers:
 
-An event is written at once to the watchers that keep up. A watcher falls *behind* when its connection is full, and all
-do in a burst, when writing each event to each watcher would take all of the node's time. `catch_up` then gives them the
-events from `history.py`, in order, many in one write, and only as fast as they read. Revocations are also sent *ahead* of
-that order, so they wait for no burst. A stream ends for slowness only if it is not read, or its events are no longer kept.
+- A *synced* watcher gets each event immediately, while the change is applied.
+- A *lagging* watcher gets batches from `WatchHistory` through `catch_up`, in order and only as fast as it
+  reads. A watcher lags after it resumes from an old revision, or when its send buffer is full. In a burst all
+  watchers lag, because one write per event and watcher would saturate the node.
 
-One call of `catch_up` does a bounded amount of work for all watchers together, and their owners take turns.
+Lagging watchers also get revocations *ahead* of the normal order, so that a burst cannot delay them. Each
+call of `catch_up` does a bounded amount of work, which is shared fairly between quota owners.
 
-Watchers that connect again begin behind. A user sees only
-events since the present membership began. So a new member does not see what happened in the group before, and the owner of
-a new group does not see what happened in a deleted group of the same name.
+The hub guarantees the following:
 
-The unsent data of all streams together is limited. A failure while the hub tells a watcher ends that stream, and never
-stops the node.
+- A removed member sees the removal, but no later event of the group. Revoking a session closes its streams.
+- A user sees only the events since the current membership began. This also hides the history of a deleted
+  group from a new group with the same name.
+- The total size of the send buffers is bounded. A slow stream is closed only if the client stops reading, the
+  total is near its limit, or the history no longer has the stream's events.
+- An error during delivery closes streams, but never stops the node.
 """
 
 from __future__ import annotations
@@ -48,25 +50,28 @@ from state_machine.machine import StateMachine
 
 log = logging.getLogger("cluster.service")
 
+# The reasons for which the hub closes a stream.
 Cut = Literal["slow", "session-ended", "history-lost", "diverged", "stopping"]
 
 _HINTS: Final[dict[Cut, str]] = {
-    "slow": "This stream was read too slowly. Watch again from the last revision. If the answer is 410, list the "
-    "resources again first.",
-    "session-ended": "The session has ended. Sign in again.",
-    "history-lost": "This node loaded a snapshot, and does not know the events before it. List the resources again, "
+    "slow": "This stream was read too slowly. Watch again from the last revision. If the response is 410, list "
+    "the resources again first.",
+    "session-ended": "The session has expired or was revoked. Sign in again.",
+    "history-lost": "This node loaded a snapshot, and no longer has the earlier events. List the resources "
+    "again, then watch.",
+    "diverged": "This node's state diverged, so its recent revisions are invalid. List the resources again, "
     "then watch.",
-    "diverged": "This node's state was wrong, and so were its recent revisions. List the resources again, then watch.",
-    "stopping": "This node is stopping. Watch from the last revision at another node.",
+    "stopping": "This node is stopping. Watch from the last revision on another node.",
 }
-CATCH_UP_SECONDS: Final = 0.2  # between two calls of `catch_up` while it has nothing to do
-_AT_ONCE_WATCHERS_MAX: Final = 2_000  # that are looked at for new events within that time; more is a burst
-_BATCH_EVENTS_MAX: Final = 100  # for one watcher in one call of `catch_up`
-# The unit of work is checking one event for one watcher, which takes a few microseconds.
-_STEP_WORK_MAX: Final = 20_000  # for all watchers together, before other tasks may run
-_WRITE_WORK: Final = 10
+CATCH_UP_SECONDS: Final = 0.2  # The interval between calls of `catch_up` when there is no backlog.
+# The budget for immediate deliveries in that interval. More than this is a burst.
+_IMMEDIATE_DELIVERIES_MAX: Final = 2_000
+_BATCH_EVENTS_MAX: Final = 100  # Events per watcher in one call of `catch_up`.
+# One unit of work is checking one event for one watcher, which takes a few microseconds.
+_STEP_WORK_MAX: Final = 20_000  # The work for all watchers together between two yields to the event loop.
+_WRITE_WORK: Final = 10  # The fixed cost of one write.
 _BYTES_PER_WORK: Final = 1024
-_VISITS_MAX: Final = 500  # watchers that a periodic task visits before other tasks may run
+_VISITS_MAX: Final = 500  # The watchers that a periodic task visits between two yields to the event loop.
 
 
 class Sink(Protocol):
@@ -87,16 +92,19 @@ class Sink(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Watcher:
+    """One open watch stream, and its position in the sequence of revisions."""
+
     session: SessionClaims
-    owner: str  # see `budget.owner_of`
+    owner: str  # The quota owner. See `owner_of`.
     prefixes: frozenset[str]
     sink: Sink
-    revision: int  # all events up to this revision were written
-    ahead_revision: int  # the revocations up to this revision were written, too
-    full_heartbeats: int = 0  # in a row, at which its connection was full
+    revision: int  # All events up to this revision have been written.
+    ahead_revision: int  # All revocations up to this revision have been written, possibly out of order.
+    full_heartbeats: int = 0  # Consecutive heartbeat rounds in which the send buffer was full.
     has_ended: bool = False
-    heartbeat_rounds: int = 1  # it gets a heartbeat in one of so many rounds, and in its first round
-    rounds: int = 0
+    # The watcher gets a heartbeat in its first round, and then every this many rounds.
+    heartbeat_rounds: int = 1
+    rounds: int = 0  # Heartbeat rounds since the stream was opened.
 
     @property
     def user(self) -> str:
@@ -104,7 +112,7 @@ class Watcher:
 
 
 class _Topic(NamedTuple):
-    """Events of one change that go to the same watchers."""
+    """A key that groups the events of one change that have the same audience."""
 
     prefix: str
     rights_path: str
@@ -112,14 +120,14 @@ class _Topic(NamedTuple):
 
 
 def normal_prefix(prefix: str) -> str | None:
-    """Return a resource path without a slash at its end, "" for "/", or None when `prefix` is no resource path."""
+    """Strip the trailing slash from a watch prefix, so that "/" becomes "". Returns None if it is invalid."""
     if not prefix.startswith("/") or "//" in prefix or len(prefix) > 1024:
         return None
     return prefix.rstrip("/")
 
 
 class WatchHub:
-    """All watchers of this node, and the history for new ones."""
+    """All watchers of one node, and the event history. Use this class only on the event loop."""
 
     def __init__(
         self,
@@ -131,16 +139,16 @@ class WatchHub:
         self._settings = settings
         self._history = WatchHistory(settings, machine.revision)
         self._watchers: set[Watcher] = set()
-        self._current: set[Watcher] = set()  # those that are not behind
+        self._synced: set[Watcher] = set()  # The watchers that are not lagging.
         self._due_events = FairQueue[Watcher]()
         self._due_revocations = FairQueue[Watcher]()
-        self._at_once_left = _AT_ONCE_WATCHERS_MAX
+        self._immediate_budget = _IMMEDIATE_DELIVERIES_MAX
         self.swarm_rate = SwarmRate(monotonic)
         self._by_prefix: dict[str, set[Watcher]] = {}
         self._by_user: dict[str, set[Watcher]] = {}
-        self._ending: set[Sink] = set()  # of streams that this hub has ended, until they are closed
-        self._unsent_bytes = 0  # at most so many bytes wait in all sinks; `_limit_unsent` counts again
-        self.cuts: dict[str, int] = dict.fromkeys(_HINTS, 0)
+        self._closing: set[Sink] = set()  # The sinks of ended streams that may still have unsent data.
+        self._unsent_bytes = 0  # An upper bound on the bytes queued in all sinks. `_limit_unsent` recounts.
+        self.cuts: dict[str, int] = dict.fromkeys(_HINTS, 0)  # Metric: streams closed by the hub, by reason.
         self._on_revision: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -148,17 +156,20 @@ class WatchHub:
 
     @property
     def floor(self) -> int:
-        """The revision after which all events are kept."""
+        """The history has every event after this revision."""
         return self._history.floor
 
     def on_revision_change(self, callback: Callable[[], None]) -> None:
-        """Call `callback` after each new revision."""
+        """Set the single callback that runs after each new revision."""
         self._on_revision = callback
 
     # --- history --------------------------------------------------------------------------------
 
     def publish(self, change: Change) -> None:
-        """Deliver the events of a new revision. The state machine calls this when the state has just changed."""
+        """Record and deliver the events of a new revision.
+
+        The state machine calls this right after applying it.
+        """
         if change.events:
             try:
                 if events := tuple(filter(self.swarm_rate.admits, change.events)):
@@ -166,24 +177,27 @@ class WatchHub:
                     self._history.add(change)
                     if self._watchers:
                         self._deliver(change)
-            except Exception:  # such as a MemoryError; raised here, it would stop the node
+            except Exception:  # An exception such as MemoryError would otherwise stop the node.
                 log.exception(
-                    "the events of revision %s could not be delivered; all streams end", change.revision
+                    "the events of revision %s could not be delivered; closing all streams", change.revision
                 )
-                self._forget_history()
+                self._reset_history()
         self._on_revision()
 
     def restored(self) -> None:
-        """End all streams, because a snapshot has replaced the state, and the events in between are not known."""
-        self._forget_history()
+        """Close all streams after a snapshot has replaced the state, because the skipped events are unknown."""
+        self._reset_history()
         self._on_revision()
 
     def invalidate(self) -> None:
-        """End all streams, because this node's state has diverged. No other node can continue them."""
+        """Close all streams because this node's state has diverged.
+
+        Clients must not resume them elsewhere.
+        """
         for watcher in list(self._watchers):
             self.cut(watcher, "diverged")
 
-    def _forget_history(self) -> None:
+    def _reset_history(self) -> None:
         self._history = WatchHistory(self._settings, self._machine.revision)
         for watcher in list(self._watchers):
             self.cut(watcher, "history-lost")
@@ -193,9 +207,12 @@ class WatchHub:
     def add(
         self, session: SessionClaims, prefixes: Collection[str], sink: Sink, since: int | None
     ) -> Watcher:
-        """Start a stream after revision `since`, by default the present one. The node must have reached `since`.
+        """Open a stream of the events after revision `since`, or after the current revision if `since` is
+        None.
 
-        Writes the first events since then at once, followed by an event id. Raises `HistoryGoneError`.
+        The node must already have applied `since`. The first batch of missed events is written immediately,
+        followed by an SSE id with the watcher's revision. Raises `HistoryGoneError` if `since` is older than
+        the history.
         """
         revision = self._machine.revision
         if since is None:
@@ -217,18 +234,18 @@ class WatchHub:
         return watcher
 
     def remove(self, watcher: Watcher) -> None:
-        """Send the watcher no further events. Can be called twice."""
+        """Unsubscribe a watcher without closing its connection. Idempotent."""
         watcher.has_ended = True
         if watcher not in self._watchers:
             return
         self._watchers.remove(watcher)
-        self._current.discard(watcher)
+        self._synced.discard(watcher)
         _discard(self._by_user, watcher.user, watcher)
         for prefix in watcher.prefixes:
             _discard(self._by_prefix, prefix, watcher)
 
     def cut(self, watcher: Watcher, reason: Cut) -> None:
-        """End a stream with a last event, which gives the reason and advice."""
+        """Close a stream with a final `end` event that gives the reason and a hint."""
         if watcher.has_ended:
             return
         self.remove(watcher)
@@ -237,9 +254,9 @@ class WatchHub:
         try:
             watcher.sink.write(b"event: end\ndata: %b\n\n" % orjson.dumps(document))
             watcher.sink.end()
-            self._ending.add(watcher.sink)
+            self._closing.add(watcher.sink)
         except Exception:
-            log.exception("a stream could not be ended in order")
+            log.exception("a stream could not be closed cleanly")
             watcher.sink.abort()
 
     def remove_closed(self) -> None:
@@ -247,10 +264,10 @@ class WatchHub:
         for watcher in [watcher for watcher in self._watchers if watcher.sink.is_closed()]:
             self.remove(watcher)
             watcher.sink.end()
-        self._ending = {sink for sink in self._ending if not sink.is_closed()}
+        self._closing = {sink for sink in self._closing if not sink.is_closed()}
 
-    async def _each_watcher(self) -> AsyncIterator[Watcher]:
-        """Yield the open watchers, and let other tasks run in between."""
+    async def _open_watchers(self) -> AsyncIterator[Watcher]:
+        """Iterate over the open watchers, and periodically yield to the event loop."""
         for number, watcher in enumerate(list(self._watchers), 1):
             if not watcher.has_ended:
                 yield watcher
@@ -258,14 +275,17 @@ class WatchHub:
                 await asyncio.sleep(0)
 
     async def heartbeat(self) -> None:
-        """Tell all watchers that this node has a quorum, and which revision they have reached. End slow streams."""
+        """Send the heartbeats that are due, and close the streams that are not being read.
+
+        A heartbeat has the watcher's revision. Call this only while the node has a quorum.
+        """
         full_heartbeats_max = self._settings.unread_seconds / self._settings.heartbeat_seconds
-        async for watcher in self._each_watcher():
+        async for watcher in self._open_watchers():
             watcher.full_heartbeats = watcher.full_heartbeats + 1 if self._is_full(watcher) else 0
             if watcher.full_heartbeats > full_heartbeats_max:
                 self.cut(watcher, "slow")
             elif watcher.rounds % watcher.heartbeat_rounds == 0:
-                if watcher in self._current:
+                if watcher in self._synced:
                     watcher.revision = self._machine.revision
                 watcher.sink.write(b": hb\nid: %d\n\n" % watcher.revision)
             watcher.rounds += 1
@@ -277,11 +297,14 @@ class WatchHub:
             self._limit_unsent()
 
     def _limit_unsent(self) -> None:
-        """Count the unsent bytes of all streams. Near the limit, close those with the most, down to half the limit."""
+        """Recount the unsent bytes.
+
+        Above 3/4 of the limit, abort the largest streams until half is reached.
+        """
         watchers = {watcher.sink: watcher for watcher in self._watchers}
-        sizes = {sink: sink.queued_bytes() for sink in (*watchers, *self._ending)}
+        sizes = {sink: sink.queued_bytes() for sink in (*watchers, *self._closing)}
         self._unsent_bytes = sum(sizes.values())
-        # Without a margin, streams that stay just below the limit would make each write count all streams again.
+        # Without this margin, a total just below the limit would trigger a recount on every write.
         if self._unsent_bytes <= self._settings.watch_unsent_bytes_max * 3 // 4:
             return
         for sink in sorted(sizes, key=lambda sink: sizes[sink], reverse=True):
@@ -295,8 +318,8 @@ class WatchHub:
                 return
 
     async def end_sessions(self, now_ms: int, is_valid: Callable[[SessionClaims], bool]) -> None:
-        """End the streams whose session has expired or was ended."""
-        async for watcher in self._each_watcher():
+        """Close the streams whose session has expired or was revoked."""
+        async for watcher in self._open_watchers():
             if now_ms >= watcher.session.expires_at_ms or not is_valid(watcher.session):
                 self.cut(watcher, "session-ended")
 
@@ -310,74 +333,80 @@ class WatchHub:
         return watcher.sink.queued_bytes() > self._settings.watch_queue_bytes_max
 
     def _write(self, watcher: Watcher, data: bytes) -> bool:
-        """Return whether the stream goes on."""
+        """Write to a watcher's sink, and return whether the stream is still open."""
         try:
             if data:
                 watcher.sink.write(data)
         except Exception:
-            log.exception("a stream could not be written, and ends")
+            log.exception("closing a stream after a failed write")
             self.cut(watcher, "history-lost")
         self._count_unsent(len(data))
         return not watcher.has_ended
 
     def catch_up(self) -> bool:
-        """Do a bounded amount of work for the watchers that are behind. Return whether more can be done at once."""
-        behind = self._watchers - self._current if len(self._current) < len(self._watchers) else set()
-        floor, present = self._history.floor, self._machine.revision
-        for watcher in behind:
+        """Do a bounded amount of work for the lagging watchers. Returns whether more work is ready."""
+        lagging = self._watchers - self._synced if len(self._synced) < len(self._watchers) else set()
+        floor, latest = self._history.floor, self._machine.revision
+        for watcher in lagging:
             if watcher.revision < floor or not self._is_full(watcher):
                 self._due_events.add(watcher.owner, watcher.user, watcher)
         has_more = self._send_events(self._due_events.drain())
-        # Revocations have their own queue and budget, so that they wait for no burst of other events.
-        for watcher in behind:
-            if watcher.ahead_revision < present and watcher not in self._current:
+        # Revocations have their own queue and budget, so that a burst of other events cannot delay them.
+        for watcher in lagging:
+            if watcher.ahead_revision < latest and watcher not in self._synced:
                 self._due_revocations.add(watcher.owner, watcher.user, watcher)
         has_more |= self._send_revocations(self._due_revocations.drain())
         if not has_more:
-            self._at_once_left = _AT_ONCE_WATCHERS_MAX
+            self._immediate_budget = _IMMEDIATE_DELIVERIES_MAX
         return has_more
 
     def _send_events(self, watchers: Iterable[Watcher]) -> bool:
-        """Give each watcher its next batch until the budget is spent. Return whether more can be sent at once."""
-        present, has_more, work = self._machine.revision, False, 0
-        batches: dict[int, Batch] = {}  # by the revision after which they begin
+        """Send each watcher its next batch until the work budget is spent. Returns whether more is ready."""
+        latest = self._machine.revision
+        has_more = False
+        work = 0
+        batches: dict[int, Batch] = {}  # Watchers at the same revision share a batch.
         for watcher in watchers:
             if watcher.revision < self._history.floor:
                 self.cut(watcher, "slow")
                 work += _WRITE_WORK
             if not watcher.has_ended and not self._is_full(watcher):
-                if (batch := batches.get(watcher.revision)) is None:
-                    changes, is_all = self._history.after(watcher.revision, _BATCH_EVENTS_MAX)
-                    batch = Batch(changes, present if is_all else changes[-1].revision)
+                batch = batches.get(watcher.revision)
+                if batch is None:
+                    changes, is_complete = self._history.after(watcher.revision, _BATCH_EVENTS_MAX)
+                    batch = Batch(changes, latest if is_complete else changes[-1].revision)
                     batches[watcher.revision] = batch
                 work += self._send(batch, watcher)
                 watcher.revision, watcher.full_heartbeats = batch.revision, 0
-                if batch.revision < present:
+                if batch.revision < latest:
                     has_more = True
                 elif not watcher.has_ended:
-                    self._current.add(watcher)
+                    self._synced.add(watcher)
             if work > _STEP_WORK_MAX:
                 return True
         return has_more
 
     def _send_revocations(self, watchers: Iterable[Watcher]) -> bool:
-        """Send revocations ahead of the order until the budget is spent. Return whether it was."""
-        present, work = self._machine.revision, 0
+        """Send lagging watchers their revocations out of order. Returns whether the work budget ran out."""
+        latest, work = self._machine.revision, 0
         batches: dict[int, Batch] = {}
         for watcher in watchers:
-            if watcher.has_ended or watcher in self._current:
+            if watcher.has_ended or watcher in self._synced:
                 continue
             after = max(watcher.revision, watcher.ahead_revision)
             if after not in batches:
-                batches[after] = Batch(self._history.revocations_after(after), present, is_ahead=True)
+                batches[after] = Batch(self._history.revocations_after(after), latest, is_ahead=True)
             work += self._send(batches[after], watcher)
-            watcher.ahead_revision = present
+            watcher.ahead_revision = latest
             if work > _STEP_WORK_MAX:
                 return True
         return False
 
     def _send(self, batch: Batch, watcher: Watcher) -> int:
-        """Write the events of a batch that the watcher gets. Return the work that this took."""
+        """Write the part of a batch that the watcher subscribed to and may see.
+
+        Returns the work units used.
+        """
         work = 1
         if prefixes := watcher.prefixes & batch.prefixes:
             view = batch.scope.view_of(self._machine.state, watcher.user)
@@ -388,14 +417,15 @@ class WatchHub:
         return work + batch.take_work()
 
     def _deliver(self, change: Change) -> None:
-        if self._at_once_left <= 0:
-            for watcher in list(self._current):
-                self._fall_behind(watcher, change)
+        """Write a new change to the synced watchers, and close the streams of any sessions that it revokes."""
+        if self._immediate_budget <= 0:
+            for watcher in list(self._synced):
+                self._mark_lagging(watcher, change)
         for watcher, data in self._frames(change):
             if watcher.has_ended:
                 continue
             if self._is_full(watcher):
-                self._fall_behind(watcher, change)
+                self._mark_lagging(watcher, change)
             elif self._write(watcher, data):
                 watcher.revision = change.revision
         for event in change.events:
@@ -404,47 +434,53 @@ class WatchHub:
                     if not self._is_valid(watcher.session):
                         self.cut(watcher, "session-ended")
 
-    def _fall_behind(self, watcher: Watcher, change: Change) -> None:
-        self._current.discard(watcher)
+    def _mark_lagging(self, watcher: Watcher, change: Change) -> None:
+        self._synced.discard(watcher)
         watcher.revision = change.revision - 1
 
     def _frames(self, change: Change) -> Iterator[tuple[Watcher, bytes]]:
-        """Yield each current watcher that gets events of a change, with these events encoded.
+        """Yield (watcher, SSE frame) for each synced watcher that should receive part of a change.
 
-        A change can have thousands of events. So rights are checked once for each topic, and not for each event.
+        A change can have thousands of events, so permissions are checked once per topic instead of once per
+        event. If the change is too expensive to deliver now, its watchers are marked as lagging instead.
         """
-        numbers: defaultdict[_Topic, list[int]] = defaultdict(list)  # of the events
-        for number, event in enumerate(change.events):
+        indexes_by_topic: defaultdict[_Topic, list[int]] = defaultdict(list)
+        for index, event in enumerate(change.events):
             for prefix in prefixes_of(event.path):
                 if prefix in self._by_prefix:
-                    numbers[_Topic(prefix, rights_path(event.path), event.former_members)].append(number)
-        topics: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
-        examples = {topic: change.events[each[0]] for topic, each in numbers.items()}
+                    topic = _Topic(prefix, rights_path(event.path), event.former_members)
+                    indexes_by_topic[topic].append(index)
+
+        # All events of a topic have the same audience, so the first event stands for the rest.
+        examples = {topic: change.events[indexes[0]] for topic, indexes in indexes_by_topic.items()}
         scope = Scope(examples.values(), change.revision)
         if sum(len(self._by_prefix[topic.prefix]) for topic in examples) > _STEP_WORK_MAX:
-            # This runs while the log is applied, so a change with many topics and watchers is left to `catch_up`.
+            # This code runs while the Raft log is applied, so a large fan-out is left to `catch_up`.
             for prefix in {topic.prefix for topic in examples}:
-                for watcher in self._by_prefix[prefix] & self._current:
-                    self._fall_behind(watcher, change)
+                for watcher in self._by_prefix[prefix] & self._synced:
+                    self._mark_lagging(watcher, change)
             return
+        topics_by_watcher: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
         for topic, example in examples.items():
-            for watcher in self._by_prefix[topic.prefix] & self._current:
-                self._at_once_left -= 1
+            for watcher in self._by_prefix[topic.prefix] & self._synced:
+                self._immediate_budget -= 1
                 if scope.view_of(self._machine.state, watcher.user).may_see(example, change.revision):
-                    topics[watcher].append(topic)
-        watchers: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
-        for watcher, seen in topics.items():
-            watchers[tuple(seen)].append(watcher)
-        encoding_work = sum(len(numbers[topic]) for shared in watchers for topic in shared)
-        self._at_once_left -= encoding_work // _WRITE_WORK
+                    topics_by_watcher[watcher].append(topic)
+
+        # Watchers with the same topics share one encoded frame.
+        watchers_by_topics: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
+        for watcher, visible_topics in topics_by_watcher.items():
+            watchers_by_topics[tuple(visible_topics)].append(watcher)
+        encoding_work = sum(len(indexes_by_topic[topic]) for topics in watchers_by_topics for topic in topics)
+        self._immediate_budget -= encoding_work // _WRITE_WORK
         if encoding_work > _STEP_WORK_MAX:
-            for watcher in topics:
-                self._fall_behind(watcher, change)
+            for watcher in topics_by_watcher:
+                self._mark_lagging(watcher, change)
             return
-        for shared, alike in watchers.items():
-            chosen = sorted({number for topic in shared for number in numbers[topic]})
-            data = frame(change.revision, [change.events[number] for number in chosen])
-            for watcher in alike:
+        for topics, watchers in watchers_by_topics.items():
+            indexes = sorted({index for topic in topics for index in indexes_by_topic[topic]})
+            data = frame(change.revision, [change.events[index] for index in indexes])
+            for watcher in watchers:
                 yield watcher, data
 
     def _is_valid(self, session: SessionClaims) -> bool:

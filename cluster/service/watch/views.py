@@ -1,8 +1,8 @@
-"""Who may see which event. `hub.py` asks, both for new events and for those from the history.
+"""Authorization of watch events, for both live delivery and replay from the history.
 
-The path of an event determines the users who may see it:
+The path of an event determines who may see it:
 
-    /groups/{g}                       all who may know of the group; its deletion, also its last members
+    /groups/{g}                       everyone who may see the group; for its deletion, also its last members
     /groups/{g}/join-requests/{u}     the admins of the group, and u
     /groups/{g}/invites/{i}           the admins
     /groups/{g}/members/{u}           the members, and u, who may have been removed
@@ -10,8 +10,9 @@ The path of an event determines the users who may see it:
     /users/{u}/...                    u
     /keys/...                         everyone
 
-A `View` has a user's rights, as far as they matter for some events. The check gets the view, and neither the user nor the
-state. So users with equal views see the same, and can share encoded events.
+A `View` holds only those permissions of a user that are relevant to a set of events (a `Scope`). The check
+depends on nothing but the view, so users with equal views see the same events and can share the encoded
+frames.
 """
 
 from __future__ import annotations
@@ -34,12 +35,15 @@ class _Membership(NamedTuple):
 
 @dataclass(frozen=True)
 class View:
-    user: str | None  # None if no event is about this user
+    """A hashable summary of one user's permissions within a `Scope`."""
+
+    user: str | None  # None if no event in the scope is about this user.
     sees_all_groups: bool
-    known_groups: frozenset[str]  # in which the user is a member, or asks to join
+    known_groups: frozenset[str]  # The groups that the user is a member of, or has asked to join.
     memberships: frozenset[_Membership]
 
     def may_see(self, event: Event, revision: int) -> bool:
+        """Return whether the user may see an event that happened at `revision`."""
         if self.user in event.former_members:
             return True
         match event.path.split("/", 4):
@@ -58,7 +62,10 @@ class View:
         return False
 
     def _was_member(self, group: str, revision: int, *, is_admin: bool = False) -> bool:
-        """Whether the present membership had begun at that revision. With `is_admin`, it must be an admin's."""
+        """Return whether the current membership already existed at `revision`.
+
+        `is_admin` also requires that role.
+        """
         member = self._by_group.get(group)
         return member is not None and member.since_revision <= revision and (member.is_admin or not is_admin)
 
@@ -68,14 +75,18 @@ class View:
 
 
 class Scope:
-    """What some events are about. A view leaves out all else, so that many users have the same. That grants nothing."""
+    """The groups and users that a set of events refers to.
+
+    Views omit everything outside the scope, so that many users have equal views. An omission can only deny
+    access, never grant it.
+    """
 
     def __init__(self, events: Iterable[Event], first_revision: int) -> None:
         self._first_revision = first_revision
         self._groups: set[str] = set()
         self._users: set[str] = set()
-        self._has_group_itself = False
-        self._views: dict[str, View] = {}  # by user
+        self._has_group_itself = False  # Whether any event has the path /groups/{g}.
+        self._views: dict[str, View] = {}  # A cache, by user.
         for event in events:
             self._users |= event.former_members
             match event.path.split("/", 4):
@@ -89,7 +100,7 @@ class Scope:
                     self._users.add(user)
 
     def view_of(self, state: State, user: str) -> View:
-        """Return the user's view. It is cached, so use a scope only while the state does not change."""
+        """Return the user's view. Views are cached, so discard the scope when the state changes."""
         if user not in self._views:
             self._views[user] = self._new_view(state, user)
         return self._views[user]
@@ -109,7 +120,7 @@ class Scope:
 
 
 def rights_path(path: str) -> str:
-    """Return a path that the same users may see: one for all files and swarms of a group."""
+    """Return a canonical path with the same audience as `path`. All files and swarms of a group share one."""
     match path.split("/", 4):
         case ["", "groups", group, "files", _]:
             return f"/groups/{group}/files"
@@ -117,6 +128,7 @@ def rights_path(path: str) -> str:
 
 
 def prefixes_of(path: str) -> Iterator[str]:
+    """Yield a path and all its ancestors, for example "/a/b", "/a" and the empty root prefix."""
     while path:
         yield path
         path = path.rpartition("/")[0]

@@ -1,4 +1,4 @@
-"""The leader's cleanup gets past an item that fails with an internal error, and retries that item later."""
+"""Tests that the leader's cleanup skips an item that hits an internal error, and retries the item later."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PEERS = [peer_id(str(number)) for number in range(6)]
 
 
 class Clock:
-    """A monotonic clock that stands still until a test advances it, so no lease expires during the setup."""
+    """A monotonic clock that is frozen until a test advances it, so no lease expires during setup."""
 
     seconds = 0.0
 
@@ -106,7 +106,7 @@ async def test_a_failing_sweep_does_not_hold_up_the_others(
             RULES, c.SweepHoldings, failing(sweep_holdings, lambda _, sweep, __: sweep.peer_id == PEERS[0])
         )
         bug.setitem(RULES, c.SweepFiles, failing(sweep_files, lambda _, sweep, __: sweep.group == "stuck"))
-        # The marks that fail come first.
+        # Create the failing sweep marks first.
         await write(trackers, *(c.RemovePeer(peer, "ann", NOW_MS, NOW_MS, NOW_MS) for peer in PEERS[:3]))
         await write(trackers, *(c.DeleteGroup(group, "ann", NOW_MS, NOW_MS) for group in ("stuck", "a", "b")))
         await until(
@@ -150,7 +150,7 @@ async def test_a_row_that_cannot_be_pruned_does_not_hold_up_the_others(
         clock.seconds += 24 * 3600
         await until(lambda: keys(state.invites) == ["key/stuck"])
 
-        # One search through 64 partitions fails seven times. Later rounds leave that partition out.
+        # Bisecting 64 partitions fails seven times. Later rounds skip the failing partition.
         for _ in range(3):
             await write(trackers, account_invite("1" * 64, NOW_MS))
             await until(lambda: not state.invites_of(AccountGrant))

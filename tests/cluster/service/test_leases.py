@@ -1,4 +1,4 @@
-"""Leases by counters: a fake clock, a fake log, and the real rules."""
+"""Tests for peer leases, with a fake clock and a fake log, but the real state machine."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ from testkit.waiting import until
 LEASE = 30.0
 
 
-def test_a_counter_that_stands_still_for_a_lease_is_silent() -> None:
+def test_a_counter_that_is_unchanged_for_a_lease_times_out() -> None:
     timer = LeaseTimer(LEASE)
     assert timer.observe([("a", 1), ("b", 1)], 0.0) == []
     assert timer.observe([("a", 2), ("b", 1)], 29.0) == []
     assert timer.observe([("a", 2), ("b", 1)], 30.0) == [("b", 1)]
-    assert timer.observe([("a", 2)], 59.0) == [("a", 2)], "timed from when it was first seen at 29"
+    assert timer.observe([("a", 2)], 59.0) == [("a", 2)], "timed from the first observation at 29 s"
 
 
-def test_an_election_forgets_nobody() -> None:
+def test_an_election_restarts_all_timers() -> None:
     timer = LeaseTimer(LEASE)
     timer.observe([("a", 1)], 0.0)
     timer.restart()
-    assert timer.observe([("a", 1)], 1_000.0) == [], "whatever the old leader knew, timing begins anew"
+    assert timer.observe([("a", 1)], 1_000.0) == [], "a new leader starts timing from zero"
     assert timer.observe([("a", 1)], 1_029.0) == []
     assert timer.observe([("a", 1)], 1_030.0) == [("a", 1)]
 
 
-def test_who_left_is_timed_no_more() -> None:
+def test_a_removed_lease_is_no_longer_timed() -> None:
     timer = LeaseTimer(LEASE)
     timer.observe([("a", 1), ("b", 1)], 0.0)
     timer.observe([("b", 1)], 1.0)
@@ -50,11 +50,13 @@ def test_who_left_is_timed_no_more() -> None:
         st.tuples(st.floats(0.1, 20.0), st.sets(st.sampled_from("abc")), st.booleans()), max_size=30
     )
 )
-def test_nobody_expires_before_a_lease_and_everybody_after_one(
+def test_a_lease_expires_exactly_after_the_lease_duration(
     steps: list[tuple[float, set[str], bool]],
 ) -> None:
-    """Each step: time passes, some are renewed, perhaps a new leader. The model keeps, per peer, when its
-    present counter was first seen by the present leader."""
+    """In each step, time passes, some leases are renewed, and a new leader may be elected.
+
+    The model records when the current leader first saw each peer's current counter.
+    """
     timer, counters, first_seen, now = LeaseTimer(LEASE), dict.fromkeys("abc", 0), {}, 0.0
     for seconds, renewed, elected in steps:
         now += seconds
@@ -73,7 +75,7 @@ def test_nobody_expires_before_a_lease_and_everybody_after_one(
             assert silent.get(peer, counter) == counter
 
 
-async def test_renewals_are_gathered_and_kept_when_they_do_not_go_through() -> None:
+async def test_renewals_are_batched_and_kept_after_a_failed_proposal() -> None:
     sent: list[tuple[str, ...]] = []
     reachable = False
 
@@ -83,7 +85,7 @@ async def test_renewals_are_gathered_and_kept_when_they_do_not_go_through() -> N
 
     renewals = Renewals(propose)
     await renewals.renew()
-    assert sent == [], "nobody was heard: nothing is logged"
+    assert sent == [], "no peer announced, so nothing is proposed"
     for peer in ("a", "b", "a"):
         renewals.add(peer)
     await renewals.renew()
@@ -94,7 +96,7 @@ async def test_renewals_are_gathered_and_kept_when_they_do_not_go_through() -> N
     assert (sorted(sent[-1]), len(renewals)) == (["a", "b", "c"], 0)
 
 
-async def test_expiry_names_the_counter_it_saw() -> None:
+async def test_an_expiry_includes_the_observed_counter() -> None:
     sent: list[ExpirePeers] = []
 
     async def propose(command: ExpirePeers) -> bool:
@@ -115,7 +117,7 @@ def _slow_parts(parts: int) -> Iterator[list[tuple[str, int]]]:
         yield [(f"peer {number}", 1)]
 
 
-async def test_a_round_over_many_peers_lets_others_work_meanwhile() -> None:
+async def test_a_round_over_many_peers_yields_to_other_tasks() -> None:
     expired: list[ExpirePeers] = []
 
     async def propose(command: ExpirePeers) -> bool:
@@ -139,7 +141,7 @@ async def test_a_round_over_many_peers_lets_others_work_meanwhile() -> None:
     assert [len(command.peers) for command in expired] == [20]
 
 
-async def test_an_election_in_the_middle_of_a_round_forgets_nobody() -> None:
+async def test_an_election_during_a_round_expires_nothing() -> None:
     async def propose(command: ExpirePeers) -> bool:
         raise AssertionError(f"expired under another leader: {command}")
 
@@ -163,47 +165,47 @@ async def _seeding(trackers: Trackers) -> tuple[str, str]:
     return anna, peer
 
 
-def _lives(trackers: Trackers, peer: str, node: int = 0) -> bool:
+def _has_lease(trackers: Trackers, peer: str, node: int = 0) -> bool:
     return peer in trackers[node].machine.state.leases
 
 
 @pytest.mark.parametrize("elections", [0, 3])
-async def test_heartbeats_at_any_node_keep_a_peer_alive_and_silence_ends_it(
+async def test_heartbeats_to_any_node_renew_a_lease_and_silence_expires_it(
     tmp_path: Path, elections: int
 ) -> None:
-    now = 0.0  # only the test moves this clock, so a slow machine ends no lease
+    now = 0.0  # Only the test advances this clock, so a slow host cannot expire a lease.
     async with running(tmp_path, 3, changes=QUICK, monotonic=lambda: now) as trackers:
         anna, peer = await _seeding(trackers)
         entries = len(trackers.cluster.log)
-        for number in range(20):  # two and a half leases
+        for number in range(20):  # This covers two and a half leases.
             reply = await trackers.announce(peer, anna, addresses=[], node=number % 3)
             assert not reply.json["whole_wanted"]
             if elections and number % 5 == 4:
                 trackers.cluster.elect(f"n{number % 3 + 1}")
             await until(lambda: not any(len(node.service.renewals) for node in trackers.nodes))
             now += 0.05
-        assert all(_lives(trackers, peer, node) for node in range(3))
+        assert all(_has_lease(trackers, peer, node) for node in range(3))
         logged = trackers.cluster.log[entries:]
         assert len(logged) <= 3 * 30, "heartbeats are not logged one by one"
         assert trackers[0].service.announcer.logged + trackers[1].service.announcer.logged <= 2
 
         async with asyncio.timeout(30):
-            while any(_lives(trackers, peer, node) for node in range(3)):
+            while any(_has_lease(trackers, peer, node) for node in range(3)):
                 now += 0.05
                 await asyncio.sleep(0.01)
         revisions = {node.machine.revision for node in trackers.nodes}
-        assert len(revisions) == 1, "gone from every node at the same revision"
+        assert len(revisions) == 1, "the lease expires at the same revision on every node"
         swarm = await trackers.call("GET", "/v1/groups/boats/files/hull/swarm", session=anna, node=1)
         assert swarm.json["peers"] == []
         reply = await trackers.announce(peer, anna, addresses=[], node=2)
-        assert reply.json["whole_wanted"], "who was forgotten says everything anew"
+        assert reply.json["whole_wanted"], "an expired peer must announce its complete list"
 
 
-async def test_leaving_is_at_once(tmp_path: Path) -> None:
+async def test_leaving_ends_the_lease_immediately(tmp_path: Path) -> None:
     async with running(tmp_path, changes={}) as trackers:
         anna, peer = await _seeding(trackers)
         assert (await trackers.announce(peer, anna, leaving=True)).status == 200
-        assert not _lives(trackers, peer)
+        assert not _has_lease(trackers, peer)
 
 
 async def test_a_follower_does_not_expire_anyone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -213,9 +215,10 @@ async def test_a_follower_does_not_expire_anyone(tmp_path: Path, monkeypatch: py
         _, peer = await _seeding(trackers)
         trackers.cluster.elect(None)
         rounds.reset_mock()
-        await until(lambda: rounds.call_count >= 4 * ROUNDS_PER_LEASE)  # two leases on each node
-        assert _lives(trackers, peer)
+        # Wait for two lease durations on each node.
+        await until(lambda: rounds.call_count >= 4 * ROUNDS_PER_LEASE)
+        assert _has_lease(trackers, peer)
         elected = asyncio.get_running_loop().time()
         trackers.cluster.elect("n2")
-        await until(lambda: not _lives(trackers, peer))
+        await until(lambda: not _has_lease(trackers, peer))
         assert asyncio.get_running_loop().time() - elected >= 0.35, "timed from the election"

@@ -1,4 +1,4 @@
-"""The relay passes connections on only to peers that wait for them, and within its limits."""
+"""Tests that the relay forwards connections only to waiting peers, and enforces its limits."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Connect = Callable[[bytes], Awaitable[socket.socket]]
 
 
 def greeting(name: str) -> bytes:
-    """What a TLS client sends first."""
+    """Return a TLS ClientHello with the given server name."""
     sent = ssl.MemoryBIO()
     context = ssl.create_default_context()
     with pytest.raises(ssl.SSLWantReadError):
@@ -40,14 +40,14 @@ async def running(folder: Path, **changes: Any) -> AsyncIterator[tuple[Relay, Co
     connections = []
 
     async def connect(first: bytes) -> socket.socket:
-        """Connect to the relay, and send something. The relay must find it to be its own."""
+        """Connect and send `first`, and assert that the relay takes over the connection."""
         opened = socket.socket()
         opened.setblocking(False)
         connections.append(opened)
         await loop.sock_connect(opened, listener.getsockname())
         accepted, (address, _) = await loop.sock_accept(listener)
         receiving = asyncio.create_task(relay.receive(accepted, address))
-        await loop.sock_sendall(opened, first[:7])  # a greeting may come in parts
+        await loop.sock_sendall(opened, first[:7])  # A ClientHello may arrive in parts.
         await asyncio.sleep(0)
         await loop.sock_sendall(opened, first[7:])
         assert await receiving
@@ -57,8 +57,8 @@ async def running(folder: Path, **changes: Any) -> AsyncIterator[tuple[Relay, Co
         yield relay, connect
     finally:
         relay.stop()
-        for each in (listener, *connections):
-            each.close()
+        for connection in (listener, *connections):
+            connection.close()
 
 
 async def received(opened: socket.socket, count: int = 1 << 16) -> bytes:
@@ -77,7 +77,7 @@ async def ticket(peer: WaitingPeer) -> bytes:
     raise AssertionError("the relay has ended the request")
 
 
-async def test_both_sides_get_what_the_other_one_sends(tmp_path: Path) -> None:
+async def test_bytes_are_relayed_in_both_directions(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, connect):
         with relay.waiting(ADAS, "ada", lambda: True) as peer:
             first = greeting(ADAS)
@@ -85,15 +85,15 @@ async def test_both_sides_get_what_the_other_one_sends(tmp_path: Path) -> None:
             called = await connect(await ticket(peer))
             loop = asyncio.get_running_loop()
             assert await received(called) == first
-            await loop.sock_sendall(called, b"answer")
-            assert await received(caller) == b"answer"
+            await loop.sock_sendall(called, b"reply")
+            assert await received(caller) == b"reply"
             called.shutdown(socket.SHUT_WR)
             assert await received(caller) == b""
             await loop.sock_sendall(caller, b"thanks")
             assert await received(called) == b"thanks"
 
 
-async def test_who_has_no_ticket_or_calls_nobody_is_closed(tmp_path: Path) -> None:
+async def test_invalid_tickets_and_unknown_peers_are_disconnected(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, connect):
         assert await received(await connect(greeting(ADAS))) == b""
         assert await received(await connect(b"TRIMARAN-RELAY %b\n" % (b"0" * 32))) == b""
@@ -104,7 +104,7 @@ async def test_who_has_no_ticket_or_calls_nobody_is_closed(tmp_path: Path) -> No
             assert await received(await connect(once)) == b""
 
 
-async def test_other_connections_are_left_as_they_were(tmp_path: Path) -> None:
+async def test_other_connections_are_left_unread(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, _):
         for first in (
             greeting("tracker.example"),
@@ -117,7 +117,7 @@ async def test_other_connections_are_left_as_they_were(tmp_path: Path) -> None:
                 assert theirs.recv(1 << 16) == first
 
 
-async def test_who_has_the_most_connections_loses_one(tmp_path: Path) -> None:
+async def test_the_oldest_connection_is_evicted_at_the_limit(tmp_path: Path) -> None:
     async with running(tmp_path, relay_user_connections_max=2) as (relay, connect):
         with relay.waiting(ADAS, "ada", lambda: True):
             first, *others = [await connect(greeting(ADAS)) for _ in range(3)]
@@ -127,7 +127,7 @@ async def test_who_has_the_most_connections_loses_one(tmp_path: Path) -> None:
                     other.recv(1)
 
 
-async def test_a_user_whose_quota_is_used_up_is_refused(tmp_path: Path) -> None:
+async def test_a_user_over_the_daily_quota_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path, relay_user_bytes_per_day=1000) as (relay, connect):
         with relay.waiting(ADAS, "ada", lambda: True) as peer:
             caller = await connect(greeting(ADAS))
@@ -135,7 +135,7 @@ async def test_a_user_whose_quota_is_used_up_is_refused(tmp_path: Path) -> None:
             await asyncio.get_running_loop().sock_sendall(called, bytes(2000))
             await received(caller)
             assert await received(await connect(greeting(ADAS))) == b""
-        with pytest.raises(ProblemError, match="one day"), relay.waiting(ADAS, "ada", lambda: True):
+        with pytest.raises(ProblemError, match="daily relay quota"), relay.waiting(ADAS, "ada", lambda: True):
             pass
         with relay.waiting(peer_id("ben's"), "ben", lambda: True):
             pass

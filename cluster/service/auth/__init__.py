@@ -1,0 +1,1 @@
+"""Authentication: passwords, sessions, and the keys that sign sessions and tokens."""
