@@ -1,1 +1,5 @@
-"""The HTTP API of a tracker. Begin with `dispatcher.py`; the handlers are in the other modules."""
+"""The tracker's HTTP API.
+
+The server module manages connections, and `Dispatcher` takes each request through authentication, rate limits
+and validation to its handler. The handlers are grouped by resource.
+"""

@@ -1,9 +1,12 @@
-"""The dispatcher: from an HTTP request to its handler, and from the handler's result to a response.
+"""The request pipeline of the tracker's HTTP API: from an HTTP request to its handler and back.
 
-The dispatcher finds the route and checks, in this order: the session or the operator's certificate, the
-Idempotency-Key, the path, the query, the body, and the access that the route declares. Then it builds the operation and
-calls its handler. A command without a handler is written to the log as it is. An unexpected exception becomes the problem
-`internal`, without details for the caller.
+`Dispatcher` finds the route, and then checks in this order: the session or operator certificate, the
+Idempotency-Key, the path, the query, the body, and the permissions that the route declares. Rate limits and
+concurrency quotas are applied along the way. The dispatcher then builds the operation and calls its handler.
+A command without a handler is proposed to the Raft log unchanged.
+
+Errors are sent as problem details (RFC 9457). An unexpected exception is logged, and the client gets only a
+generic `internal` problem.
 """
 
 from __future__ import annotations
@@ -63,49 +66,51 @@ log = logging.getLogger("cluster.http")
 JSON = "application/json"
 PROBLEM_JSON = "application/problem+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
-_ANSWER_HEADERS = _HEADERS | {"Content-Type": JSON}
-_PATH_CHARS_MAX = 2_048  # enough for two of the longest names, percent-encoded
+_JSON_HEADERS = _HEADERS | {"Content-Type": JSON}
+_PATH_CHARS_MAX = 2_048  # Enough for two names of maximum length, percent-encoded.
 _EMPTY_BODY_BYTES_MAX = 64
-_BODY_BYTES_PER_ROW = 128  # that are charged as one row; the smallest fact of an announcement has this size
-_KEY_PEER_REQUESTS_MAX = 32
-_KEY_PEER_WATCHES_MAX = 8
-_OPERATORS = "/operators"  # their owner in the node's pools
-_ERROR_CHARS_MAX = 300  # a decoder's message can quote the body
-_CALLER_LEFT = 499  # the status in the metrics when the caller closed the connection, as in nginx
+# The body size that is charged as one row: the size of the smallest fact in an announcement.
+_BODY_BYTES_PER_ROW = 128
+_KEY_PEER_REQUESTS_MAX = 32  # Concurrent requests per peer of an access key.
+_KEY_PEER_WATCHES_MAX = 8  # Open watches per peer of an access key.
+_OPERATORS_OWNER = "/operators"  # The quota owner that all operators share.
+_ERROR_CHARS_MAX = 300  # Decoder messages are truncated, because they can quote the body.
+_CLIENT_CLOSED_REQUEST = 499  # The nginx status for a client that disconnected. Only recorded in metrics.
 
-# Parts of the messages of msgspec's ValidationError.
+# Patterns that parse the messages of msgspec's ValidationError, which has no structured fields.
 _FIELD_PATH = re.compile(r"`\$\.?([^`]*)`$")
 _FIELD_NAME = re.compile(r"field `([^`]+)`")
 _LENGTH = re.compile(r"Expected 'str' of length (<=|>=) (\d+)")
 
 
 def build_routers() -> dict[int, dict[str, web.UrlDispatcher]]:
-    """Return a router of aiohttp for each number of slashes and each method.
+    """Return aiohttp routers, indexed by the number of slashes in the path and then by HTTP method.
 
-    A single router would try most routes for each request, which takes a tenth of a write. Raises `ValueError` for an
-    operation that is not a command and has no handler.
+    A single router would try most routes for each request, which adds about 10% to the cost of a write.
+    Raises `ValueError` if an operation is not a command and has no handler.
     """
     routers: dict[int, dict[str, web.UrlDispatcher]] = {}
     for route in ROUTES:
         if route.name not in HANDLERS and not issubclass(route.operation, Command):
             raise ValueError(f"the route {route.name} has no handler")
         router = routers.setdefault(route.path.count("/"), {}).setdefault(route.method, web.UrlDispatcher())
-        path = route.path.replace("}", ":[^/]+}")  # by default, aiohttp matches no name that has a brace
+        # By default, aiohttp does not match a segment that contains a brace.
+        path = route.path.replace("}", ":[^/]+}")
         # The router only matches paths. It never calls this handler.
         router.add_route(route.method, path, execute_command, name=route.name)  # type: ignore[arg-type]
     return routers
 
 
 class Dispatcher:
-    """`identified` is called with each request whose caller is authenticated."""
+    """Handles the API requests of one node. `on_authenticated` is called for each authenticated request."""
 
     def __init__(
         self,
         service: Service,
-        identified: Callable[[Request], None],
+        on_authenticated: Callable[[Request], None],
     ) -> None:
         self._service = service
-        self._identified = identified
+        self._on_authenticated = on_authenticated
         self._routers = build_routers()
         settings = service.settings
         self._time_slices = TimeSlices()
@@ -124,10 +129,14 @@ class Dispatcher:
             service.monotonic,
         )
         self._body_bytes = Pool("large requests", settings.bodies_bytes_max)
-        self._answer_bytes = Pool("unread responses", settings.answers_bytes_max)
+        self._response_bytes = Pool("unread responses", settings.answers_bytes_max)
 
     async def handle(self, http_request: web.BaseRequest, connection_owner: str) -> web.StreamResponse:
-        """Answer a request. Routing and authentication run in the time slices of `connection_owner`."""
+        """Return the response to a request, and record its metrics.
+
+        The caller is not known yet, so the CPU time for routing and authentication is charged to
+        `connection_owner`.
+        """
         service = self._service
         started = service.monotonic()
         route_name = "none"
@@ -140,13 +149,13 @@ class Dispatcher:
         except HTTPException as error:
             response = self._problem(_problem_of_aiohttp(error))
         except ConnectionError:
-            log.debug("the caller closed the connection before the answer: %s", route_name)
+            log.debug("the client disconnected before the response: %s", route_name)
             http_request.protocol.force_close()
-            response = web.Response(status=_CALLER_LEFT)
+            response = web.Response(status=_CLIENT_CLOSED_REQUEST)
         except Exception as error:
             log.error("request failed unexpectedly: %s, %s", route_name, type(error).__name__, exc_info=True)
             response = self._problem(
-                ProblemError(kinds.INTERNAL, "The tracker met an unexpected error; it is in the node's log.")
+                ProblemError(kinds.INTERNAL, "The tracker hit an unexpected error. See the node's log.")
             )
         service.metrics.request(route_name, response.status, service.monotonic() - started)
         return response
@@ -154,7 +163,8 @@ class Dispatcher:
     async def _serve(self, request: Request, connection_owner: str) -> web.StreamResponse:
         try:
             await self._time_slices.run(connection_owner, self._check_caller(request))
-            # Streams have their own slices, so that a leaked key's requests delay no revocation to its other devices.
+            # Watches get separate time slices, so that a flood of requests with a leaked key cannot delay
+            # revocations to the key's other devices.
             caller = (request.owner, request.route is Watch.route)
             return await self._time_slices.run(caller, self._read_and_run(request))
         except ProblemError as problem:
@@ -177,7 +187,7 @@ class Dispatcher:
             values = asdict(path) | asdict(request.query)
             if request.body is not None:
                 values |= {"body": request.body} if route.has_body_field else asdict(request.body)
-            values |= {  # the `SUPPLIED_FIELDS`
+            values |= {  # These are the `SUPPLIED_FIELDS`, which come from the node instead of the client.
                 "actor": request.user,
                 "at_ms": service.wall_ms(),
                 "token_expiry_ms": service.token_expiry_ms(),
@@ -190,10 +200,10 @@ class Dispatcher:
             raise command_refused(Refused(error.error, error.parameters)) from None
 
     async def _run(self, request: Request, path: msgspec.Struct) -> web.StreamResponse:
-        """Call the handler, and send its answer. Raises `ProblemError` when too many requests are running.
+        """Call the handler and send its response. Raises `ProblemError` if too many requests are running.
 
-        Requests count only from here, so that a caller who sends half a request takes no place of others. An answer
-        counts until the caller has read it.
+        A request takes its slot only here, after the body has arrived, so that a slow sender cannot block
+        other clients. The slot is held until the response is written.
         """
         service, session = self._service, request.session
         handle = partial(self._call_handler, request, path)
@@ -204,15 +214,16 @@ class Dispatcher:
                 request.is_of_key
                 and (peer_of_session(session.session_id) or "") not in service.machine.state.peers
             ):
-                await service.key_peers.bind(
-                    session.user, session.session_id
-                )  # it was forgotten while offline
-            answer = await handle()
-            if isinstance(answer, web.StreamResponse):
-                return answer
-            body = self._encode(answer)
-            del answer  # it may be large, and the caller may read slowly
-            return await (self._send_long if len(body) > SLICE_BYTES else _send_short)(request, body)
+                # The peer was deleted while it was offline, but its session is still valid.
+                await service.key_peers.bind(session.user, session.session_id)
+            result = await handle()
+            if isinstance(result, web.StreamResponse):
+                return result
+            body = self._encode(result)
+            del result  # Free a large result before waiting for a slow client.
+            if len(body) > SLICE_BYTES:
+                return await self._send_large(request, body)
+            return await _send_small(request, body)
 
     def _hold_slot(self, request: Request) -> AbstractContextManager[None]:
         """Hold one of the node's slots for requests or for watches. Raises `ProblemError`."""
@@ -222,24 +233,24 @@ class Dispatcher:
                 request, settings.user_watchers_max, settings.key_watchers_max, _KEY_PEER_WATCHES_MAX
             )
             return self._watches.hold(request.owner, quotas)
-        if request.route.answer is None:  # the relay has quotas of its own, and monitoring must always work
+        if request.route.answer is None:  # The relay has its own quotas, and monitoring must always work.
             return nullcontext()
         quotas = _quotas(
             request, settings.caller_requests_max, settings.key_requests_max, _KEY_PEER_REQUESTS_MAX
         )
         return self._requests.hold(request.owner, quotas)
 
-    async def _send_long(self, request: Request, body: bytes) -> web.StreamResponse:
-        """Send an answer in slices, as fast as the caller reads. Raises `ProblemError` and ConnectionError."""
+    async def _send_large(self, request: Request, body: bytes) -> web.StreamResponse:
+        """Send a large response in chunks, with backpressure. Raises `ProblemError` or ConnectionError."""
         with ExitStack() as held:
             try:
-                held.enter_context(_hold_bytes(self._answer_bytes, request, len(body)))
+                held.enter_context(_hold_bytes(self._response_bytes, request, len(body)))
             except ProblemError:
                 if request.route.method == "GET":
                     raise
-                # A change has taken effect already, so the node must not answer that nothing was done.
+                # The write has already taken effect, so an error that says "nothing was done" would be false.
                 raise ConnectionAbortedError from None
-            response = web.StreamResponse(headers=_ANSWER_HEADERS)
+            response = web.StreamResponse(headers=_JSON_HEADERS)
             response.content_length = len(body)
             await response.prepare(request.http_request)
             for start in range(0, len(body), SLICE_BYTES):
@@ -268,7 +279,10 @@ class Dispatcher:
         raise ProblemError(kinds.NO_SUCH_ROUTE, "There is nothing at this path.")
 
     async def _check_caller(self, request: Request) -> None:
-        """Check the caller and the Idempotency-Key, and store them in `request`. Raises `ProblemError`."""
+        """Authenticate and rate-limit the caller, and check the Idempotency-Key. Raises `ProblemError`.
+
+        The results are stored in `request`.
+        """
         service, route, http_request = self._service, request.route, request.http_request
         if route.access is Access.SESSION or route.needs_clock:
             service.require_right_clock()
@@ -282,13 +296,14 @@ class Dispatcher:
             except MaybeStaleError:
                 await service.barrier()
                 request.session = check(authorization)
-            # A thief can go on using an ended session on some routes, and must not use up the user's quotas.
+            # Some routes accept a revoked or expired session. Charge such requests to the client's network,
+            # so that a stolen session cannot exhaust the user's quotas.
             if route.session_check != "full" and not service.sessions.is_active(request.session):
                 request.has_session_ended = True
                 request.owner = request.caller
             else:
                 request.owner = owner_of(service.machine.state, request.user)
-                self._identified(request)
+                self._on_authenticated(request)
             if service.claim is not None and request.user != service.claim.user:
                 service.reached_ms = service.wall_ms()
             request.is_of_key = is_key_user(request.user) and request.user not in service.machine.state.users
@@ -300,8 +315,8 @@ class Dispatcher:
                     service.key_peers.count_change(request.user)
         elif route.access is Access.OPERATOR:
             request.operator = await operators.check_operator(service, request)
-            request.owner = _OPERATORS
-            self._identified(request)
+            request.owner = _OPERATORS_OWNER
+            self._on_authenticated(request)
         else:
             request.owner = request.caller
             if route.counts_as_registration:
@@ -322,20 +337,21 @@ class Dispatcher:
         bytes_max = _EMPTY_BODY_BYTES_MAX if route.body is None else route.body_bytes_max
         if length > bytes_max:
             raise ProblemError(
-                kinds.TOO_LARGE, f"The body is larger than the {bytes_max} bytes this route takes."
+                kinds.TOO_LARGE, f"The body is larger than the {bytes_max} bytes that this route accepts."
             )
         if http_request.headers.get("Content-Encoding", "identity") != "identity":
             raise ProblemError(
                 kinds.UNSUPPORTED_MEDIA_TYPE, "Compressed bodies are not accepted.", field="Content-Encoding"
             )
         self._service.row_rate.take(request, length // _BODY_BYTES_PER_ROW)
-        # A small body fits into its connection's buffers. It must never be rejected because of others' large ones.
+        # A small body fits into the connection's buffers, and must not be rejected because of other clients'
+        # large bodies.
         return nullcontext() if length <= BODY_BYTES_MAX else _hold_bytes(self._body_bytes, request, length)
 
     async def _read_body(self, request: Request) -> None:
         """Read and decode the body into `request.body`. Raises `ProblemError` if it is too slow or invalid."""
         content = request.http_request.content
-        if content.is_eof():  # a small body arrives together with the headers
+        if content.is_eof():  # A small body usually arrives together with the headers.
             data = content.read_nowait()
         else:
             try:
@@ -359,11 +375,11 @@ class Dispatcher:
             )
         request.body = decode_body(data, request.route.body)
 
-    def _encode(self, answer: Answer) -> bytes:
-        document = msgspec.to_builtins(answer)
+    def _encode(self, result: Answer) -> bytes:
+        document = msgspec.to_builtins(result)
         document.update(self._service.envelope())
-        if answer.revision:  # set by the handler of a write
-            document["revision"] = answer.revision
+        if result.revision:  # A write reports the revision at which it was applied.
+            document["revision"] = result.revision
         return orjson.dumps(document)
 
     def _problem(self, problem: ProblemError) -> web.Response:
@@ -383,20 +399,23 @@ class Dispatcher:
 
 
 def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) -> dict[str, int]:
-    """Return the quotas for `Pool.hold`. A peer gets a part of its key's quota, and a key a part of its maker's."""
+    """Return the quotas for `Pool.hold`.
+
+    For an access key they are nested: per creator, per key and per peer.
+    """
     if not request.is_of_key:
         return {request.owner: user_max}
     return {request.owner: for_maker(key_max), request.user: key_max, request.computer: key_peer_max}
 
 
 def _hold_bytes(pool: Pool, request: Request, size_bytes: int) -> AbstractContextManager[None]:
-    """Hold memory of a pool. One user or key may hold a quarter. Raises `ProblemError`."""
+    """Reserve memory in a pool. One user or key may hold a quarter of the pool. Raises `ProblemError`."""
     share = pool.size // 4
     return pool.hold(request.owner, _quotas(request, share, share, share), min(size_bytes, share))
 
 
-async def _send_short(request: Request, body: bytes) -> web.StreamResponse:
-    response = web.Response(body=body, headers=_ANSWER_HEADERS)
+async def _send_small(request: Request, body: bytes) -> web.StreamResponse:
+    response = web.Response(body=body, headers=_JSON_HEADERS)
     await response.prepare(request.http_request)
     await response.write_eof()
     return response
@@ -404,17 +423,20 @@ async def _send_short(request: Request, body: bytes) -> web.StreamResponse:
 
 def _decode_query(http_request: web.BaseRequest, route: Route) -> Any:
     values: dict[str, Any] = dict(http_request.query)
-    if "prefix" in values:  # the only parameter that can be repeated
+    if "prefix" in values:  # This is the only parameter that can be repeated.
         values["prefix"] = http_request.query.getall("prefix")
     query = _decode_strings(values, route.query_type)
     for name, value in asdict(query).items():
-        if name in values and value is None:  # msgspec reads "null" as None
+        if name in values and value is None:  # msgspec decodes the string "null" as None.
             raise ProblemError(kinds.INVALID, f"{name}: leave it out instead of sending null.", field=name)
     return query
 
 
 def _decode_strings(values: dict[str, Any], parameters: type) -> Any:
-    """Convert the parameters of a path or a query. Raises a `ProblemError` that names the wrong parameter."""
+    """Convert path or query parameters to a struct.
+
+    Raises a `ProblemError` that names the invalid parameter.
+    """
     try:
         return msgspec.convert(values, parameters, strict=False)
     except msgspec.ValidationError as error:
@@ -422,9 +444,10 @@ def _decode_strings(values: dict[str, Any], parameters: type) -> Any:
 
 
 def decode_body(data: bytes, body: type) -> Any:
-    """Decode JSON as the type of a route's body. Raises a `ProblemError` that names the wrong field.
+    """Decode a JSON body as the given type. Raises a `ProblemError` that names the invalid field.
 
-    Decoding stops at the first value of the wrong type, so a hostile body never becomes a tree of objects.
+    Decoding stops at the first value of the wrong type, so a malicious body cannot allocate a large object
+    tree.
     """
     try:
         return msgspec.json.decode(data, type=body)
@@ -435,21 +458,22 @@ def decode_body(data: bytes, body: type) -> Any:
 
 
 def _invalid(error: msgspec.ValidationError) -> ProblemError:
+    """Convert a msgspec validation error to a problem with a readable message and the field's path."""
     message = str(error)[:_ERROR_CHARS_MAX]
     path = _FIELD_PATH.search(message)
     name = _FIELD_NAME.search(message)
-    field = ".".join(part for part in (path and path[1], name and name[1]) if part)
+    field = ".".join(match[1] for match in (path, name) if match and match[1])
     fault = message.partition(" - at `$")[0].replace("`", "'")
     if length := _LENGTH.fullmatch(fault):
         comparison, count = length.groups()
         bound = "at most" if comparison == "<=" else "at least"
         fault = f"{bound} {format_count(int(count), 'character')}"
-    detail = f"{field}: {fault}." if field else f"The body is not what this route takes: {fault}."
+    detail = f"{field}: {fault}." if field else f"The request body is invalid: {fault}."
     return ProblemError(kinds.INVALID, detail, field=field or "body")
 
 
 def _problem_of_aiohttp(error: HTTPException) -> ProblemError:
-    """Translate a refusal of aiohttp, such as that of a malformed body."""
+    """Convert an error that aiohttp raised, for example for a malformed body."""
     if error.status == 413:
         return ProblemError(kinds.TOO_LARGE, "The body is too large.")
     return ProblemError(kinds.INVALID, "The request is not well-formed HTTP.", field="body")

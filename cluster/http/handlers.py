@@ -1,4 +1,8 @@
-"""The registry of handlers, and the default handler of commands."""
+"""The `@handler` registry, which maps routes to handler functions, and the default handler for commands.
+
+Every handler has the signature `(service, request, operation)`. The dispatcher looks handlers up in
+`HANDLERS`.
+"""
 
 from __future__ import annotations
 
@@ -15,24 +19,25 @@ from state_machine.operations import Answer
 Handler = Callable[[Service, Request, Any], Awaitable[Answer | web.StreamResponse]]
 _Handler = TypeVar("_Handler", bound=Handler)
 
-HANDLERS: Final[dict[str, Handler]] = {}  # by the name of the route
+HANDLERS: Final[dict[str, Handler]] = {}  # Keyed by route name.
 
 
 def handler(function: _Handler) -> _Handler:
-    """Register a function as the handler of the operations that annotate its third parameter.
+    """Register a function for the operation type, or union of types, that annotates its third parameter.
 
-    It is called when the caller has passed the checks that the route declares. It may raise `ProblemError` or `RuleError`.
+    The dispatcher calls the function after the checks that the route declares have passed. The function may
+    raise `ProblemError` or `RuleError`.
     """
-    _service, _request, annotation, answer = get_type_hints(function).values()
+    _service, _request, annotation, response_type = get_type_hints(function).values()
     for operation in get_args(annotation) or [annotation]:
         route = operation.route
-        assert route.answer in (None, answer), f"the handler of {route.name} returns the wrong type"
+        assert route.answer in (None, response_type), f"the handler of {route.name} returns the wrong type"
         HANDLERS[route.name] = function
     return function
 
 
 async def execute_command(service: Service, request: Request, command: Any) -> Any:
-    """Write a command to the log. Return the route's response, with those fields that the rule has returned."""
+    """Propose a command unchanged, and convert its result to the route's response type."""
     write = service.write if request.route.writes else service.write_for
     outcome = await write(request, command)
     return msgspec.convert((outcome.value or {}) | {"revision": outcome.revision}, request.route.answer)

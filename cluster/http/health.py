@@ -1,4 +1,4 @@
-"""Handlers for monitoring: liveness, readiness, metrics and the OpenAPI document."""
+"""HTTP handlers for monitoring: liveness and readiness probes, Prometheus metrics and the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -54,40 +54,42 @@ def _document(version: str) -> bytes:
 
 
 class _ServiceMetrics(Collector):
-    """The metrics whose values are read from the service at each request to `/metrics`."""
+    """Collects the metrics that are read from the service on each scrape. Must run on the event loop."""
 
-    def __init__(self, service: Service, counted: list[Metric]) -> None:
+    def __init__(self, service: Service, replica_metrics: list[Metric]) -> None:
         self._service = service
-        self._counted = counted
+        self._replica_metrics = replica_metrics
 
     def collect(self) -> Iterable[Metric]:
         service = self._service
         status = service.consensus.status()
         build = GaugeMetricFamily(
-            "trimaran_build_info", "1, with the node's name and version", labels=["node", "version"]
+            "trimaran_build_info",
+            "Always 1, labelled with the node's id and version",
+            labels=["node", "version"],
         )
         build.add_metric([status.node_id, service.settings.version], 1)
         yield build
         yield gauge("trimaran_revision", "Revision of the replicated state", service.machine.revision)
-        yield gauge("trimaran_raft_term", "Current term of Raft", status.term)
+        yield gauge("trimaran_raft_term", "Current Raft term", status.term)
         yield gauge("trimaran_raft_applied", "Raft index of the last entry applied", status.applied)
         yield gauge("trimaran_raft_committed", "Raft index of the last entry committed", status.committed)
         yield gauge("trimaran_raft_quorum", "1 while the node has a quorum", int(status.quorum))
         yield gauge("trimaran_disk_full", "1 while the disk is full", int(status.disk_full))
         yield gauge(
-            "trimaran_ready", "1 while the node can answer requests", int(not service.unready_reason())
+            "trimaran_ready", "1 while the node is ready to serve requests", int(not service.unready_reason())
         )
         roles = {role.value: int(role is status.role) for role in Role}
         yield gauge_by("role", "trimaran_raft_role", "1 for the node's role", roles)
         yield gauge_by(
             "node",
             "trimaran_node_reachable",
-            "1 for each node of the cluster to which this node is connected, and for itself",
+            "1 for this node and for each node that it is connected to",
             {node.info.node_id: int(node.reachable) for node in status.nodes},
         )
         yield gauge(
             "trimaran_failure_tolerance",
-            "How many of the nodes that this node reaches may fail before the cluster stands still",
+            "Number of reachable voters that can fail without losing the quorum",
             _failure_tolerance(status),
         )
         yield gauge(
@@ -97,18 +99,24 @@ class _ServiceMetrics(Collector):
         )
         if digest := service.machine.comparison.latest:
             yield gauge("trimaran_state_digest", "Digest of the state, equal on all nodes", digest.value)
-            yield gauge("trimaran_state_digest_revision", "Revision of that state", digest.revision)
+            yield gauge(
+                "trimaran_state_digest_revision",
+                "Revision at which the state digest was computed",
+                digest.revision,
+            )
         yield gauge("trimaran_watchers", "Open event streams", len(service.hub))
-        yield gauge("trimaran_watch_floor", "Revision after which all events are kept", service.hub.floor)
-        cuts = CounterMetricFamily(
-            "trimaran_watch_cuts", "Event streams ended by this node", labels=["reason"]
+        yield gauge(
+            "trimaran_watch_floor", "Oldest revision from which a watch can resume", service.hub.floor
+        )
+        closed_watches = CounterMetricFamily(
+            "trimaran_watch_cuts", "Event streams closed by this node", labels=["reason"]
         )
         for reason, count in service.hub.cuts.items():
-            cuts.add_metric([reason], count)
-        yield cuts
+            closed_watches.add_metric([reason], count)
+        yield closed_watches
         announcements = CounterMetricFamily(
             "trimaran_announcements",
-            "Announcements of peers; those that change nothing are not logged",
+            "Peer announcements, by whether they were written to the Raft log",
             labels=["logged"],
         )
         announcements.add_metric(["no"], service.announcer.local)
@@ -117,18 +125,18 @@ class _ServiceMetrics(Collector):
         rows = queries.counts(service.machine.state)
         yield gauge_by("kind", "trimaran_state", "Number of rows in the replicated state", rows)
         yield from _operating_metrics(service)
-        yield from self._counted
+        yield from self._replica_metrics
 
 
 def _operating_metrics(service: Service) -> Iterable[Metric]:
-    """The metrics of what operators must not forget: their certificates and the backups."""
+    """Yield the metrics for routine maintenance: operator certificate expiry and the time of the last backup."""
     state = service.machine.state
-    ends: dict[str, float] = {}  # an operator may have certificates on several machines
+    expiries: dict[str, float] = {}  # An operator may have certificates on several devices.
     for _, operator in queries.operators(state):
         if not operator.revoked_ms:
-            ends[operator.name] = max(ends.get(operator.name, 0), operator.expires_ms / 1000)
-    about = "End of an operator's latest certificate"
-    yield gauge_by("operator", "trimaran_operator_expiry_timestamp_seconds", about, ends)
+            expiries[operator.name] = max(expiries.get(operator.name, 0), operator.expires_ms / 1000)
+    description = "Expiry time of each operator's latest certificate"
+    yield gauge_by("operator", "trimaran_operator_expiry_timestamp_seconds", description, expiries)
     saved_ms = queries.last_act_ms(state, "confirm_snapshot")
     yield gauge(
         "trimaran_snapshot_saved_timestamp_seconds",
@@ -138,6 +146,7 @@ def _operating_metrics(service: Service) -> Iterable[Metric]:
 
 
 def _failure_tolerance(status: ConsensusStatus) -> int:
+    """Return how many more voters can fail before the cluster loses its quorum."""
     voters = [node for node in status.nodes if node.role is not Role.LEARNER]
     reachable = sum(node.reachable for node in voters)
     return max(0, reachable - (len(voters) // 2 + 1)) if status.quorum else 0

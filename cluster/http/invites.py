@@ -1,6 +1,8 @@
-"""Handlers that create, list and revoke invites.
+"""HTTP handlers that create, list and revoke invites, including access keys.
 
-The creator chooses the secret and sends only its hash, so the trackers first see the secret when it is redeemed.
+The client generates an invite's secret and sends only the hash, so the trackers do not see the secret until
+it is redeemed. The invite's grant determines what it gives access to: a group, an account, a new device or a
+new node.
 """
 
 from __future__ import annotations
@@ -12,6 +14,9 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.invite_links import hash_of
 from cluster.http.handlers import execute_command, handler
+from cluster.http.pagination import paginate
+from cluster.http.redemption import cluster_authority
+from cluster.http.users import check_password
 from cluster.service.access import require_own_peer
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
@@ -34,13 +39,10 @@ from state_machine.rules.invites import expiry_ms, require_manager
 from state_machine.rules.tracker_owners import may_invite_newcomers
 from state_machine.timestamps import rfc3339
 
-from .pagination import paginate
-from .redemption import cluster_authority
-from .users import check_password
-
 
 @handler
 async def create_invite(service: Service, request: Request, args: t.CreateInvite) -> t.InviteAnswer:
+    """Create a group invite, an access key or a device invite for the calling user."""
     user, keeps_account_password = request.user, False
     grant: AnyGrant
     if isinstance(args.grant, t.DeviceGrantBody):
@@ -54,12 +56,16 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
     now_ms = service.wall_ms()
     expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
     command = c.CreateInvite(grant, args.secret_hash, expires_ms, user, now_ms, None, keeps_account_password)
+    # The request hash is written to the Raft log, so it must not depend on the password.
     outcome = await service.write(request, command, request_hash=request.request_hash({"kept_password": ""}))
     return _created(service, outcome)
 
 
 async def _is_account_password(service: Service, request: Request, password: str | None) -> bool:
-    """Verify the password that a device says it stores. A thief with a session could otherwise revoke a chosen password."""
+    """Return whether the password that a device claims to store is the account's password.
+
+    The claim must be verified. Otherwise a stolen session could be used to revoke the user's chosen password.
+    """
     state, user = service.machine.state, request.user
     if password is None or queries.peer_with_password(state, user, hash_of(password)) is not None:
         return False
@@ -70,6 +76,7 @@ async def _is_account_password(service: Service, request: Request, password: str
 async def create_cluster_invite(
     service: Service, request: Request, args: t.CreateClusterInvite
 ) -> t.InviteAnswer:
+    """Create an account invite or a tracker invite for the calling operator."""
     grant: AnyGrant
     if isinstance(args.grant, t.TrackerGrantBody):
         only_for = args.grant.only_for
@@ -106,7 +113,8 @@ async def list_invites(
     require_manager(state, args.invite_type, subject, request.user)
 
     def view(invite: Invite[AnyGrant]) -> t.InviteView | None:
-        # Admins need to see an expired key that has cut devices off, and operators a node that has the CA's key.
+        # Some unusable invites are still listed. Admins need to see an expired key that has locked devices
+        # out, and operators need to see a used tracker invite, because that node has the CA's key.
         is_notable = grant_type is KeyGrant or (grant_type is TrackerGrant and invite.used > 0)
         if is_notable or state.valid_invite(grant_type, subject, invite.secret_hash, now_ms):
             return _view(service, invite)
@@ -122,11 +130,12 @@ async def revoke_cluster_invite(
     service: Service, request: Request, args: t.RevokeClusterInvite
 ) -> t.InvitesRevokedAnswer:
     command = c.RevokeInvite(args.invite_type, args.invite_id, at_ms=service.wall_ms())
-    answer: t.InvitesRevokedAnswer = await execute_command(service, request, command)
-    return answer
+    response: t.InvitesRevokedAnswer = await execute_command(service, request, command)
+    return response
 
 
 def _created(service: Service, outcome: Applied) -> t.InviteAnswer:
+    """Build the response from the result of a command that created an invite."""
     invite = msgspec.json.decode(outcome.value, type=Invite[AnyGrant])
     makes_accounts = invite.grant.type == "group" and may_invite_newcomers(
         service.machine.state, invite.made_by

@@ -1,4 +1,4 @@
-"""Handlers for the nodes of the cluster: status, membership, leadership and snapshots."""
+"""HTTP handlers for cluster administration: status, Raft membership, leadership transfer and snapshots."""
 
 from __future__ import annotations
 
@@ -20,17 +20,20 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from trimaran.hints import command_line
 
-_A = TypeVar("_A")
+_Result = TypeVar("_Result")
 
 
-def _computer_in_cluster(service: Service) -> str:
-    """Strangers may ask for the status. They must not recognize the computer in other clusters."""
+def _device_id_in_cluster(service: Service) -> str:
+    """Return a device id that is specific to this cluster.
+
+    The status is public, so the id must not let anyone recognize the same device in another cluster.
+    """
     return hashlib.sha256(f"{service.settings.cluster_id} {service.computer_id}".encode()).hexdigest()[:32]
 
 
 @handler
 async def status(service: Service, request: Request, _: t.Status | t.ListNodes) -> t.StatusAnswer:
-    """Show the cluster as this node sees it. Works without a quorum, because the node asks no other node."""
+    """Show the cluster as this node sees it. Uses only local information, so it works without a quorum."""
     consensus = service.consensus.status()
     reason = service.unready_reason() or ""
     digest = service.machine.comparison.latest
@@ -61,40 +64,40 @@ async def status(service: Service, request: Request, _: t.Status | t.ListNodes) 
         ca_pem=service.authority.ca_pem() if service.authority is not None else "",
         names=service.authority.names() if service.authority is not None else [],
         addresses=service.addresses,
-        machine=_computer_in_cluster(service),
+        machine=_device_id_in_cluster(service),
     )
 
 
 @handler
 async def show_ca(service: Service, request: Request, _: t.ShowCa) -> web.Response:
-    """Show the CA's certificate to a machine that knows the hash of the CA's key, and trusts nothing else yet."""
+    """Return the CA certificate. A new client verifies it against the key hash that it already has."""
     if service.authority is None:
         raise ProblemError(kinds.NOT_FOUND, "This cluster runs without certificates (--insecure).")
     return web.Response(text=service.authority.ca_pem(), content_type="application/x-pem-file")
 
 
-async def _change_membership(change: Awaitable[_A]) -> _A:
-    """Await a change of the membership or the leader, and translate its errors to `ProblemError`."""
+async def _change_membership(change: Awaitable[_Result]) -> _Result:
+    """Await a membership change or leadership transfer, and convert its errors to `ProblemError`."""
     try:
         return await change
     except MembershipUnknownError as error:
         raise ProblemError(
             kinds.OUTCOME_UNKNOWN,
             str(error),
-            hint=f"Repeat the change if it is missing here: {command_line('cluster status')}",
+            hint=f"Check whether the change took effect before you retry: {command_line('cluster status')}",
         ) from None
     except MembershipError as error:
         raise ProblemError(
-            kinds.CONFLICT, str(error), hint=f"See the nodes, then decide: {command_line('cluster status')}"
+            kinds.CONFLICT, str(error), hint=f"Check the nodes: {command_line('cluster status')}"
         ) from None
 
 
 @handler
 async def remove_node(service: Service, request: Request, args: t.RemoveNode) -> t.RemoveNodeAnswer:
-    """Remove a node from the membership, then retire its signing keys and revoke the operators in its folder.
+    """Remove a node from the cluster, retire its signing keys, and revoke the operators whose keys it stored.
 
-    Users whose sessions the node signed must soon sign in again. If a first attempt ended between the two steps, a
-    repeated request retires the keys.
+    Sessions that the node signed become invalid soon afterwards. If an attempt is interrupted after the
+    membership change, a retry completes the remaining steps.
     """
     node_id = args.id
     if node_id in service.members():
@@ -105,7 +108,7 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
             kinds.NOT_FOUND,
             f"The cluster has no node {node_id!r}.",
             field="id",
-            hint=f"See its nodes: {command_line('cluster status')}",
+            hint=f"List the nodes: {command_line('cluster status')}",
         )
     for retirement in service.retirements(node_id):
         await service.write_idempotent(retirement)
@@ -122,9 +125,12 @@ async def transfer_leadership(service: Service, request: Request, args: t.Transf
 
 @handler
 async def download_snapshot(service: Service, request: Request, _: t.DownloadSnapshot) -> web.StreamResponse:
-    """Send the state with all changes that were confirmed before the request, while newer ones are applied."""
+    """Stream a point-in-time snapshot that includes every write committed before the request.
+
+    The node keeps applying new writes during the download.
+    """
     machine = service.machine
-    about = SnapshotDescription(
+    description = SnapshotDescription(
         cluster_id=service.settings.cluster_id,
         node=service.consensus.node_id,
         created_at_ms=service.wall_ms(),
@@ -138,14 +144,18 @@ async def download_snapshot(service: Service, request: Request, _: t.DownloadSna
     )
     response.enable_chunked_encoding()
     await response.prepare(request.http_request)
-    for part in encode(about, state.slices()):
+    for part in encode(description, state.slices()):
         await response.write(part)
-        await asyncio.sleep(0)  # encoding a part takes about a millisecond, and other requests wait meanwhile
+        await asyncio.sleep(0)  # Encoding a part blocks the event loop for about a millisecond.
     await response.write_eof()
     return response
 
 
 @handler
 async def confirm_snapshot(service: Service, request: Request, _: t.ConfirmSnapshot) -> t.Done:
-    """The dispatcher has recorded this act. `tracker doctor` and `/metrics` take the time of the last backup from it."""
+    """Acknowledge that a snapshot was saved.
+
+    There is nothing left to do, because the dispatcher has already recorded the request in the audit log.
+    `tracker doctor` and `/metrics` read the time of the last backup from that entry.
+    """
     return t.Done(revision=service.machine.revision)

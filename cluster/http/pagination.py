@@ -1,8 +1,10 @@
-"""Keyset pagination, for every list that can grow. `TrackerClient` joins the pages again.
+"""Keyset (cursor) pagination for all list responses that can grow. `TrackerClient` reassembles the pages.
 
-Rows are ordered by a key, and the cursor is the key of a page's last row. So any node can serve the next page, and the
-tracker keeps no state between pages. The pages are not a snapshot: together they contain every row that kept its key
-throughout (a member's key changes with the role), and the events after the first page's revision bring them up to date.
+Rows are sorted by a key, and the cursor is the key of the last row on a page. The tracker keeps no state
+between pages, so any node can serve the next page.
+
+The pages do not form a snapshot. Together they contain every row whose key did not change in the meantime,
+and a client can bring them up to date by watching from the first page's revision.
 """
 
 from __future__ import annotations
@@ -19,11 +21,11 @@ from cluster.service.service import Service
 from state_machine.state.meter import METER
 
 PAGE_ROWS_MAX: Final = 2_000
-PAGE_BYTES_MAX: Final = 1 << 20  # of the rows in JSON; a page has at least one row
-PAGE_ACCESSES_MAX: Final = 100_000  # that the views of one page cause, for example to count seeders
-_SCANNED_PER_ROW: Final = 50  # keys that are compared in the time in which one row is listed
+PAGE_BYTES_MAX: Final = 1 << 20  # The JSON size of a page's rows. A page always holds at least one row.
+PAGE_ACCESSES_MAX: Final = 100_000  # Table accesses for building one page's views, such as counting seeders.
+_SCANNED_PER_ROW: Final = 50  # Comparing this many keys is charged as one row.
 
-Key = tuple[int, str]  # unique within a list, which is sorted by it
+Key = tuple[int, str]  # The sort key of a row. It must be unique within its list.
 _Row = TypeVar("_Row")
 _View = TypeVar("_View")
 
@@ -39,8 +41,9 @@ def paginate(
 ) -> tuple[list[_View], str]:
     """Return the views of the rows after the request's cursor, and the next cursor ("" on the last page).
 
-    `view` returns None for a row that the caller may not see. The caller is charged for the page. Raises the
-    `ProblemError` `overloaded` if its quota is used up, unless the list `is_urgent`.
+    `rows` may be in any order. `view` converts a row for the response, or returns None to omit it. The page
+    is charged to the caller's row rate limit. Raises `ProblemError` (`overloaded`) if the caller is over that
+    limit, unless `is_urgent` is set.
     """
     cost = min(len(rows), PAGE_ROWS_MAX) + len(rows) // _SCANNED_PER_ROW
     if is_urgent:
@@ -50,31 +53,41 @@ def paginate(
     after = cursor_key(request)
     remaining = rows if after is None else [row for row in rows if key(row) > after]
     views: list[_View] = []
+    # One extra row shows whether there is another page.
     candidates = heapq.nsmallest(PAGE_ROWS_MAX + 1, remaining, key=key)
-    size_bytes, cursor, accesses_before = 0, "", METER.accesses
+    size_bytes = 0
+    cursor = ""
+    accesses_before = METER.accesses
     for count, row in enumerate(candidates):
         if count == PAGE_ROWS_MAX or METER.accesses - accesses_before > PAGE_ACCESSES_MAX:
             break
-        if (shown := view(row)) is not None:
-            size_bytes += len(msgspec.json.encode(shown))
+        row_view = view(row)
+        if row_view is not None:
+            size_bytes += len(msgspec.json.encode(row_view))
             if views and size_bytes > PAGE_BYTES_MAX:
                 break
-            views.append(shown)
+            views.append(row_view)
         number, name = key(row)
         cursor = f"{number}.{name}"
     else:
-        cursor = ""
+        cursor = ""  # No limit was reached, so this is the last page.
     service.row_rate.owe(request, (METER.accesses - accesses_before) // ACCESSES_PER_ROW - cost)
     return views, cursor
 
 
 def cursor_key(request: Request) -> Key | None:
-    """Return the key after which the page begins; None for the first page."""
+    """Parse the request's cursor into the key after which the page starts.
+
+    Returns None for the first page.
+    """
     number, _, name = request.query.cursor.partition(".")
     return (int(number), name) if number else None
 
 
 def name_range(request: Request) -> tuple[str, int]:
-    """Return after which name the page begins, and how many rows `paginate` needs, for a query with its own index."""
+    """Return the name after which the page starts, and the number of rows that `paginate` needs.
+
+    A query with its own name index uses these values to fetch one page instead of all rows.
+    """
     _, after = cursor_key(request) or (0, "")
     return after, PAGE_ROWS_MAX + 1

@@ -1,4 +1,9 @@
-"""Handlers that redeem invites. The state machine decides whether one is valid, so a node without a quorum grants nothing."""
+"""HTTP handlers that redeem invites: to join a group, register, add a device, use an access key or add a
+node.
+
+Every redemption needs a write or a linearizable read, so a node without a quorum grants nothing. Only the
+hash of an invite's secret is written to the Raft log.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +18,8 @@ from cluster.api import types as t
 from cluster.api.invite_links import hash_of, pin_of
 from cluster.api.network.acceptor import plain_address
 from cluster.http.handlers import handler
+from cluster.http.swarms import certify, problem_of_authority
+from cluster.http.users import last_session_expiry_ms, registration_caller, signed_session
 from cluster.service.authority import Authority, AuthorityError
 from cluster.service.key_peers import session_id_of
 from cluster.service.problems import ProblemError, command_refused
@@ -30,16 +37,13 @@ from state_machine.errors import Error
 from state_machine.invites import DeviceGrant, InvitedNode, KeyGrant, TrackerGrant
 from state_machine.outcomes import Refused
 
-from .swarms import certify, problem_of_authority
-from .users import last_session_expiry_ms, registration_caller, signed_session
-
 
 @handler
 async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.EntryAnswer:
-    hashed = hash_of(args.secret)
-    command = EnterGroup(args.group, hashed, request.user, service.wall_ms())
+    secret_hash = hash_of(args.secret)
+    command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
     return await _redeem_group_invite(
-        service, request, command, request.user, request.request_hash({"secret": hashed})
+        service, request, command, request.user, request.request_hash({"secret": secret_hash})
     )
 
 
@@ -54,20 +58,23 @@ async def register_with_invite(
         request_id=request.request_id,
         is_registration=True,
     )
-    hashed = hash_of(args.secret)
+    secret_hash = hash_of(args.secret)
     await service.claim_tracker()
-    command = RegisterWithInvite(args.user, password_hash, args.group, hashed, service.wall_ms())
-    request_hash = request.request_hash({"password": password_hash, "secret": hashed})
+    command = RegisterWithInvite(args.user, password_hash, args.group, secret_hash, service.wall_ms())
+    request_hash = request.request_hash({"password": password_hash, "secret": secret_hash})
     return await _redeem_group_invite(
-        service, request, command, registration_caller(args.user, hashed), request_hash
+        service, request, command, registration_caller(args.user, secret_hash), request_hash
     )
 
 
 async def _redeem_group_invite(
     service: Service, request: Request, command: AnyCommand, caller: str, request_hash: bytes
 ) -> t.EntryAnswer:
-    """Execute a command that redeems a group invite. Wrong secrets count as failed sign-ins. Raises `ProblemError`."""
-    account = f"/invites/{request.group}"  # no user name contains a "/"
+    """Propose a command that redeems a group invite. Raises `ProblemError`.
+
+    Wrong secrets are throttled like failed sign-ins.
+    """
+    account = f"/invites/{request.group}"  # This cannot collide with a user, because user names have no "/".
     service.attempts.begin(account, request.network, exists=False)
     try:
         outcome = await service.write(request, command, caller=caller, request_hash=request_hash)
@@ -84,10 +91,10 @@ async def _redeem_group_invite(
 
 @handler
 async def login_with_key(service: Service, request: Request, args: t.LoginWithKey) -> t.KeySessionAnswer:
-    """Sign in with an access key.
+    """Sign in with an access key, bind the peer to the key, and issue the peer's certificate.
 
-    A wrong secret does not count as a failed sign-in. Nobody can guess one, and devices with a revoked key must not lock
-    out others behind the same address.
+    Wrong secrets are not throttled as failed sign-ins. Secrets are too long to guess, and devices with a
+    revoked key must not lock out other devices behind the same address.
     """
     body = args.body
     await service.barrier()
@@ -106,52 +113,55 @@ async def login_with_key(service: Service, request: Request, args: t.LoginWithKe
 @handler
 async def redeem_device_invite(service: Service, request: Request, args: t.RedeemDeviceInvite) -> t.Done:
     body = args.body
-    hashed = hash_of(body.secret)
+    secret_hash = hash_of(body.secret)
     await service.barrier()
-    if hashed in service.machine.state.invites_of(DeviceGrant, body.user):
+    if secret_hash in service.machine.state.invites_of(DeviceGrant, body.user):
         # The certificate is discarded. Issuing it proves that the caller has the key of this peer id.
         await certify(service, body.peer_id, body.csr_pem)
     expiries_ms = last_session_expiry_ms(service, body.user), service.token_expiry_ms()
     command = RedeemDeviceInvite(
-        body.user, hashed, body.peer_id, body.name, body.password_hash, service.wall_ms(), *expiries_ms
+        body.user, secret_hash, body.peer_id, body.name, body.password_hash, service.wall_ms(), *expiries_ms
     )
-    request_hash = request.request_hash({"secret": hashed})
+    request_hash = request.request_hash({"secret": secret_hash})
     outcome = await service.write(
-        request, command, caller=registration_caller(body.user, hashed), request_hash=request_hash
+        request, command, caller=registration_caller(body.user, secret_hash), request_hash=request_hash
     )
     return t.Done(revision=outcome.revision)
 
 
 @handler
 async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.JoinAnswer:
-    """Prepare the whole answer first, and redeem the invite last. So a request that fails costs no invite."""
+    """Admit a new node with a tracker invite, and return its certificates.
+
+    The invite is redeemed last, after the response is ready, so that a failed request does not consume it.
+    """
     body = args.body
-    hashed = hash_of(body.secret)
+    secret_hash = hash_of(body.secret)
     with cluster_authority(service) as authority:
         await service.barrier()
-        # Without the secret, a caller causes no work and no entry in the log.
-        invite = service.machine.state.invites_of(TrackerGrant).get(hashed)
-        if invite is None or (invite.issuer and invite.issuer.node_id) not in {None, *service.members()}:
+        # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
+        # entries.
+        invite = service.machine.state.invites_of(TrackerGrant).get(secret_hash)
+        if invite is None:
             raise command_refused(Refused(Error.INVITE_INVALID))
-        answer = await authority.certify_node(body)
+        issuing_node = invite.issuer.node_id if invite.issuer else None
+        if issuing_node is not None and issuing_node not in service.members():
+            raise command_refused(Refused(Error.INVITE_INVALID))
+        response = await authority.certify_node(body)
     account = None
     if body.account is not None:
         user, password = body.account.user, body.account.password
-        account = (
-            user,
-            await service.passwords.hash(
-                password, owner=request.owner, user=user, request_id=hashed, is_registration=True
-            ),
+        password_hash = await service.passwords.hash(
+            password, owner=request.owner, user=user, request_id=secret_hash, is_registration=True
         )
+        account = (user, password_hash)
     key = certificates.key_fingerprint(certificates.request_key(body.csr_pem))
-    node, address = (
-        InvitedNode(body.id, body.raft, body.http, key),
-        plain_address(request.http_request.remote or ""),
-    )
+    node = InvitedNode(body.id, body.raft, body.http, key)
+    address = plain_address(request.http_request.remote or "")
     await service.write_idempotent(
-        RedeemTrackerInvite(hashed, pin_of(answer.ca_pem), node, account, address, service.wall_ms())
+        RedeemTrackerInvite(secret_hash, pin_of(response.ca_pem), node, account, address, service.wall_ms())
     )
-    return answer
+    return response
 
 
 @contextmanager

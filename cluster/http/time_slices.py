@@ -1,11 +1,12 @@
-"""Round-robin scheduling of request handlers on the event loop.
+"""Fair CPU scheduling for request handlers: round-robin time slices on top of the asyncio event loop.
 
-asyncio runs every ready task before it polls sockets and timers again. A thousand cheap requests of one caller can
-therefore block Raft's heartbeats, and all other callers, for seconds. This scheduler measures the time that each caller's
-handlers run. A caller who has used up a time slice continues in a later iteration of the loop.
+asyncio runs every ready task before it polls sockets and timers again. A thousand cheap requests from one
+caller could therefore delay Raft's heartbeats and all other callers for seconds. The dispatcher runs handlers
+through `TimeSlices`, which measures how long each caller's handlers run. Once a caller has used up its slice,
+its handlers wait for a later iteration of the loop.
 
-It never leaves the loop idle, so a caller who is alone still gets the whole node. Because it measures time, it also covers
-work that no quota counts.
+The scheduler is work-conserving: a lone caller still gets the whole node. Because it measures time, it also
+covers work that no quota counts.
 """
 
 from __future__ import annotations
@@ -20,20 +21,22 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-SLICE_SECONDS: Final = 0.004
-_WAKEUPS_MAX: Final = 32  # of one caller's waiting handlers in one iteration
+SLICE_SECONDS: Final = 0.004  # The run time per caller in one iteration of the event loop.
+_WAKEUPS_MAX: Final = 32  # The waiting handlers of one caller that are woken per iteration.
 
 
 @dataclass(slots=True)
 class _Account:
-    used_seconds: float = 0.0  # in the current iteration of the loop
+    used_seconds: float = 0.0  # Run time in the current iteration of the event loop.
     waiting: deque[asyncio.Future[None]] = field(default_factory=deque)
 
 
 class TimeSlices:
+    """Drives coroutines step by step, and delays the steps of callers that have used up their time slice."""
+
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
-        self._accounts: dict[Hashable, _Account] = {}  # of the callers who have just run, or who wait
+        self._accounts: dict[Hashable, _Account] = {}  # Only the callers that have just run or are waiting.
 
     @types.coroutine
     def run(self, caller: Hashable, handler: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
@@ -41,34 +44,40 @@ class TimeSlices:
         error: BaseException | None = None
         while True:
             try:
-                if error is None:  # a cancellation is delivered without delay
+                if error is None:  # A cancellation or other exception is delivered without waiting.
                     yield from self._wait_for_slice(caller)
             except BaseException as interruption:
                 error = interruption
             started_at = self._clock()
             try:
                 awaited = handler.send(None) if error is None else handler.throw(error)
-            except StopIteration as end:
-                result: T = end.value
+            except StopIteration as stop:
+                result: T = stop.value
                 return result
             finally:
                 error = None
                 self._account(caller).used_seconds += self._clock() - started_at
             try:
+                # Pass whatever the handler awaits on to the asyncio task, as `await` would.
                 yield awaited
             except BaseException as interruption:
                 error = interruption
 
     def _wait_for_slice(self, caller: Hashable) -> Generator[Any, None, None]:
         account = self._account(caller)
-        must_wait, enqueue = bool(account.waiting), account.waiting.append
+        must_wait = bool(account.waiting)  # Do not overtake the caller's queued handlers.
+        was_woken = False
         while must_wait or account.used_seconds >= SLICE_SECONDS:
             turn = asyncio.get_running_loop().create_future()
-            enqueue(turn)
+            if was_woken:
+                # The slice ran out before this handler could run, so it keeps its position at the front.
+                account.waiting.appendleft(turn)
+            else:
+                account.waiting.append(turn)
             yield from turn
-            # A handler that was woken in vain keeps its place at the front.
             account = self._account(caller)
-            must_wait, enqueue = False, account.waiting.appendleft
+            must_wait = False
+            was_woken = True
 
     def _account(self, caller: Hashable) -> _Account:
         if (account := self._accounts.get(caller)) is None:

@@ -1,4 +1,8 @@
-"""Handlers for tokens, their revocations, and the keys that verify them."""
+"""HTTP handlers for access tokens, their revocations, and the public keys that verify them.
+
+A token is a signed statement that a peer belongs to a member of a group. Other peers verify it without
+contacting a tracker, so they also fetch the revocations and confirm which ones they have stored.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +31,7 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
     if request.is_of_key and peer_of_session(request.session.session_id) != args.peer_id:
         raise not_your_peer(args.peer_id)
     require_signing(service)
+    # Tokens have a resolution of whole seconds.
     issued_at_ms = service.wall_ms() // 1000 * 1000
     expires_at_ms = within_key(
         service, request.user, issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
@@ -55,7 +60,7 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
 async def list_revocations(
     service: Service, request: Request, args: t.ListRevocations
 ) -> t.RevocationsAnswer:
-    # A revocation that is renewed gets a higher epoch, so it moves to a later page and is never missed.
+    # A renewed revocation gets a higher epoch, so it moves to a later page and is never missed.
     revocations, cursor = paginate(
         service,
         request,
@@ -64,7 +69,9 @@ async def list_revocations(
         view=lambda row: t.RevocationView(
             group=args.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
         ),
-        is_urgent=True,  # a member who inflates other lists must not use up the quota that this one needs
+        # Revocations must stay readable even if a member has inflated other lists to exhaust the caller's
+        # quota.
+        is_urgent=True,
     )
     return t.RevocationsAnswer(
         revocations=revocations, next=cursor, settings=service.group_settings(args.group)
@@ -73,6 +80,7 @@ async def list_revocations(
 
 @handler
 async def list_unaware_peers(service: Service, request: Request, args: t.ListUnawarePeers) -> t.UnawareAnswer:
+    """List the peers that have not confirmed the revocation of a user's tokens."""
     state = service.machine.state
     if args.user != request.user:  # Members ask about themselves after they have removed a device.
         require_admin(state, args.group, request.user)
@@ -86,6 +94,7 @@ async def list_unaware_peers(service: Service, request: Request, args: t.ListUna
 
 @handler
 async def note_heard(service: Service, request: Request, args: t.NoteHeard) -> t.Done:
+    """Record that a peer has stored all revocations up to an epoch."""
     peer_id, epoch = args.peer_id, args.epoch
     if epoch > (service.machine.state.heard_epochs.get(peer_id) or 0):
         await service.write_for(request, NoteHeard(peer_id, request.user, epoch))

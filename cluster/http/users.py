@@ -1,4 +1,7 @@
-"""Handlers for users: registration, sign-in, sessions and passwords."""
+"""HTTP handlers for user accounts: registration, sign-in, sign-out and password changes.
+
+Other handlers use this module's helpers to sign sessions and to check passwords.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
         service.wall_ms(),
         hash_of(args.invite) if args.invite else "",
     )
-    # The hash of the request enters the log, so it must be made from hashes of the secrets.
+    # The request hash is written to the Raft log, so it is computed from the hashes of the secrets.
     secret_fields = {"password": password_hash, "invite": command.invite_hash}
     request_hash = request.request_hash(secret_fields)
     outcome = await service.write(
@@ -53,25 +56,30 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
 
 
 def registration_caller(user: str, secret_hash: str) -> str:
-    """Return the caller under which the state remembers the id of a request that has no session.
+    """Return the caller name under which the idempotency cache stores a request that has no session.
 
-    Whoever can send requests as a caller can make its request ids too old (`state_machine/state/answered_requests.py`).
-    Anyone can claim a user's name, so the caller also depends on the invite's secret. No user name contains a "/".
+    Anyone who can send requests under a caller name can push that caller's request ids out of the cache.
+    Anyone can claim a user name, so the caller name also depends on the invite's secret. The leading "/"
+    cannot occur in a user name.
     """
     return f"/{hash_of(f'{secret_hash}/{user}')}"[: limits.USER_NAME_CHARS_MAX]
 
 
 @handler
 async def login(service: Service, request: Request, args: t.Login) -> t.SessionAnswer:
-    """Sign a new session. The replicated state does not change: it only records revoked sessions."""
+    """Check the password and sign a new session.
+
+    Nothing is written, because the state records only revocations.
+    """
     await service.barrier()
     state = service.machine.state
     password_hash, epoch = queries.password_hash(state, args.user), queries.session_epoch(state, args.user)
     session_id, fast_hash = secrets.token_urlsafe(18), hash_of(args.password)
+    # A device's own password is random, so a fast hash is enough. Other passwords need the argon2 check.
     if peer_id := queries.peer_with_password(state, args.user, fast_hash):
         session_id = computer_session_id(peer_id, fast_hash, session_id)
-    is_right = peer_id or await check_password(service, request, args.user, args.password, password_hash)
-    if not is_right or epoch is None:
+    is_correct = peer_id or await check_password(service, request, args.user, args.password, password_hash)
+    if not is_correct or epoch is None:
         raise ProblemError(kinds.BAD_CREDENTIALS, "The user or the password is wrong.")
     if queries.is_disabled(state, args.user):
         raise ProblemError(
@@ -81,7 +89,10 @@ async def login(service: Service, request: Request, args: t.Login) -> t.SessionA
 
 
 def signed_session(service: Service, user: str, session_id: str, epoch: int) -> t.SessionAnswer:
-    """Return a session that this node has signed, valid for `session_seconds` from now."""
+    """Sign a session that is valid for `session_seconds`.
+
+    Raises `ProblemError` if this node cannot sign now.
+    """
     require_signing(service)
     claims = SessionClaims(
         user=user,
@@ -98,22 +109,25 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
 
 
 def within_key(service: Service, user: str, expires_ms: int) -> int:
-    """Return the expiry for a session or token. Those of an access key end with it."""
+    """Cap the expiry of a session or token at the expiry of the access key, if `user` is one."""
     key = service.machine.state.key_of(user)
     return min(expires_ms, key.expires_ms) if key else expires_ms
 
 
 def session_expiry_ms(service: Service, user: str) -> int:
-    """Return the time at which a session expires that is issued now."""
-    # After a wrong clock the floor can be far ahead. Sessions count in whole seconds.
+    """Return the expiry for a session that is issued now, in Unix epoch ms."""
+    # A session must expire after the user's revocation floor, which can be far in the future after a clock
+    # error. Session times have a resolution of whole seconds.
     above_floor_ms = queries.session_floor_ms(service.machine.state, user) + 1000
     return max(service.wall_ms() + round(service.settings.session_seconds * 1000), above_floor_ms)
 
 
 def last_session_expiry_ms(service: Service, user: str) -> int:
-    """Return when all present sessions of the user have expired, even if this node's clock is behind now.
+    """Return a time by which all existing sessions of the user will have expired, even if this clock is
+    behind.
 
-    No key signs for longer than `signing_key_seconds`, so the newest key limits when they were issued.
+    No key signs for longer than `signing_key_seconds`, so the age of the newest key bounds when they were
+    issued.
     """
     newest_ms = max((key.added_ms for _, key in service.machine.state.signing_keys.items()), default=0)
     seconds = service.settings.signing_key_seconds + service.settings.session_seconds
@@ -127,7 +141,7 @@ async def check_password(
     service.attempts.begin(user, request.network, exists=password_hash is not None)
     try:
         is_correct = await service.passwords.verify(password, password_hash, owner=request.owner)
-    except ProblemError:  # too many passwords are waiting, and this one was not checked
+    except ProblemError:  # The hashing queue is full, so the password was not checked.
         service.attempts.cancel(user, request.network)
         raise
     if is_correct:
@@ -137,7 +151,9 @@ async def check_password(
 
 def require_signing(service: Service) -> None:
     """Raise `ProblemError` unless other nodes would accept what this node signs now."""
-    service.require_right_clock()  # again: a node that has just started hears the other clocks while the request waits
+    # Check again, because a node that has just started may have learned its clock skew while the request
+    # waited.
+    service.require_right_clock()
     if not service.keys.ready:
         raise ProblemError(
             kinds.UNAVAILABLE,
@@ -148,8 +164,11 @@ def require_signing(service: Service) -> None:
 
 @handler
 async def logout(service: Service, request: Request, _: t.Logout) -> t.Done:
-    """End the session, even if it seems expired. Does nothing when it has ended already."""
-    # A node that is behind would take a session for ended that was signed after a change of password.
+    """Revoke the caller's session, even if it appears to be expired.
+
+    Does nothing if it is already revoked.
+    """
+    # A lagging node would mistake a session that was signed after a password change for a revoked session.
     await service.barrier()
     if not service.sessions.is_valid(request.session):
         return t.Done()
@@ -157,7 +176,7 @@ async def logout(service: Service, request: Request, _: t.Logout) -> t.Done:
     # The peer may have renewed the session. Keep the revocation until the last session with this id has expired.
     expires_at_ms = max(session.expires_at_ms, session_expiry_ms(service, session.user))
     command = RevokeSession(session.user, session.session_id, expires_at_ms, service.token_expiry_ms())
-    # The route has no parameters, so only the session id distinguishes this request from that for another session.
+    # The route has no parameters, so only the session id distinguishes the sign-outs of two sessions.
     request_hash = request.request_hash({"session_id": session.session_id})
     outcome = await service.write_without_session_check(request, command, request_hash)
     return t.Done(revision=outcome.revision)
@@ -170,21 +189,21 @@ async def whoami(service: Service, request: Request, _: t.Whoami) -> t.WhoAnswer
 
 @handler
 async def change_password(service: Service, request: Request, args: t.ChangePassword) -> t.Done:
-    """Change the password, which ends all sessions of the user.
+    """Change the password, and revoke all sessions of the user.
 
-    A repeated request therefore arrives with an ended session and with the former password. It is passed to the state
-    machine without these checks, and gets the first answer.
+    A retry therefore arrives with a revoked session and the old password. It skips both checks, and the state
+    machine returns the original result from the idempotency cache.
     """
     await service.barrier()
     state = service.machine.state
-    is_repeated = state.requests.find(request_key(request.user, request.request_id)) is not None
-    if not is_repeated:
+    is_retry = state.requests.find(request_key(request.user, request.request_id)) is not None
+    if not is_retry:
         if not service.sessions.is_valid(request.session):
             raise session_ended(request.user)
         if not await _may_change_password(service, request, args.password):
             raise ProblemError(
                 kinds.BAD_CREDENTIALS,
-                "The present password is wrong.",
+                "The current password is wrong.",
                 field="password",
                 hint="Nothing was changed. Try again with the password that you sign in with.",
             )
@@ -200,7 +219,11 @@ async def change_password(service: Service, request: Request, args: t.ChangePass
 
 
 async def _may_change_password(service: Service, request: Request, password: str) -> bool:
-    """A computer's own password does not replace one that the user has chosen: that one is the remedy against a thief."""
+    """Return whether `password` authorizes a password change.
+
+    A device's own password cannot replace a password that the user chose, because the user needs the chosen
+    password to recover from a stolen device.
+    """
     state, user = service.machine.state, request.user
     if queries.peer_with_password(state, user, hash_of(password)):
         return not queries.has_chosen_password(state, user)

@@ -1,7 +1,7 @@
-"""The handler of `GET /v1/watch`, which streams events to the caller (server-sent events).
+"""The HTTP handler for `GET /v1/watch`, which streams state changes as server-sent events (SSE).
 
-`dispatcher.py` calls the handler, which opens and closes the stream. In between, `cluster/service/watch/hub.py` writes
-the events to a `StreamSink`.
+The handler validates the request, registers a `StreamSink` with the `WatchHub`, and keeps the response open.
+The hub decides which events to write to the sink.
 """
 
 from __future__ import annotations
@@ -25,27 +25,29 @@ from cluster.service.watch.history import HistoryGoneError
 from cluster.service.watch.hub import normal_prefix
 
 PREFIXES_MAX: Final = 256
-_HEARTBEAT_SECONDS_MAX: Final = 10.0  # only a write shows that a caller has vanished
-_LINGER_SECONDS: Final = 5.0  # for a slow caller to read the last event, which says why the stream ends
+_HEARTBEAT_SECONDS_MAX: Final = 10.0  # Only a write detects that a client has disappeared.
+_LINGER_SECONDS: Final = 5.0  # The time that a slow client gets to read the final `end` event.
 
 
 class StreamSink:
-    """The connection of one stream.
+    """The hub's `Sink` for one HTTP connection.
 
-    A short event for a caller that keeps up is written at once, without waking a task. Everything else waits in a
-    queue, which `send_until_end` sends in slices.
+    If nothing is queued, a small event is written directly to the transport, without waking a task. All other
+    data is queued, and `send_until_end` sends it in chunks.
     """
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
-        # The queue is not empty at first, so that no event is written before the headers.
+        # The queue starts with the SSE reconnection delay, which also keeps events from overtaking the
+        # headers.
         self._queue = bytearray(b"retry: 500\n\n")
-        self._is_due = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._has_ended = False
-        # Otherwise the system takes megabytes for a slow caller, and a revocation waits behind them.
+        # Without this limit, the kernel buffers megabytes for a slow client, and revocations wait behind
+        # them.
         with suppress(AttributeError, OSError):
-            line = transport.get_extra_info("socket")
-            line.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, SLICE_BYTES)
+            connection = transport.get_extra_info("socket")
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, SLICE_BYTES)
 
     async def send_until_end(self, response: web.StreamResponse) -> None:
         """Send the queue until the hub ends the stream. Raises ConnectionError."""
@@ -55,17 +57,18 @@ class StreamSink:
                 del self._queue[:SLICE_BYTES]
                 await response.write(data)
             else:
-                self._is_due.clear()
-                await self._is_due.wait()
+                self._wakeup.clear()
+                await self._wakeup.wait()
 
     def write(self, data: bytes) -> None:
         if self.is_closed():
             return
         if self.queued_bytes() or len(data) > SLICE_BYTES:
             self._queue += data
-            self._is_due.set()
+            self._wakeup.set()
         else:
-            self._transport.write(b"%x\r\n%b\r\n" % (len(data), data))  # a chunk (RFC 9112, 7.1)
+            # Chunked coding (RFC 9112, section 7.1).
+            self._transport.write(b"%x\r\n%b\r\n" % (len(data), data))
 
     def queued_bytes(self) -> int:
         # A closed TLS transport raises when it is asked for the size of its buffer.
@@ -77,7 +80,7 @@ class StreamSink:
     def end(self) -> None:
         if not self._has_ended:
             self._has_ended = True
-            self._is_due.set()
+            self._wakeup.set()
             asyncio.get_running_loop().call_later(_LINGER_SECONDS, self.abort)
 
     def abort(self) -> None:
@@ -94,7 +97,7 @@ async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamRes
     if since is not None:
         await _wait_for_revision(service, since)
     if request.http_request.transport is None:
-        raise ConnectionResetError("the caller has left")
+        raise ConnectionResetError("the client has disconnected")
     sink = StreamSink(request.http_request.transport)
     try:
         service.check_session(request)
@@ -109,7 +112,7 @@ async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamRes
 
 
 def _heartbeat_rounds(service: Service, request: Request) -> int:
-    """Return in one of how many rounds the caller gets a heartbeat. The default is every round."""
+    """Convert the requested heartbeat interval to a number of the hub's heartbeat rounds, at least 1."""
     seconds = min(request.query.heartbeat_ms / 1000, _HEARTBEAT_SECONDS_MAX)
     return max(1, int(seconds / service.settings.heartbeat_seconds))
 
@@ -130,36 +133,39 @@ async def _stream(request: Request, sink: StreamSink) -> web.StreamResponse:
 
 
 def _prefixes(request: Request) -> tuple[str, ...]:
-    asked = request.query.prefix or ["/"]
-    if len(asked) > PREFIXES_MAX:
+    requested = request.query.prefix or ["/"]
+    if len(requested) > PREFIXES_MAX:
         raise ProblemError(kinds.INVALID, f"At most {PREFIXES_MAX} prefixes can be watched.", field="prefix")
     prefixes = []
-    for prefix in asked:
-        normal = normal_prefix(prefix)
-        if normal is None:
+    for prefix in requested:
+        normalized = normal_prefix(prefix)
+        if normalized is None:
             raise ProblemError(
                 kinds.INVALID,
                 "A prefix is a resource path without /v1, such as /groups/NAME/files.",
                 field="prefix",
             )
-        prefixes.append(normal)
+        prefixes.append(normalized)
     return tuple(dict.fromkeys(prefixes))
 
 
 def _since(request: Request) -> int | None:
-    """Return the revision after which the stream begins. A browser that reconnects sends the latest one in a header."""
-    last = request.http_request.headers.get("Last-Event-ID", "")
-    if last.isascii() and last.isdigit() and len(last) <= 18:
-        return int(last)
+    """Return the revision to resume after.
+
+    A reconnecting browser's Last-Event-ID header overrides the query.
+    """
+    last_event_id = request.http_request.headers.get("Last-Event-ID", "")
+    if last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) <= 18:
+        return int(last_event_id)
     since: int | None = request.query.since
     return since
 
 
 async def _wait_for_revision(service: Service, since: int) -> None:
-    """Wait until this node has reached the revision. Raises `ProblemError` when it does not.
+    """Wait until this node has applied revision `since`. Raises `ProblemError` on timeout.
 
-    After the read barrier, this node is not behind any answer of the cluster. So a caller with a higher revision has
-    it from before the cluster was restored from a backup.
+    After the read barrier, this node has every committed revision. A higher revision can only come from
+    before the cluster was restored from a backup, so the error tells the client to list the resources again.
     """
     if not await service.wait_for_revision(since, service.settings.watch_ahead_seconds):
         raise _history_gone(service, since)

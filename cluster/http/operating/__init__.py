@@ -1,1 +1,1 @@
-"""What only operators may do: the operators themselves, and the people of the cluster."""
+"""HTTP handlers for cluster administration: nodes, operators, CA rotation and users."""

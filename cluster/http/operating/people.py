@@ -1,4 +1,4 @@
-"""Handlers with which operators manage users, their groups and their quotas."""
+"""HTTP handlers for operators to administer users: password resets, listing, data export and quotas."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from state_machine.rules.files import file_info
 
 @handler
 async def reset_password(service: Service, request: Request, args: t.ResetPassword) -> t.Done:
-    """Set a new password without the present one. Ends all sessions of the user."""
+    """Set a user's password without requiring the current one, and revoke all sessions of the user."""
     user = args.user
     password_hash = await service.passwords.hash(
         args.new_password, owner=request.owner, user=user, request_id=request.request_id
@@ -44,6 +44,11 @@ async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.Us
 
 @handler
 async def export_user(service: Service, request: Request, args: t.ExportUser) -> t.UserExportAnswer:
+    """Return one page of the data that the cluster stores about a user.
+
+    File versions and audit log entries share one cursor. The peers and join requests are only on the first
+    page.
+    """
     state, name = service.machine.state, args.user
     user = _user(service, name)
     rows: list[tuple[Key, t.FileView | t.GroupLogView]] = []

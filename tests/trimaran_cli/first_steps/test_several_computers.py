@@ -150,7 +150,7 @@ def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, com
         await at.as_session(session).create_invite(grant, "0" * 64, kept_password="not the password")
         await at.as_session(session).change_password(own, "chosen by a thief")
 
-    with pytest.raises(ApiProblem, match="present password is wrong"):
+    with pytest.raises(ApiProblem, match="current password is wrong"):
         ask(ana, take_over)
     done = desktop.run("passwd", "--password-stdin", stdin="chosen by dan\nanother of dan\n")
     assert done.returncode == 0, done.stderr

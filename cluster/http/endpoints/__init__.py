@@ -1,0 +1,1 @@
+"""The HTTP handlers that users and peers call, one module per resource."""
