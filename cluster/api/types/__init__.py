@@ -1,10 +1,11 @@
-"""The operations of the tracker's HTTP API that have a handler, and the types of all responses. One module per subject.
+"""The schema of the tracker's HTTP API: operations, request bodies and responses, one module per resource.
 
-Operations that are written to the log as they are belong to `state_machine.commands`. `state_machine.operations` explains
-how both are declared.
+An `Operation` declares a request's parameters and response type, and its `@Route` declares the method, path
+and access rules. The server, the client and the OpenAPI document are all driven by these declarations.
+Commands that go to the Raft log unchanged are declared in `state_machine.commands` instead.
 
-Field names are part of the API. Fields named `..._at_ms` are milliseconds since the Unix epoch. The other times are text
-in the form of RFC 3339.
+Field names are part of the API, and docstrings appear in the API reference. Fields named `..._at_ms` are
+milliseconds since the Unix epoch. Fields named `..._at` are RFC 3339 timestamps.
 """
 
 from state_machine.fields import *

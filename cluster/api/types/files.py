@@ -1,4 +1,4 @@
-"""Operations that read files, their versions, and removed files."""
+"""API operations that read files, their versions, and removed files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WithCopies = Annotated[bool, Meta(description="Count the copies of each version"
 
 
 class FilesAnswer(Page, frozen=True, kw_only=True):
-    """The pages are in the order of `file_id`, which a rename does not change."""
+    """One page of a group's files, ordered by `file_id`, which is stable across renames."""
 
     files: list[FileView]
 
@@ -39,7 +39,7 @@ class ShowFile(Operation[FileAnswer]):
 
 
 class VersionsAnswer(Page, frozen=True, kw_only=True):
-    """The listed versions of a file, the oldest first. The last is the current one."""
+    """One page of a file's retained versions, oldest first. The last version is the current one."""
 
     versions: list[FileView]
 
@@ -54,7 +54,10 @@ class ListVersions(Operation[VersionsAnswer]):
 
 
 class RemovedAnswer(Page, frozen=True, kw_only=True):
-    """Admins get all files; members those that were removed since they joined. `era` is as in `DutiesAnswer`."""
+    """One page of removed files. Admins see all of them, and members see the files removed since they joined.
+
+    `era` changes when the cluster is restored from a snapshot.
+    """
 
     files: list[RemovedView]
     era: int
@@ -62,6 +65,6 @@ class RemovedAnswer(Page, frozen=True, kw_only=True):
 
 @Route("GET", "/v1/groups/{group}/removed", role="member", allows_keys=True)
 class ListRemoved(Operation[RemovedAnswer]):
-    """List the removed files that replicas hold."""
+    """List the removed files that replicas still store."""
 
     group: str

@@ -1,4 +1,4 @@
-"""Operations that read groups, their members, settings and audit logs."""
+"""API operations that read groups, their members, settings and audit logs."""
 
 from __future__ import annotations
 
@@ -22,14 +22,16 @@ class GroupsAnswer(Page, frozen=True, kw_only=True):
 class ListGroups(Operation[GroupsAnswer]):
     """List the groups that the caller may see."""
 
-    own: Annotated[
-        bool, Meta(description="Only the groups in which the caller is a member or asks to join")
-    ] = False
+    own: Annotated[bool, Meta(description="Only the groups that the caller is in or has asked to join")] = (
+        False
+    )
 
 
 class GroupAnswer(Page, frozen=True, kw_only=True):
-    """`members` is empty when the caller is not a member of the group. `member_count` is always set. Access keys are
-    in neither."""
+    """A group with one page of its members. Access keys are neither listed nor counted.
+
+    For a non-member, `role` is null and `members` is empty, but `member_count` is still set.
+    """
 
     name: str
     owner: str
@@ -69,7 +71,7 @@ class JoinRequestsAnswer(Page, frozen=True, kw_only=True):
 
 @Route("GET", "/v1/groups/{group}/join-requests", role="admin")
 class ListJoinRequests(Operation[JoinRequestsAnswer]):
-    """List the requests to join."""
+    """List the pending requests to join a group."""
 
     group: str
 

@@ -1,7 +1,7 @@
-"""Operations that create, list and redeem invites, including access keys.
+"""API operations that create, list and redeem invites, including access keys.
 
-The creator of an invite chooses its secret, and sends only the hash. Without `valid_seconds`, an invite gets the default
-lifetime of its type.
+The client that creates an invite generates the secret, and sends only its hash. Without `valid_seconds`, an
+invite gets the default lifetime of its type.
 """
 
 from __future__ import annotations
@@ -33,8 +33,11 @@ ClusterInviteType = Literal["account", "tracker"]
 
 
 class DeviceGrantBody(Body, frozen=True, kw_only=True, tag="device"):
-    """Lets one more device sign in as the caller. `peer_id` is the inviting device. With `is_for_copy`, a copy of that
-    device's home redeems the invite, to get a key of its own."""
+    """Lets one more device sign in as the caller.
+
+    `peer_id` is the inviting device. `is_for_copy` marks an invite that a clone of that device's home redeems
+    to get its own key.
+    """
 
     peer_id: PeerId
     is_for_copy: bool = False
@@ -47,11 +50,12 @@ class TrackerGrantBody(Body, frozen=True, kw_only=True, tag="tracker"):
 
 
 class InviteView(Struct, frozen=True, kw_only=True):
-    """An invite with the fields of its grant. The id of an access key is its name.
+    """An invite, with the fields of its grant. The id of an access key is its name.
 
-    `user` is the name under which an access key or an invited device acts. `computers` counts the devices that have run
-    with a key within the last hour, and `running` those that run now. `node` has redeemed a tracker invite, so it has the
-    CA's key, but is not a member yet.
+    `used` counts the redemptions, and `uses` is their limit. `user` is the name under which an access key or
+    an invited device acts. For an access key, `computers` counts the devices that were online within the last
+    hour, and `running` counts the devices that are online now. `node` is the node that has redeemed a tracker
+    invite: it has the CA's key, but is not a member yet.
     """
 
     id: str
@@ -74,7 +78,7 @@ class InviteView(Struct, frozen=True, kw_only=True):
 
 
 class InviteAnswer(Answer, frozen=True, kw_only=True):
-    """`makes_accounts` says whether people without an account can redeem a group invite."""
+    """A new invite. `makes_accounts` is true for a group invite that people without an account can redeem."""
 
     invite: InviteView
     makes_accounts: bool = False
@@ -90,8 +94,8 @@ class InvitesAnswer(Page, frozen=True, kw_only=True):
 class CreateInvite(Operation[InviteAnswer]):
     """Create a group invite, an access key or a device invite.
 
-    For a device invite, `kept_password` is the password that the inviting device stores. If it is the account's password,
-    removing that device revokes it.
+    For a device invite, `kept_password` is the password that the inviting device stores. If that is the
+    account's password, removing the device also revokes the password.
     """
 
     grant: GroupGrant | KeyGrant | DeviceGrantBody
@@ -126,7 +130,7 @@ class ListClusterInvites(Operation[InvitesAnswer]):
 
 @Route("DELETE", "/v1/cluster/invites/{invite_type}/{invite_id}", Access.OPERATOR, allows_nodes=True)
 class RevokeClusterInvite(Operation[InvitesRevokedAnswer]):
-    """Revoke an account invite or a tracker invite, or with `all` every one of the type."""
+    """Revoke an account invite or a tracker invite. The id `all` revokes every invite of the type."""
 
     invite_type: ClusterInviteType
     invite_id: str
@@ -145,9 +149,10 @@ class RecoverUser(Operation[InviteAnswer]):
 
 
 class EntryAnswer(Answer, frozen=True, kw_only=True):
-    """`asked`: the user has asked to join, and an admin must accept. Otherwise the user is a member now.
+    """The result of redeeming a group invite.
 
-    `is_invite_void`: the invite is not valid, but the user was a member already.
+    If `asked` is true, a join request now awaits an admin's approval. Otherwise the user is a member.
+    `is_invite_void` is true if the invite was invalid, but the user was already a member.
     """
 
     asked: bool
@@ -156,7 +161,7 @@ class EntryAnswer(Answer, frozen=True, kw_only=True):
 
 @Route("POST", "/v1/groups/{group}/entries")
 class EnterGroup(Operation[EntryAnswer]):
-    """Enter a group with an invite."""
+    """Join a group with an invite."""
 
     group: str
     secret: InviteSecret
@@ -164,7 +169,7 @@ class EnterGroup(Operation[EntryAnswer]):
 
 @Route("POST", "/v1/groups/{group}/accounts", Access.OPEN, counts_as_registration=True)
 class RegisterWithInvite(Operation[EntryAnswer]):
-    """Register, and enter a group with an invite."""
+    """Create an account and join a group with an invite."""
 
     group: str
     secret: InviteSecret
@@ -173,19 +178,19 @@ class RegisterWithInvite(Operation[EntryAnswer]):
 
 
 class NewComputerBody(Body, frozen=True, kw_only=True):
-    """The computer then signs in with its password, which must be random, with at least 128 bits."""
+    """A new device. It then signs in with its own password, which must have at least 128 random bits."""
 
     user: UserName
     secret: InviteSecret
     peer_id: PeerId
-    csr_pem: Annotated[str, Meta(max_length=8192)]  # shows that the caller has the peer's key
+    csr_pem: Annotated[str, Meta(max_length=8192)]  # Proves that the caller has the peer's key.
     name: ComputerName
     password_hash: Sha256
 
 
 @Route("POST", "/v1/peers", Access.OPEN, counts_as_registration=True)
 class RedeemDeviceInvite(Operation[Done]):
-    """Add a device with a device invite, and give it a password of its own."""
+    """Add a device with a device invite, and give the device its own password."""
 
     body: NewComputerBody
 
@@ -193,14 +198,14 @@ class RedeemDeviceInvite(Operation[Done]):
 class KeySessionBody(Body, frozen=True, kw_only=True):
     secret: InviteSecret
     peer_id: PeerId
-    csr_pem: Annotated[str, Meta(max_length=8192)]  # shows that the caller has the peer's key
+    csr_pem: Annotated[str, Meta(max_length=8192)]  # Proves that the caller has the peer's key.
     name: ComputerName
 
 
 class KeySessionAnswer(SessionAnswer, frozen=True, kw_only=True):
-    """The session is only for this peer, which is bound to the key now."""
+    """A session that is valid only for this peer, which is now bound to the access key."""
 
-    certificate_pem: str  # as in `PeerAnswer`
+    certificate_pem: str  # The peer's certificate, followed by its issuer's. Empty in an insecure cluster.
 
 
 @Route("POST", "/v1/groups/{group}/sessions", Access.OPEN, retry="safe", needs_clock=True)
@@ -223,18 +228,20 @@ class JoinBody(Body, frozen=True, kw_only=True, omit_defaults=True):
     secret: str
     http: Address
     raft: Address
-    csr_pem: str  # certificate request for the node's own key
-    peer_ca_csr_pem: str  # certificate request for the node's peer authority, which certifies peers
-    account: NewAccount | None = None  # is registered in the same step
+    csr_pem: str  # The certificate request for the node's own key.
+    peer_ca_csr_pem: str  # The certificate request for the node's intermediate CA, which certifies peers.
+    account: NewAccount | None = None  # An account to register atomically with the join.
 
 
 class JoinAnswer(Answer, frozen=True, kw_only=True):
+    """The certificates and the list of members that a new node needs to join the cluster."""
+
     cluster_id: str
     ca_pem: str
     certificate_pem: str
     peer_ca_certificate_pem: str
     members: list[AddNodeBody]
-    ca_key_pem: str = ""  # with it, the new node can also invite nodes and renew certificates
+    ca_key_pem: str = ""  # The CA's private key, which lets the new node invite nodes and renew certificates.
 
 
 @Route("POST", "/v1/cluster/joins", Access.INVITE, retry="safe")

@@ -1,4 +1,4 @@
-"""Operations on the nodes of the cluster: status, membership, certificates, snapshots and monitoring."""
+"""API operations on the cluster's nodes: status, membership, certificates, snapshots and monitoring."""
 
 from __future__ import annotations
 
@@ -14,32 +14,37 @@ from state_machine.operations import Access, Answer, Body, Done, Operation, Rout
 
 
 class NodeView(Struct, frozen=True, kw_only=True):
+    """One member of the cluster, as the responding node sees it."""
+
     id: str
-    address: str  # the node's HTTP URL
-    raft: str
+    address: str  # The node's HTTP URL.
+    raft: str  # The node's Raft address.
     role: Literal["leader", "follower", "candidate", "learner", "removed"]
     reachable: bool
-    applied: int
-    committed: int
-    key_fingerprint: str = ""  # by which peers know the node after a move
+    applied: int  # The index of the last applied Raft entry.
+    committed: int  # The index of the last committed Raft entry.
+    key_fingerprint: str = ""  # Lets peers recognize the node after its address has changed.
 
 
 class StatusAnswer(Answer, frozen=True, kw_only=True):
+    """The state of the responding node, and its view of the cluster."""
+
     cluster_id: str
     quorum: bool
     ready: bool
-    reason: str = ""  # why not ready
-    runs_twice: bool = False  # another process runs with this node's data, or with a copy of it
+    reason: str = ""  # Why the node is not ready.
+    runs_twice: bool = False  # Another process is running with this node's data, or with a copy of the data.
     nodes: list[NodeView]
     version: str
-    log_level: int = 1  # of the cluster; it rises when every node runs a build that understands a higher one
-    state_digest: int = 0  # equal on all nodes that name the same `state_digest_at_ms`; 0 before the first
+    log_level: int = 1  # The cluster version. It increases once every node supports a higher version.
+    # Equal on all nodes that report the same `state_digest_at_ms`. 0 until the first digest.
+    state_digest: int = 0
     state_digest_at_ms: int = 0
-    clock_ahead_ms: int = 0  # of this node, by the clocks of the others; negative if it is behind
-    ca_pem: str = ""  # the cluster's CA; after a rotation, clients replace their copy with it
-    names: list[str] = []  # further hosts at which this node is dialled, such as a load balancer's
-    addresses: list[str] = []  # the present URLs of this node, if it follows its computer's addresses
-    machine: str = ""  # the same for all nodes of this cluster on one computer
+    clock_ahead_ms: int = 0  # This node's clock skew relative to the other nodes. Negative if it is behind.
+    ca_pem: str = ""  # The cluster's CA certificate. Clients replace their copy with it after a rotation.
+    names: list[str] = []  # Additional host names of this node, such as a load balancer's.
+    addresses: list[str] = []  # The node's current URLs, if it tracks the network addresses of its device.
+    machine: str = ""  # A device id that is equal for all nodes of this cluster on the same device.
 
 
 @Route("GET", "/v1/status", Access.OPEN)
@@ -60,7 +65,7 @@ class AddNodeBody(Body, frozen=True, kw_only=True):
 
 
 class RemoveNodeAnswer(Done, frozen=True, kw_only=True):
-    """`revoked_operators` are the names of operators whose keys were in the removed node's data folder."""
+    """`revoked_operators` names the operators whose keys were stored in the removed node's data directory."""
 
     revoked_operators: list[str] = []
 
@@ -74,14 +79,14 @@ class RemoveNode(Operation[RemoveNodeAnswer]):
 
 @Route("POST", "/v1/cluster/leader", Access.OPERATOR, retry="never")
 class TransferLeadership(Operation[Done]):
-    """Make another node the leader."""
+    """Transfer the Raft leadership to another node."""
 
     to: NodeId | None = None
 
 
 @Route("GET", "/v1/cluster/snapshot", Access.OPERATOR, is_audited=True, media_type="application/octet-stream")
 class DownloadSnapshot(Operation[bytes]):
-    """Send the replicated state as a snapshot file."""
+    """Download the replicated state as a snapshot file."""
 
 
 @Route("POST", "/v1/cluster/snapshot", Access.OPERATOR, retry="safe")
@@ -95,19 +100,19 @@ class ShowCa(Operation[bytes]):
 
 
 class CaKeyAnswer(Answer, frozen=True, kw_only=True):
-    key_pem: str  # the key of a CA, then its certificates
+    key_pem: str  # The CA's private key, followed by its certificates.
 
 
 @Route("POST", "/v1/cluster/ca", Access.OPERATOR, retry="safe")
 class NextCa(Operation[CaKeyAnswer]):
-    """Create the next CA, and let this node use it."""
+    """Start a CA rotation: generate a new CA, and switch this node to it."""
 
 
 @Route("PUT", "/v1/cluster/ca", Access.OPERATOR, retry="safe", body_bytes_max=128 << 10)
 class UseCa(Operation[Done]):
-    """Let this node get its certificates from the next CA.
+    """Reissue this node's certificates from the new CA.
 
-    With `publish`, the node also tells clients to trust no other CA.
+    With `publish`, the node also tells clients to trust only the new CA.
     """
 
     key_pem: Annotated[str, Meta(max_length=65_536)]
@@ -116,12 +121,12 @@ class UseCa(Operation[Done]):
 
 @Route("GET", "/healthz", Access.OPEN)
 class Health(Operation[bytes]):
-    """Show that the process runs."""
+    """Check that the process is alive (liveness probe)."""
 
 
 @Route("GET", "/readyz", Access.OPEN)
 class Ready(Operation[bytes]):
-    """Show whether the node can answer requests."""
+    """Check whether the node can serve requests (readiness probe)."""
 
 
 @Route("GET", "/metrics", Access.OPERATOR, needs_quorum=False)

@@ -1,4 +1,4 @@
-"""Operations with which operators manage each other, users and quotas."""
+"""API operations for operators: managing operators, users and quotas, and reading the audit log."""
 
 from __future__ import annotations
 
@@ -19,23 +19,24 @@ from .groups import GroupsAnswer
 
 class OperatorAnswer(Answer, frozen=True, kw_only=True):
     certificate_pem: str
-    key: str  # hex SHA-256 of the operator's public key
+    key: str  # The hex SHA-256 of the operator's public key.
     expires_at_ms: int
 
 
 @Route("POST", "/v1/cluster/operators", Access.OPERATOR, allows_nodes=True, retry="safe")
 class CreateOperator(Operation[OperatorAnswer]):
-    """Certify and list an operator, or renew a certificate."""
+    """Issue an operator certificate and register its key, or renew the certificate of a registered key."""
 
     name: Annotated[str, Meta(min_length=1, max_length=64)]
-    csr_pem: str  # certificate request for the operator's own key
-    node_id: str = ""  # of the node whose data folder has that key; removing the node revokes the operator
+    csr_pem: str  # The certificate request for the operator's own key.
+    # The node that stores the private key, if any. Removing that node revokes the operator.
+    node_id: str = ""
 
 
 class OperatorView(Struct, frozen=True, kw_only=True):
     key: str
     name: str
-    node_id: str  # of the node whose data folder has the operator's key; "" if it is elsewhere
+    node_id: str  # The node that stores the operator's private key. Empty if the key is stored elsewhere.
     added_at_ms: int
     expires_at_ms: int
     revoked_at_ms: int | None
@@ -51,26 +52,29 @@ class ListOperators(Operation[OperatorsAnswer]):
 
 
 class OperatorActView(Struct, frozen=True, kw_only=True):
-    """What an operator asked for. `outcome` is null while the act runs, and if its end is not known."""
+    """An entry in the operator audit log.
+
+    `outcome` is null while the action runs, or if its result is unknown.
+    """
 
     at_ms: int
     who: str
-    key: str  # of the operator; "" for a node
+    key: str  # The operator's key fingerprint. Empty if the caller was a node.
     address: str
-    action: str  # the operation in the API, like remove_node
+    action: str  # The name of the API operation, such as remove_node.
     parameters: dict[str, str]
     outcome: Literal["done", "refused"] | None = None
 
 
 class OperatorsLogAnswer(Page, frozen=True, kw_only=True):
-    acts: list[OperatorActView]  # the latest first
+    acts: list[OperatorActView]  # Newest first.
 
 
 @Route("GET", "/v1/cluster/log", Access.OPERATOR, allows_nodes=True)
 class OperatorsLog(Operation[OperatorsLogAnswer]):
-    """Show the audit log of the operators, which has up to 10,000 entries."""
+    """Show the operator audit log, which retains up to 10,000 entries."""
 
-    limit: Annotated[Number | None, Meta(description="Only so many entries, the latest first")] = None
+    limit: Annotated[Number | None, Meta(description="The maximum number of entries, newest first")] = None
 
 
 class QuotasAnswer(Answer, frozen=True, kw_only=True):
@@ -92,7 +96,7 @@ class ResetPassword(Operation[Done]):
 
 
 class UsersAnswer(Page, frozen=True, kw_only=True):
-    users: list[UserView]  # in the order of their names
+    users: list[UserView]  # Sorted by name.
 
 
 @Route("GET", "/v1/cluster/users", Access.OPERATOR)
@@ -105,7 +109,11 @@ class GroupLogView(LogView, frozen=True, kw_only=True):
 
 
 class UserExportAnswer(Page, frozen=True, kw_only=True):
-    """A user with peers. From the groups that the user is in: the user's files, and the log entries that name the user."""
+    """One page of the data that the cluster stores about a user.
+
+    `files` and `logs` cover the user's current groups: the versions that the user shared, and the audit log
+    entries that mention the user. `peers` and `asked_to_join` are filled only on the first page.
+    """
 
     user: UserView
     peers: list[OwnPeerView]

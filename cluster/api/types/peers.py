@@ -1,4 +1,4 @@
-"""Operations on peers: binding them to users, announcements, swarms and the relay."""
+"""API operations on peers: binding them to users, announcements, swarms and the relay."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from state_machine.views import OwnPeerView, QuarantinedPeer, SwarmPeer
 
 class PeerAnswer(Answer, frozen=True, kw_only=True):
     peer_id: str
-    certificate_pem: str  # the peer's certificate, then that of its issuer; "" in an insecure cluster
+    certificate_pem: str  # The peer's certificate, followed by its issuer's. Empty in an insecure cluster.
     expires_at: str
-    session: str = ""  # the caller's session with a new expiry, so that a running peer stays signed in
+    session: str = ""  # The caller's session with a new expiry, which keeps a running peer signed in.
     session_expires_at: str = ""
 
 
@@ -35,13 +35,13 @@ class PutPeer(Operation[PeerAnswer]):
 
     peer_id: PeerId
     csr_pem: CertificateRequest
-    name: Annotated[str, Meta(max_length=255)] = ""  # of the device; used if the peer has none yet
+    name: Annotated[str, Meta(max_length=255)] = ""  # The device name. Ignored if the peer has one.
 
 
 class OwnPeersAnswer(Page, frozen=True, kw_only=True):
     peers: list[OwnPeerView]
-    trackers: dict[str, str] = {}  # the URL of each node that runs in a home of the user, by its id
-    key_made_at: str | None = None  # both are set if the caller is an access key that expires
+    trackers: dict[str, str] = {}  # The URLs of the nodes that run in the user's homes, by node id.
+    key_made_at: str | None = None  # Both times are set only if the caller is an access key with an expiry.
     key_expires_at: str | None = None
 
 
@@ -58,8 +58,11 @@ class RemovePeer(Operation[Done]):
 
 
 class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A peer has all or a part of one version of a file. With `gone`, it no longer offers any. With `kept`, a keeper
-    has all of it in its own folder. The trackers do not track progress."""
+    """One entry of an announcement: the peer has all (`complete`) or part of a version of a file.
+
+    `gone` withdraws the entry. `kept` means that a replica has the complete version in its own storage.
+    Trackers do not track download progress.
+    """
 
     group: GroupName
     name: FileName
@@ -70,13 +73,15 @@ class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, om
 
 
 class AnnounceBody(Body, frozen=True, kw_only=True):
-    """With `whole`, `facts` lists all files that the peer has, and the peer leaves all other swarms.
+    """A peer's addresses, and the files that it offers.
 
-    With `leaving`, the peer stops, and leaves all swarms. Its complete files stay known as copies. `machine`
-    is the id of its computer, in 32 hex digits.
+    With `whole`, `facts` is the complete list, and the peer leaves all other swarms. With `leaving`, the peer
+    is shutting down and leaves all swarms, but its complete files still count as copies. `machine` is the
+    device id, in 32 hex digits.
 
-    A longer list is sorted by `GROUP/NAME/MANIFEST_ID`, and sent in parts. Each is complete for the keys above the query
-    `after`, up to the query `until`. The first has `whole` and no `after`; the last has no `until`.
+    A list that is too long for one request is sorted by `GROUP/NAME/MANIFEST_ID` and sent in pages. Each page
+    is complete for the keys above the query parameter `after`, up to and including `until`. The first page
+    has `whole` and no `after`, and the last page has no `until`.
     """
 
     addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
@@ -97,14 +102,14 @@ class DroppedFact(Struct, frozen=True, kw_only=True):
 
 class AnnounceAnswer(Answer, frozen=True, kw_only=True):
     lease_seconds: float
-    announce_seconds: float  # announce again within this time, even when nothing has changed
-    whole_wanted: bool  # the next announcement must list all files (`whole`)
+    announce_seconds: float  # The peer must announce again within this time, even if nothing has changed.
+    whole_wanted: bool  # The next announcement must be a complete list (`whole`).
     dropped: list[DroppedFact]
-    run: int = 0  # that has the peer's key (`claim_run`)
-    copy_run: int = 0  # the runs after `run` up to this one are those of copied homes
+    run: int = 0  # The number of the run that currently owns the peer's key. See `ClaimRun`.
+    copy_run: int = 0  # The runs after `run`, up to and including this number, belong to cloned homes.
 
 
-_FACT_BYTES_MAX = 1024  # of a `FactBody` in JSON, with the longest names
+_FACT_BYTES_MAX = 1024  # The JSON size of a `FactBody` with names of maximum length.
 
 
 @Route(
@@ -126,7 +131,7 @@ class Announce(Operation[AnnounceAnswer]):
 
 
 class AddressCheck(Struct, frozen=True, kw_only=True):
-    """What came of a node's attempt to reach a peer at one of its addresses."""
+    """The result of a node's attempt to connect to one of a peer's addresses."""
 
     address: str
     result: Literal["reached", "unreached", "untried"]
@@ -135,28 +140,28 @@ class AddressCheck(Struct, frozen=True, kw_only=True):
 
 class PeerCheckAnswer(Answer, frozen=True, kw_only=True):
     addresses: list[AddressCheck]
-    now_ms: int  # the node's clock, in Unix epoch ms, when it sent this answer
+    now_ms: int  # The node's clock when it sent this response, in Unix epoch ms.
 
 
 @Route("POST", "/v1/peers/{peer_id}/check", allows_keys=True, retry="never", changes_nothing=True)
 class CheckPeer(Operation[PeerCheckAnswer]):
-    """Try to reach the calling peer at its addresses. This takes a few seconds if it is unreachable."""
+    """Check whether the calling peer is reachable at its addresses. A failed check takes a few seconds."""
 
     peer_id: PeerId
     addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
 
 
 class RelayMessage(Struct, frozen=True, kw_only=True):
-    """One line of the answer to a peer that waits for connections. Without any field set, it only shows that the
-    node is alive.
+    """One line of the relay's control stream. A message with no fields set is a heartbeat.
 
-    For each connection, the peer connects to `address` of the first line, without TLS. It sends `ticket`, and then
-    serves the connection as one that it has accepted.
+    The first message has the relay's `address`. For each later message with a `ticket`, the peer opens a
+    plain TCP connection to that address, sends the ticket, and then serves the connection as if it had
+    accepted it.
     """
 
-    address: str = ""  # URL at which other peers reach this one now
-    ticket: str = ""
-    caller: str = ""  # IP address of the other side
+    address: str = ""  # The URL at which other peers can now reach this peer.
+    ticket: str = ""  # A one-time secret that identifies an incoming connection.
+    caller: str = ""  # The IP address of the connecting peer.
 
 
 @Route(
@@ -168,7 +173,7 @@ class RelayMessage(Struct, frozen=True, kw_only=True):
     stream_of=RelayMessage,
 )
 class RelayPeer(Operation[bytes]):
-    """Relay connections to the calling peer, which others cannot reach. The response has a line for each."""
+    """Register an unreachable peer with the relay, and stream one line for each incoming connection."""
 
     peer_id: PeerId
 
@@ -179,7 +184,7 @@ SWARM_SAMPLE_PEERS = 30
 
 
 class SwarmAnswer(Answer, frozen=True, kw_only=True):
-    """The peers of one version of a file. Of more than 30, a random sample of 30; the file has their numbers."""
+    """The peers that have a version of a file. A swarm of more than 30 peers is sampled at random."""
 
     group: str
     name: str

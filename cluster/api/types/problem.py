@@ -1,4 +1,4 @@
-"""The body of an error response."""
+"""The API's error response."""
 
 from __future__ import annotations
 
@@ -8,17 +8,21 @@ from msgspec import Struct
 
 
 class Problem(Struct, frozen=True, kw_only=True):
-    """A refusal, sent as `application/problem+json` (RFC 9457)."""
+    """An error response, sent as `application/problem+json` (RFC 9457).
 
-    type: str  # a page under docs/reference/problems, e.g. "/problems/denied"
+    `outcome` is "definite" if the request certainly had no effect, and "indefinite" if it may have taken
+    effect.
+    """
+
+    type: str  # A URI reference that identifies the kind of error, such as "/problems/denied".
     title: str
     status: int
     detail: str
     outcome: Literal["definite", "indefinite"]
     hint: str = ""
-    field: str = ""
-    code: str = ""  # the last part of `type`
-    reason: str = ""  # a more specific error code, such as "not_a_member", if a rule rejected the change
+    field: str = ""  # The invalid parameter, header or body field, if any.
+    code: str = ""  # The last segment of `type`.
+    reason: str = ""  # A more specific code, such as "not_a_member", if a rule rejected the change.
     retry_after_seconds: float | None = None
     node: str = ""
     leader: str | None = None

@@ -1,4 +1,4 @@
-"""Operations on replicas, the copies of files, and the sync status of devices."""
+"""API operations on replicas, the copies of files, and the sync status of devices."""
 
 from __future__ import annotations
 
@@ -41,7 +41,11 @@ class ListCopies(Operation[CopiesAnswer]):
 
 
 class KeepersAnswer(Answer, frozen=True, kw_only=True):
-    """`copies` is the group's setting. `wanted` is less while fewer computers have keepers that count."""
+    """The replicas of a group.
+
+    `copies` is the configured replication factor. `wanted` is the effective target, which is lower while the
+    group has fewer active replicas than that.
+    """
 
     copies: int
     wanted: int
@@ -56,11 +60,15 @@ class ListKeepers(Operation[KeepersAnswer]):
 
 
 class RiskAnswer(KeepersAnswer, frozen=True, kw_only=True):
-    """Of a group's `files`, so many have a current version that is `at_risk`. `names` are the first of them.
+    """The redundancy of a group's files.
 
-    `weak` counts the files with a version that running keepers on fewer than two computers hold, and `weakest`
-    is the worst such version. An earlier version that no peer has is not weak. It is `lost`, if it was shared after the
-    group got its first keeper."""
+    `files` counts all files. `at_risk` counts the files whose current version the loss of one device could
+    destroy, and `names` lists the first of them.
+
+    `weak` counts the files with a version that online replicas store on fewer than two devices, and `weakest`
+    is the worst such version. An earlier version that no peer has counts as `lost` instead, if it was shared
+    after the group got its first replica.
+    """
 
     files: int
     at_risk: int
@@ -78,8 +86,10 @@ class ShowRisk(Operation[RiskAnswer]):
 
 
 class LastCopiesAnswer(Answer, frozen=True, kw_only=True):
-    """What only the peer in the query `on` has; without it, what only the caller's peers have. `files` counts current
-    versions, and `names` are the first of them."""
+    """The data that exists only on the peer given by `on`, or by default only on the caller's peers.
+
+    `files` counts current versions, and `names` lists the first of them.
+    """
 
     files: int
     names: list[str]
@@ -89,16 +99,19 @@ class LastCopiesAnswer(Answer, frozen=True, kw_only=True):
 
 @Route("GET", "/v1/groups/{group}/last-copies", role="member", allows_keys=True)
 class CountLastCopies(Operation[LastCopiesAnswer]):
-    """Count the versions that only some devices have."""
+    """Count the versions that exist only on one device, or only on the caller's devices."""
 
     group: str
     on: Annotated[str | None, Meta(description="The id of a peer; default: all peers of the caller")] = None
 
 
 class DutiesAnswer(Answer, frozen=True, kw_only=True):
-    """Has the duties for the first `answered` names; names without a file have none. `era` changes when the cluster is
-    restored from a snapshot. A claim counts for `patience_seconds` without progress, and a keeper for `silence_seconds`
-    while it is off."""
+    """A replica's assignments for the first `answered` requested names. Unknown names have no assignment.
+
+    `era` changes when the cluster is restored from a snapshot. A replica's claim on a version expires after
+    `patience_seconds` without progress. A replica becomes stale after it has been offline for
+    `silence_seconds`.
+    """
 
     duties: list[Duty]
     answered: int
@@ -116,7 +129,7 @@ class DutiesAnswer(Answer, frozen=True, kw_only=True):
     body_bytes_max=128 << 10,
 )
 class ListDuties(Operation[DutiesAnswer]):
-    """Show a replica which of some files it should hold."""
+    """Show which versions of the given files a replica should store."""
 
     group: str
     peer_id: PeerId
@@ -129,13 +142,15 @@ STANDING = Literal["done", "fetching", "failed", "unwanted"]
 
 
 class FollowerNote(Body, frozen=True, kw_only=True):
+    """The sync status of one file. `why` gives the reason for that status."""
+
     name: FileName
     standing: STANDING
     why: Message = ""
 
 
 class FollowerSpan(Body, frozen=True, kw_only=True):
-    """The files without a note whose `file_id` is in a range."""
+    """The sync status of all files in a range of `file_id`, except the files that have a note."""
 
     first_file_id: Revision
     last_file_id: Revision
@@ -143,9 +158,12 @@ class FollowerSpan(Body, frozen=True, kw_only=True):
 
 
 class FollowerReport(Body, frozen=True, kw_only=True):
-    """How far a follower is with the files that its group had at `seen_revision`. `others` and `why` are for the files
-    without a note or span; there `unwanted` means: unless the peer has announced them. With `has_patterns` it may take only a part
-    of a folder."""
+    """A device's sync status for the files that its group had at `seen_revision`.
+
+    The status of a file comes from its entry in `notes`, or else from `spans`, or else from `others` and
+    `why`. In `others`, `unwanted` does not apply to files that the peer has announced. With `has_patterns`,
+    the device may sync only part of a folder.
+    """
 
     seen_revision: Revision
     notes: Annotated[list[FollowerNote], Meta(max_length=limits.FOLLOWER_NOTES_MAX)] = []
@@ -156,7 +174,7 @@ class FollowerReport(Body, frozen=True, kw_only=True):
 
 
 class FollowerAnswer(Answer, frozen=True, kw_only=True):
-    """A report that is not `accepted` can be sent again, after the `revision` of this answer."""
+    """If `accepted` is false, send the report again with this response's `revision` as `after_revision`."""
 
     accepted: bool
 
@@ -172,10 +190,11 @@ class FollowerAnswer(Answer, frozen=True, kw_only=True):
     body_bytes_max=64 << 10,
 )
 class PutFollower(Operation[FollowerAnswer]):
-    """Report how far a device has synced the files of a group.
+    """Report a device's sync status for a group.
 
-    Without a `report`, the device no longer syncs the group. A report is not accepted if another one came after
-    `after_revision`. With `is_repeated`, no earlier request is in flight, so an equal report need not be written.
+    A null `report` means that the device no longer syncs the group. A report is not accepted if another
+    report was stored after `after_revision`. `is_repeated` promises that no earlier request is in flight, so
+    an unchanged report does not have to be written.
     """
 
     group: str
@@ -187,7 +206,7 @@ class PutFollower(Operation[FollowerAnswer]):
 
 @Route("GET", "/v1/groups/{group}/files/{name}/rollout", role="member", allows_keys=True)
 class ShowRollout(Operation[RolloutAnswer]):
-    """Show how far the syncing devices are with a file."""
+    """Show the rollout of a file's version to the devices that sync its group."""
 
     group: str
     name: str

@@ -1,4 +1,4 @@
-"""Operations on tokens, their revocations, and the keys that verify them."""
+"""API operations on access tokens, their revocations, and the public keys that verify them."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from state_machine.views import UnawarePeer
 
 class TokenAnswer(Answer, frozen=True, kw_only=True):
     token: str
-    epoch: int
+    epoch: int  # A revocation with a higher epoch invalidates the token.
     issued_at_ms: int
     expires_at_ms: int
-    group_id: int = 0  # distinguishes groups that had the same name
+    group_id: int = 0  # Distinguishes the group from deleted groups with the same name.
 
 
 @Route(
@@ -34,7 +34,8 @@ class IssueToken(Operation[TokenAnswer]):
 class SigningKeyView(Struct, frozen=True, kw_only=True):
     key_id: str
     node_id: str
-    public_key: str  # base64url, raw Ed25519
+    public_key: str  # The raw Ed25519 key, in base64url without padding.
+    # When a retired key stops being valid, in Unix epoch ms. None until it is retired.
     valid_until_ms: int | None
 
 
@@ -48,9 +49,10 @@ class ListSigningKeys(Operation[KeysAnswer]):
 
 
 class RevocationView(Struct, frozen=True, kw_only=True):
-    """Tokens of the group with a lower epoch are void.
+    """Revokes the group's tokens that have an epoch below `epoch`.
 
-    With `user`, only the tokens of that user. With `manifest_id`, only for that version of a file.
+    `user` restricts the revocation to that user's tokens, and `manifest_id` restricts it to one version of a
+    file.
     """
 
     group: str
@@ -60,7 +62,10 @@ class RevocationView(Struct, frozen=True, kw_only=True):
 
 
 class RevocationsAnswer(Page, frozen=True, kw_only=True):
-    """Includes the group's `settings`, because turning `public_links` off revokes links too."""
+    """One page of revocations.
+
+    Includes the group's `settings`, because disabling `public_links` revokes links.
+    """
 
     revocations: list[RevocationView]
     settings: GroupSettings = GroupSettings()
@@ -84,7 +89,11 @@ class NoteHeard(Operation[Done]):
 
 
 class UnawareAnswer(Answer, frozen=True, kw_only=True):
-    """Until they reach a tracker, these peers may accept the user's tokens. Those have all expired at `until`."""
+    """The peers that may still accept the user's revoked tokens, because they have not confirmed the
+    revocation.
+
+    All of those tokens expire by `until`.
+    """
 
     peers: list[UnawarePeer]
     until: str | None = None

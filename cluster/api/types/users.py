@@ -1,4 +1,4 @@
-"""Operations on accounts and sessions."""
+"""API operations on user accounts and sessions."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ class Register(Operation[RegisterAnswer]):
 
     user: UserName
     password: Password
-    invite: str = ""  # the secret of an account invite
+    invite: str = ""  # The secret of an account invite.
 
 
 class SessionAnswer(Answer, frozen=True, kw_only=True):
     user: str
-    session: str  # bearer token
+    session: str  # The bearer token for the Authorization header.
     expires_at: str
 
 
@@ -37,7 +37,7 @@ class Login(Operation[SessionAnswer]):
     password: AnyPassword
 
 
-# A session that seems expired must be revoked too, because the clock may be wrong.
+# A session that appears to be expired must be revoked too, because the node's clock may be wrong.
 @Route("DELETE", "/v1/sessions/current", session_check="signature_only")
 class Logout(Operation[Done]):
     """Sign out."""

@@ -1,4 +1,4 @@
-"""The stream of events."""
+"""The watch operation, which streams state changes as server-sent events, and the format of its messages."""
 
 from __future__ import annotations
 
@@ -13,6 +13,11 @@ from state_machine.operations import Operation, Route
 
 
 class WatchEvent(Struct, frozen=True, kw_only=True):
+    """A change to the resource at `path`.
+
+    `type`, such as "member.removed", determines the shape of `value`.
+    """
+
     type: str
     path: str
     value: Any
@@ -21,13 +26,14 @@ class WatchEvent(Struct, frozen=True, kw_only=True):
 class WatchMessage(Struct, frozen=True, kw_only=True):
     """The data of one server-sent event: the events of one revision that the caller may see.
 
-    A caller that is behind also gets messages with the revision 0. Their `ahead` has revocations, which come again in
-    their order."""
+    A lagging client also gets messages with revision 0, whose `ahead` field delivers revocations early. The
+    same revocations arrive again later in revision order.
+    """
 
     revision: int
     events: list[WatchEvent]
     ahead: list[WatchEvent] = []
-    reason: str = ""  # in the last message of a stream: why the node has ended it
+    reason: str = ""  # Set in the final message: why the node closed the stream.
 
 
 @Route("GET", "/v1/watch", allows_keys=True, media_type="text/event-stream", stream_of=WatchMessage)
@@ -38,6 +44,8 @@ class Watch(Operation[bytes]):
         tuple[str, ...], Meta(description="A resource path without /v1; can be repeated; default: /")
     ] = ()
     since: Annotated[
-        Number | None, Meta(description="Send the events after this revision; default: the present one")
+        Number | None, Meta(description="Send the events after this revision; default: the current revision")
     ] = None
-    heartbeat_ms: Annotated[Number, Meta(description="Heartbeats may be so far apart, up to 10 seconds")] = 0
+    heartbeat_ms: Annotated[
+        Number, Meta(description="The longest acceptable interval between heartbeats, capped at 10 seconds")
+    ] = 0
