@@ -1,5 +1,5 @@
-# Three trackers on one Linux machine: TRACKER_HOST=its.name docker compose up -d
-# They use the machine's network, because a tracker must see the addresses of peers.
+# Three trackers on one Linux host: TRACKER_HOST=its.name docker compose up -d
+# They use host networking, because a tracker must see the real addresses of peers.
 name: trimaran
 
 x-node: &node
@@ -15,7 +15,7 @@ services:
     <<: *node
     environment:
       FIRST_NODE: n1
-      JOIN_WITH: /second/node # if its volume is lost, n1 must not begin a second cluster
+      JOIN_WITH: /second/node # If n1 loses its volume, it must rejoin instead of creating a second cluster.
       TRIMARAN_NODE_ID: n1
       TRIMARAN_HTTP: ${TRACKER_HOST:-localhost}:7000
       TRIMARAN_RAFT: localhost:7100

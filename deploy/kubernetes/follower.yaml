@@ -1,10 +1,11 @@
-# Each node mirrors the group `crew` in /var/lib/trimaran-follower/crew. docs/operating/fleets.md has the steps.
+# Mirrors the group `crew` to /var/lib/trimaran-follower/crew on every Kubernetes node.
+# See docs/operating/fleets.md for the steps.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: trimaran-follower
   labels:
-    pod-security.kubernetes.io/enforce: privileged # no stricter level allows a folder and a port of the node
+    pod-security.kubernetes.io/enforce: privileged # Stricter levels forbid hostPath and hostPort.
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -28,7 +29,7 @@ spec:
         runAsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        # The node makes the folder for root. If you prepare it for the user 10001 yourself, delete this container.
+        # The kubelet creates the directory as root. Delete this container if you create it for UID 10001.
         - name: own-folder
           image: &image trimaran:0.2.0
           command: [chown, "10001:10001", /data]
@@ -51,14 +52,16 @@ spec:
             - --foreground
             - --mode=mirror
             - --exec
-            # Runs in this container after each version. This one tells the node's programs that the version is whole.
+            # Runs in this container after each new version. This example writes a marker file, which tells
+            # programs on the node that the version is complete.
             - echo "$TRIMARAN_EVENT_VERSION" > "/data/$TRIMARAN_EVENT_NAME.version"
           env:
             - {name: TRIMARAN_KEY, valueFrom: {secretKeyRef: {name: trimaran-key, key: key}}}
             - {name: TRIMARAN_MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            - {name: TRIMARAN_HOME, value: /data/home} # on the node, so that the next pod is the same computer
+            - {name: TRIMARAN_HOME, value: /data/home} # On the host, so that a new pod is the same device.
             - {name: TRIMARAN_LISTEN, value: "0.0.0.0:7200"}
-            # The node's address, which peers outside Kubernetes can reach, too. With IPv6: "https://[$(NODE_IP)]:7200".
+            # Advertise the node's IP address, which peers outside Kubernetes can also reach.
+            # For IPv6, use "https://[$(NODE_IP)]:7200".
             - {name: NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
             - {name: TRIMARAN_ADVERTISE, value: "https://$(NODE_IP):7200"}
           ports:
@@ -67,13 +70,13 @@ spec:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
-          # Ready: the node has the current version of every file, and no command has failed.
-          # If not, `kubectl describe pod` says why.
+          # The pod is ready when it has the current version of every file and no command has failed.
+          # Otherwise `kubectl describe pod` shows the reason.
           readinessProbe:
             exec: {command: [follower-ready]}
             periodSeconds: 30
             timeoutSeconds: 30
-          # Alive: the peer answers. That needs no tracker, so an outage of the trackers restarts nothing.
+          # This probe only queries the local daemon, so a tracker outage does not restart the pods.
           livenessProbe:
             exec: {command: [env, -u, TRIMARAN_KEY, trimaran, sync, list]}
             periodSeconds: 120

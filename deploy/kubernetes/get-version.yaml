@@ -1,4 +1,5 @@
-# Each pod gets version 7 of crew/model before its program starts. docs/operating/fleets.md has the steps.
+# An init container downloads version 7 of crew/model before the application starts.
+# See docs/operating/fleets.md for the steps.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -33,7 +34,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
       containers:
-        # Your program. It sees the files, and neither the key nor the home.
+        # Your application. It can read the files, but not the access key or the Trimaran home.
         - name: server
           image: *image
           command: [python3, -m, http.server, --directory, /files/model]

@@ -1,11 +1,11 @@
-# Three trackers with stable names. docs/operating/installing.md has the steps.
+# A three-node tracker cluster with stable DNS names. See docs/operating/installing.md for the steps.
 apiVersion: v1
 kind: Service
 metadata:
   name: trimaran
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # a node is ready only after it has found the others
+  publishNotReadyAddresses: true # Nodes must find each other before they can become ready.
   selector: {app: trimaran}
   ports:
     - {name: https, port: 7000}
@@ -27,7 +27,7 @@ metadata:
 spec:
   serviceName: trimaran
   replicas: 3
-  podManagementPolicy: Parallel # after an outage, no node is ready alone
+  podManagementPolicy: Parallel # Readiness needs a quorum, so an ordered start would deadlock.
   selector:
     matchLabels: {app: trimaran}
   template:

@@ -1,5 +1,5 @@
-# Alerts for Trimaran's trackers. docs/operating/monitoring.md says for each what it means and what to do.
-# They expect one Prometheus job with all nodes of a cluster, named trimaran.
+# Prometheus alerting rules for a tracker cluster. docs/operating/monitoring.md is the runbook.
+# The rules expect one job named trimaran that scrapes all nodes of the cluster.
 groups:
   - name: trimaran
     rules:
@@ -8,7 +8,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: No tracker reaches a majority of the nodes. Nothing can be changed, and no new download can begin.
+          summary: The tracker cluster has no quorum. Writes and new downloads fail.
       - alert: TrimaranNoSpareNode
         expr: >-
           max by (job) (trimaran_failure_tolerance) == 0
@@ -16,31 +16,31 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: If one more node fails, the cluster stands still.
+          summary: The cluster will lose its quorum if one more node fails.
       - alert: TrimaranNodeUnreachable
         expr: min by (job, node) (trimaran_node_reachable) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Other nodes do not reach the node {{ $labels.node }}.
+          summary: Node {{ $labels.node }} is unreachable from another node.
       - alert: TrimaranNoMetrics
         expr: up{job="trimaran"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Prometheus gets no metrics from {{ $labels.instance }}.
+          summary: Prometheus cannot scrape {{ $labels.instance }}.
       - alert: TrimaranNotReady
         expr: trimaran_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The node at {{ $labels.instance }} runs, but cannot answer all requests.
+          summary: The node at {{ $labels.instance }} is running but not ready.
       - alert: TrimaranDiskFull
         expr: trimaran_disk_full == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The disk of {{ $labels.instance }} is full. The node accepts no changes.
+          summary: The disk of {{ $labels.instance }} is full. The node rejects writes.
       - alert: TrimaranDiskFillsUp
         expr: >-
           predict_linear(trimaran_disk_free_bytes[6h], 2 * 86400) < 0
@@ -55,7 +55,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} to write a change.
+          summary: The 90th percentile of Raft log write latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
       - alert: TrimaranManyElections
         expr: changes(trimaran_raft_term[30m]) >= 4
         labels: {severity: warning}
@@ -72,19 +72,19 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate "{{ $labels.certificate }}" of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}.
+          summary: The certificate "{{ $labels.certificate }}" of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
       - alert: TrimaranOperatorEnds
         expr: min by (job, operator) (trimaran_operator_expiry_timestamp_seconds) - time() < 60 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of the operator {{ $labels.operator }} ends in {{ $value | humanizeDuration }}.
+          summary: The certificate of the operator {{ $labels.operator }} expires in {{ $value | humanizeDuration }}.
       - alert: TrimaranNoSnapshot
         expr: time() - max by (job) (trimaran_snapshot_saved_timestamp_seconds) > 2 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Nobody has saved a snapshot of the cluster for more than two days.
+          summary: No snapshot of the cluster has been saved for more than two days.
       - alert: TrimaranFewDescriptors
         expr: process_open_fds{job="trimaran"} / process_max_fds > 0.8
         for: 5m
@@ -99,7 +99,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The nodes do not hold the same data. See trimaran cluster status.
+          summary: The nodes have different state digests. Run trimaran cluster status.
       - alert: TrimaranApplyErrors
         expr: increase(trimaran_apply_errors_total[1h]) > 0
         labels: {severity: critical}
@@ -123,16 +123,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The trackers fail to answer {{ $value | humanizePercentage }} of the requests.
+          summary: The trackers return a 5xx status for {{ $value | humanizePercentage }} of requests.
       - alert: TrimaranFilesAtRisk
         expr: min by (job) (trimaran_files_at_risk) > 0
         for: 1h
         labels: {severity: critical}
         annotations:
-          summary: In groups with keepers, {{ $value }} files are on fewer than two computers.
+          summary: In groups with replicas, {{ $value }} files are stored on fewer than two devices.
       - alert: TrimaranKeeperNeedsHelp
         expr: min by (job, state) (trimaran_keepers{state=~"silent|full"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: A keeper is {{ $labels.state }}.
+          summary: A replica is {{ $labels.state }}.

@@ -19,23 +19,23 @@ tests:
         alertname: TrimaranNodeUnreachable
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, node: n3}
-            exp_annotations: {summary: Other nodes do not reach the node n3.}
+            exp_annotations: {summary: Node n3 is unreachable from another node.}
       - eval_time: 20m
         alertname: TrimaranNoMetrics
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n3}
-            exp_annotations: {summary: Prometheus gets no metrics from n3.}
+            exp_annotations: {summary: Prometheus cannot scrape n3.}
       - eval_time: 20m
         alertname: TrimaranNoSpareNode
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
-            exp_annotations: {summary: 'If one more node fails, the cluster stands still.'}
+            exp_annotations: {summary: 'The cluster will lose its quorum if one more node fails.'}
       - {eval_time: 55m, alertname: TrimaranNoQuorum, exp_alerts: []}
       - eval_time: 70m
         alertname: TrimaranNoQuorum
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
-            exp_annotations: {summary: 'No tracker reaches a majority of the nodes. Nothing can be changed, and no new download can begin.'}
+            exp_annotations: {summary: 'The tracker cluster has no quorum. Writes and new downloads fail.'}
 
   - name: All nodes are off
     interval: 5m
@@ -46,7 +46,7 @@ tests:
         alertname: TrimaranNoQuorum
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
-            exp_annotations: {summary: 'No tracker reaches a majority of the nodes. Nothing can be changed, and no new download can begin.'}
+            exp_annotations: {summary: 'The tracker cluster has no quorum. Writes and new downloads fail.'}
 
   - name: A cluster of one node never has a spare node, and that is no alert
     interval: 5m
@@ -77,17 +77,17 @@ tests:
         alertname: TrimaranSlowDisk
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
-            exp_annotations: {summary: The disk of n1 needs 475ms to write a change.}
+            exp_annotations: {summary: The 90th percentile of Raft log write latency on n1 is 475ms.}
       - eval_time: 8h
         alertname: TrimaranDiskFull
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran, instance: n1}
-            exp_annotations: {summary: The disk of n1 is full. The node accepts no changes.}
+            exp_annotations: {summary: The disk of n1 is full. The node rejects writes.}
       - eval_time: 8h
         alertname: TrimaranNotReady
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
-            exp_annotations: {summary: 'The node at n1 runs, but cannot answer all requests.'}
+            exp_annotations: {summary: 'The node at n1 is running but not ready.'}
 
   - name: Elections, a wrong clock, errors and too many connections
     interval: 5m
@@ -119,7 +119,7 @@ tests:
         alertname: TrimaranErrors
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran}
-            exp_annotations: {summary: The trackers fail to answer 10% of the requests.}
+            exp_annotations: {summary: The trackers return a 5xx status for 10% of requests.}
 
   - name: Certificates that end, an upgrade that is not finished, and no backups (the clock begins at 0)
     interval: 5m
@@ -136,12 +136,12 @@ tests:
         alertname: TrimaranCertificateEnds
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n1, certificate: node}
-            exp_annotations: {summary: The certificate "node" of n1 ends in 57d 20h 0m 0s.}
+            exp_annotations: {summary: The certificate "node" of n1 expires in 57d 20h 0m 0s.}
       - eval_time: 4h
         alertname: TrimaranOperatorEnds
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, operator: ana}
-            exp_annotations: {summary: The certificate of the operator ana ends in 57d 20h 0m 0s.}
+            exp_annotations: {summary: The certificate of the operator ana expires in 57d 20h 0m 0s.}
       - {eval_time: 4h, alertname: TrimaranVersionsDiffer, exp_alerts: []}
       - eval_time: 25h
         alertname: TrimaranVersionsDiffer
@@ -153,7 +153,7 @@ tests:
         alertname: TrimaranNoSnapshot
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran}
-            exp_annotations: {summary: Nobody has saved a snapshot of the cluster for more than two days.}
+            exp_annotations: {summary: No snapshot of the cluster has been saved for more than two days.}
   - name: only digests of the same revision are compared
     interval: 1m
     input_series:
@@ -168,7 +168,7 @@ tests:
         alertname: TrimaranStatesDiffer
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
-            exp_annotations: {summary: The nodes do not hold the same data. See trimaran cluster status.}
+            exp_annotations: {summary: The nodes have different state digests. Run trimaran cluster status.}
   - name: one internal error or divergence is enough
     interval: 1m
     input_series:
@@ -200,9 +200,9 @@ tests:
         alertname: TrimaranFilesAtRisk
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
-            exp_annotations: {summary: "In groups with keepers, 3 files are on fewer than two computers."}
+            exp_annotations: {summary: "In groups with replicas, 3 files are stored on fewer than two devices."}
       - eval_time: 140m
         alertname: TrimaranKeeperNeedsHelp
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, state: silent}
-            exp_annotations: {summary: A keeper is silent.}
+            exp_annotations: {summary: A replica is silent.}
