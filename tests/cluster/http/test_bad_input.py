@@ -1,4 +1,4 @@
-"""What a careless or hostile client may send: always a problem document, never a 500, never an effect."""
+"""Tests that malformed or malicious requests get a problem response, and cause no 500 and no state change."""
 
 from __future__ import annotations
 
@@ -60,20 +60,20 @@ GROUPS = "/v1/groups"
         (orjson.dumps({"name": "x" * 65}), "name"),
     ],
 )
-async def test_bodies_that_make_no_sense(trackers: Trackers, data: bytes, field: str) -> None:
+async def test_invalid_bodies_are_rejected(trackers: Trackers, data: bytes, field: str) -> None:
     reply = await trackers.call("POST", GROUPS, data=data, session=trackers.anna)
     assert (reply.status, reply.code, reply.json["outcome"]) == (400, "invalid", "definite"), reply.body
     assert reply.json["field"] == field
 
 
-async def test_a_length_is_said_in_words(trackers: Trackers) -> None:
+async def test_length_errors_are_readable(trackers: Trackers) -> None:
     long = await trackers.call("POST", GROUPS, data=orjson.dumps({"name": "x" * 65}), session=trackers.anna)
     assert long.json["detail"] == "name: at most 64 characters."
     none = await trackers.call("POST", GROUPS, data=b'{"name": ""}', session=trackers.anna)
     assert none.json["detail"] == "name: at least 1 character."
 
 
-async def test_other_than_json_is_refused(trackers: Trackers) -> None:
+async def test_non_json_bodies_are_rejected(trackers: Trackers) -> None:
     for content_type in ("text/plain", "application/x-www-form-urlencoded", "multipart/form-data", ""):
         reply = await trackers.call(
             "POST",
@@ -119,7 +119,7 @@ async def test_bodies_are_bounded_and_need_a_length(trackers: Trackers) -> None:
     assert (reply.status, reply.json["field"]) == (400, "body")
 
 
-async def test_a_body_that_never_ends_is_given_up(trackers: Trackers) -> None:
+async def test_an_incomplete_body_times_out(trackers: Trackers) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
     writer.write(
         b"POST /v1/sessions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
@@ -131,11 +131,12 @@ async def test_a_body_that_never_ends_is_given_up(trackers: Trackers) -> None:
     writer.close()
 
 
-async def test_connections_that_ask_for_nothing_are_closed_and_all_are_counted(tmp_path: Path) -> None:
+async def test_silent_connections_are_closed_and_count_towards_the_limit(tmp_path: Path) -> None:
     changes = {"silent_seconds": 0.2, "connections_max": 20, "heartbeat_seconds": 0.05}
     async with running(tmp_path, changes=changes) as trackers:
         port = trackers[0].port
-        assert (await trackers.call("GET", "/healthz")).status == 200  # kept alive: this one is no idler
+        # This connection has sent a request, so it is not silent.
+        assert (await trackers.call("GET", "/healthz")).status == 200
         idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(30)]
         for _, writer in idle[:5]:
             writer.write(b"GET /healthz HT")
@@ -162,15 +163,15 @@ async def test_connections_that_ask_for_nothing_are_closed_and_all_are_counted(t
         b"GET / HTTP/1.1\r\nHost: x\r\nA: \x00\r\n\r\n",
     ],
 )
-async def test_what_is_no_http_gets_a_400_and_no_traceback(trackers: Trackers, raw: bytes) -> None:
+async def test_invalid_http_gets_a_400_without_a_traceback(trackers: Trackers, raw: bytes) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
     writer.write(raw)
     writer.write_eof()
     async with asyncio.timeout(5):
-        answer = await reader.read()
+        response = await reader.read()
     writer.close()
-    assert b"Traceback" not in answer
-    assert answer == b"" or answer.split(b" ")[1] in (b"400", b"404"), answer[:200]
+    assert b"Traceback" not in response
+    assert response == b"" or response.split(b" ")[1] in (b"400", b"404"), response[:200]
     assert (await trackers.call("GET", "/healthz")).status == 200
 
 
@@ -207,25 +208,25 @@ async def test_paths_and_parameters(trackers: Trackers, path: str, status: int) 
         assert orjson.loads(body)["outcome"] == "definite"
 
 
-async def test_unknown_methods_are_told_which_there_are(trackers: Trackers) -> None:
+async def test_a_405_lists_the_allowed_methods(trackers: Trackers) -> None:
     reply = await trackers.call("PATCH", GROUPS, session=trackers.anna)
     assert (reply.status, reply.code, reply.headers["Allow"]) == (405, "method-not-allowed", "GET, POST")
 
 
-async def test_a_defect_becomes_a_problem_without_detail(
+async def test_an_unexpected_exception_does_not_leak_details(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def defect() -> dict[str, Any]:
+    def raise_error() -> dict[str, Any]:
         raise RuntimeError("the secret is 1234")
 
-    monkeypatch.setattr(trackers[0].service, "barrier", defect)
+    monkeypatch.setattr(trackers[0].service, "barrier", raise_error)
     reply = await trackers.call("GET", GROUPS, session=trackers.anna)
     assert (reply.status, reply.code, reply.json["outcome"]) == (500, "internal", "indefinite")
     assert b"1234" not in reply.body
     assert b"Traceback" not in reply.body
 
 
-async def test_ends_of_proposals_say_whether_it_may_have_happened(trackers: Trackers) -> None:
+async def test_failed_proposals_report_whether_they_may_have_taken_effect(trackers: Trackers) -> None:
     async def create(name: str, key: str | None = None) -> Any:
         return await trackers.call("POST", GROUPS, body={"name": name}, session=trackers.anna, key=key)
 
@@ -254,11 +255,13 @@ async def test_ends_of_proposals_say_whether_it_may_have_happened(trackers: Trac
     consensus.lose_answers = False
     again = await create("b", key)
     assert again.status == 200, again.body
-    names = [g["name"] for g in (await trackers.call("GET", GROUPS, session=trackers.anna)).json["groups"]]
+    names = [
+        group["name"] for group in (await trackers.call("GET", GROUPS, session=trackers.anna)).json["groups"]
+    ]
     assert names == ["b", "boats"]
 
 
-async def test_too_many_requests_at_once_are_sent_away(trackers: Trackers) -> None:
+async def test_too_many_concurrent_requests_are_rejected(trackers: Trackers) -> None:
     trackers[0].consensus.lose_answers = True
     calls = [
         asyncio.create_task(trackers.call("POST", GROUPS, body={"name": f"g{n}"}, session=trackers.anna))
@@ -269,7 +272,7 @@ async def test_too_many_requests_at_once_are_sent_away(trackers: Trackers) -> No
     assert codes == ["outcome-unknown", "overloaded"]
 
 
-async def test_an_announcement_of_thousands_of_facts_is_taken_whole(trackers: Trackers) -> None:
+async def test_an_announcement_with_thousands_of_facts_is_accepted(trackers: Trackers) -> None:
     peer = await trackers.peer("p", trackers.anna)
     reply = await trackers.call("PUT", f"{GROUPS}/boats/files/hull", body=file_body(), session=trackers.anna)
     assert reply.status == 200
@@ -314,34 +317,34 @@ async def test_failed_sign_ins_are_limited_by_account_and_address(trackers: Trac
     async def sign_in(user: str, password: str) -> Any:
         return await trackers.call("POST", "/v1/sessions", body={"user": user, "password": password}, key="")
 
-    most = trackers[0].service.settings.attempts_per_account
-    for _ in range(most - 1):
+    attempts_max = trackers[0].service.settings.attempts_per_account
+    for _ in range(attempts_max - 1):
         assert (await sign_in("anna", "wrong")).code == "bad-credentials"
-    assert (await sign_in("anna", PASSWORD)).status == 200, "success forgets the failures"
-    for _ in range(most):
+    assert (await sign_in("anna", PASSWORD)).status == 200, "a successful sign-in resets the failures"
+    for _ in range(attempts_max):
         assert (await sign_in("anna", "wrong")).code == "bad-credentials"
     reply = await sign_in("anna", PASSWORD)
     assert (reply.status, reply.code) == (429, "rate-limited")
     assert int(reply.headers["Retry-After"]) > 200
-    assert (await sign_in("nobody", "wrong")).code == "bad-credentials", "another account is not concerned"
+    assert (await sign_in("nobody", "wrong")).code == "bad-credentials", "other accounts are not affected"
 
 
-async def test_a_sign_in_whose_password_nobody_looked_at_is_no_failed_one(
+async def test_an_unchecked_password_does_not_count_as_a_failed_sign_in(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     body = {"user": "anna", "password": PASSWORD}
     change = {"password": PASSWORD, "new_password": PASSWORD}
     service, consensus = trackers[0].service, trackers[0].consensus
-    most = service.settings.attempts_per_account
+    attempts_max = service.settings.attempts_per_account
 
     consensus.cut_off = True
-    for _ in range(most):
+    for _ in range(attempts_max):
         assert (await trackers.call("POST", "/v1/sessions", body=body, key="")).code == "unavailable"
     consensus.cut_off = False
     await trackers.login("anna")
 
     monkeypatch.setattr(service.passwords._queue, "size", 0)
-    for _ in range(most):
+    for _ in range(attempts_max):
         assert (await trackers.call("POST", "/v1/sessions", body=body, key="")).code == "overloaded"
         reply = await trackers.call("PUT", "/v1/users/me/password", body=change, session=trackers.anna)
         assert reply.code == "overloaded"
@@ -349,16 +352,16 @@ async def test_a_sign_in_whose_password_nobody_looked_at_is_no_failed_one(
     await trackers.login("anna")
 
 
-async def test_registrations_leave_room_for_sign_ins(tmp_path: Path) -> None:
+async def test_registrations_cannot_fill_the_hash_queue(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"hash_queue_max": 4}) as trackers:
         await trackers.user("anna")
-        passwords, go_on = trackers[0].service.passwords, threading.Event()
+        passwords, release = trackers[0].service.passwords, threading.Event()
 
         def register(name: str) -> asyncio.Task[Reply]:
             body = {"user": name, "password": PASSWORD}
             return asyncio.create_task(trackers.call("POST", "/v1/users", body=body))
 
-        passwords._executor.submit(go_on.wait, 10)  # the one thread is at work
+        passwords._executor.submit(release.wait, 10)  # Block the only hashing thread.
         try:
             taken = [register("ben"), register("carl")]
             await until(lambda: passwords._queue.used == 2)
@@ -366,7 +369,7 @@ async def test_registrations_leave_room_for_sign_ins(tmp_path: Path) -> None:
             sign_in = asyncio.create_task(trackers.login("anna"))
             await until(lambda: passwords._queue.used == 3)
         finally:
-            go_on.set()
+            release.set()
         assert await sign_in
         assert [reply.status for reply in await asyncio.gather(*taken)] == [200, 200]
 
@@ -385,7 +388,9 @@ _BODIES = [route.body for route in ROUTES if route.body is not None]
 
 @settings(max_examples=300, suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(body=st.sampled_from(_BODIES), raw=_JSON, names=st.data())
-def test_any_json_is_a_body_or_names_its_fault(body: type, raw: Any, names: st.DataObject) -> None:
+def test_any_json_either_decodes_or_names_the_invalid_field(
+    body: type, raw: Any, names: st.DataObject
+) -> None:
     if names.draw(st.booleans()):
         fields = st.sampled_from(list(t.Struct.__struct_fields__ or body.__struct_fields__))  # type: ignore[attr-defined]
         raw = names.draw(st.dictionaries(fields, _JSON))
@@ -407,7 +412,9 @@ async def test_a_trailing_newline_does_not_match_a_pattern(trackers: Trackers) -
 
 def test_no_pattern_of_the_api_has_a_dollar_sign() -> None:
     """In Python, `$` also matches before a trailing newline. `fields.matching` avoids it."""
-    types = [each for route in ROUTES for each in (route.path_type, route.query_type, route.body) if each]
+    types = [
+        struct for route in ROUTES for struct in (route.path_type, route.query_type, route.body) if struct
+    ]
     patterns = re.findall(r"pattern='([^']*)'", repr(msgspec.inspect.multi_type_info(types)))
     assert patterns
     assert {pattern for pattern in patterns if "$" in pattern} == set()

@@ -1,4 +1,4 @@
-"""A node with a wrong clock lets other nodes answer, instead of ending sessions and signing useless tokens."""
+"""Tests that a node with a skewed clock rejects requests, so that clients fail over to another node."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ async def test_a_node_with_a_wrong_clock_serves_no_users(tmp_path: Path, minutes
         assert f"{abs(minutes)} minutes" in (await trackers.call("GET", "/v1/status", node=1)).json["reason"]
 
         async with TrackerClient([wrong.url, trackers[0].url], insecure=True) as client:
-            answer = await client.login("ada", PASSWORD)
-            await client.as_session(answer.session).create_group("boats")
+            response = await client.login("ada", PASSWORD)
+            await client.as_session(response.session).create_group("boats")
 
 
-async def test_a_node_that_learns_of_its_wrong_clock_during_a_request_signs_nothing(
+async def test_a_node_that_detects_clock_skew_during_a_request_signs_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(tmp_path) as trackers:

@@ -1,4 +1,4 @@
-"""The only node has no clock to compare with. What has ended stays ended, whatever its clock shows for a while."""
+"""Tests that revocations survive clock jumps on a single node, which has no other clocks to compare with."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DAY_SECONDS = 86_400
 @dataclass
 class Clock:
     ahead_days: int = 0
-    skipped_seconds: int = 0  # that have passed for the tracker, and not for the test
+    skipped_seconds: int = 0  # Time that has passed for the tracker, but not in reality.
 
     def wall_ms(self) -> int:
         return round((time.time() + self.ahead_days * DAY_SECONDS + self.skipped_seconds) * 1000)
@@ -42,7 +42,7 @@ async def trackers(tmp_path: Path, clock: Clock) -> AsyncIterator[Trackers]:
 
 
 async def next_pruning(trackers: Trackers, clock: Clock) -> None:
-    comparison = trackers[0].machine.comparison  # begins with each pruning, and notes its time
+    comparison = trackers[0].machine.comparison  # Each pruning starts a new digest, which records its time.
 
     def has_pruned() -> bool:
         comparison.work()
@@ -60,12 +60,12 @@ async def an_hour_ahead_by(days: int, trackers: Trackers, clock: Clock) -> None:
     clock.ahead_days = 0
 
 
-async def counts(trackers: Trackers, session: str) -> bool:
+async def is_accepted(trackers: Trackers, session: str) -> bool:
     return (await trackers.call("GET", "/v1/sessions/current", session=session)).status == 200
 
 
 @pytest.mark.parametrize("end", ["logout", "peer remove", "user deleted"])
-async def test_an_ended_session_stays_ended_and_people_go_on(
+async def test_a_revoked_session_stays_revoked_after_a_clock_jump_and_others_still_work(
     trackers: Trackers, clock: Clock, end: str
 ) -> None:
     ben, ended = await trackers.user("ben"), await trackers.user("ada")
@@ -79,26 +79,26 @@ async def test_an_ended_session_stays_ended_and_people_go_on(
     await an_hour_ahead_by(40, trackers, clock)
 
     new = await (trackers.user("cy") if end == "user deleted" else trackers.login("ada"))
-    assert [await counts(trackers, each) for each in (ended, new, ben)] == [False, True, True]
+    assert [await is_accepted(trackers, candidate) for candidate in (ended, new, ben)] == [False, True, True]
 
 
-async def test_signing_out_counts_while_the_session_seems_expired(trackers: Trackers, clock: Clock) -> None:
+async def test_sign_out_revokes_a_session_that_appears_expired(trackers: Trackers, clock: Clock) -> None:
     ended = await trackers.user("ada")
     clock.ahead_days = 40
     await trackers.call("DELETE", "/v1/sessions/current", session=ended)
     clock.ahead_days = 0
-    assert not await counts(trackers, ended)
+    assert not await is_accepted(trackers, ended)
 
     await an_hour_ahead_by(400, trackers, clock)
-    assert not await counts(trackers, ended)
-    assert await counts(trackers, await trackers.login("ada"))
+    assert not await is_accepted(trackers, ended)
+    assert await is_accepted(trackers, await trackers.login("ada"))
 
 
-async def test_a_peer_that_was_removed_while_the_clock_was_behind_stays_out(
+async def test_a_peer_removed_while_the_clock_was_behind_stays_revoked(
     trackers: Trackers, clock: Clock
 ) -> None:
     await trackers.user("ada")
-    clock.ahead_days = 2  # the right time in this test
+    clock.ahead_days = 2  # This is the correct time in this test.
     stolen = await trackers.login("ada")
     peer = await trackers.peer("stolen", stolen)
     clock.ahead_days = 0
@@ -109,10 +109,10 @@ async def test_a_peer_that_was_removed_while_the_clock_was_behind_stays_out(
     await next_pruning(trackers, clock)
     clock.skipped_seconds += 29 * DAY_SECONDS
     await next_pruning(trackers, clock)
-    assert not await counts(trackers, stolen)
+    assert not await is_accepted(trackers, stolen)
 
 
-async def test_tokens_stay_revoked_until_their_time_has_really_passed(
+async def test_token_revocations_are_kept_until_the_lifetime_has_really_elapsed(
     trackers: Trackers, clock: Clock
 ) -> None:
     ada = await trackers.user("ada")
@@ -130,7 +130,7 @@ async def test_tokens_stay_revoked_until_their_time_has_really_passed(
     assert await revoked() == []
 
 
-async def test_a_laptop_that_is_never_awake_for_long_still_makes_room(
+async def test_a_tracker_that_often_sleeps_still_prunes_expired_invites(
     trackers: Trackers, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "ACCOUNT_INVITES_MAX", 1)
@@ -141,12 +141,12 @@ async def test_a_laptop_that_is_never_awake_for_long_still_makes_room(
 
     assert await invite() == 200
     assert await invite() != 200
-    clock.ahead_days = 8  # asleep: the monotonic clock stood still
+    clock.ahead_days = 8  # The device was asleep, so the monotonic clock did not advance.
     await next_pruning(trackers, clock)
     assert await invite() == 200
 
 
-async def test_a_clock_that_is_ahead_for_a_day_brings_no_long_token_back(
+async def test_a_clock_that_is_ahead_for_a_day_does_not_revive_long_lived_tokens(
     trackers: Trackers, clock: Clock
 ) -> None:
     ada = await trackers.user("ada")

@@ -1,4 +1,4 @@
-"""A caller pays for the rows that its commands read, and cannot get around that with concurrent requests."""
+"""Tests that callers are charged for the rows that their commands read, even with concurrent requests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ MANIFEST = "a" * 64
 
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
-    """Two nodes whose clock stands still. Two commands on the large file `f` put a caller deep in debt."""
+    """Two nodes with a frozen clock.
+
+    Two commands on `f`, which has a large swarm, put a caller deep in debt.
+    """
     async with running(tmp_path, 2, changes={"user_rows_per_second": 10}, monotonic=lambda: 0.0) as started:
         started.eve, started.ben = await started.user("eve"), await started.user("ben")
         await started.group("crew", started.eve, {"ben": started.ben})
@@ -40,7 +43,9 @@ async def rename(trackers: Trackers, name: str, new_name: str, session: str, nod
     return await trackers.call("POST", path, body={"new_name": new_name}, session=session, node=node)
 
 
-async def test_a_debt_holds_on_every_node_but_only_for_that_caller_and_command(trackers: Trackers) -> None:
+async def test_debt_applies_on_every_node_but_only_to_that_caller_and_command_type(
+    trackers: Trackers,
+) -> None:
     assert (await rename(trackers, "f", "g", trackers.eve)).status == 200
     assert (await rename(trackers, "g", "f", trackers.eve)).status == 200
     for node in (0, 1):
@@ -51,7 +56,7 @@ async def test_a_debt_holds_on_every_node_but_only_for_that_caller_and_command(t
 
 
 async def test_a_burst_of_rejected_commands_stops_at_the_debt(trackers: Trackers) -> None:
-    for node in (trackers[0], trackers[1]):  # a restore searches this list, also when it then finds nothing
+    for node in (trackers[0], trackers[1]):  # A restore scans this list even if it finds nothing.
         state = node.machine.state
         removed = RemovedFile("old", (state.files.get("crew", "f"),), "eve", 0)
         for revision in range(2_000):
@@ -63,7 +68,7 @@ async def test_a_burst_of_rejected_commands_stops_at_the_debt(trackers: Trackers
     assert Counter(reply.code for reply in replies) == {"not-found": 2, "overloaded": 28}
 
 
-async def test_announcements_that_are_only_planned_are_charged_and_heartbeats_still_pass(
+async def test_unwritten_announcements_are_charged_but_heartbeats_still_pass(
     trackers: Trackers,
 ) -> None:
     peer = await trackers.peer("laptop", trackers.eve)
@@ -76,7 +81,7 @@ async def test_announcements_that_are_only_planned_are_charged_and_heartbeats_st
     assert trackers[0].service.announcer.logged == logged
 
 
-async def test_a_queued_command_is_rejected_if_its_session_ends_meanwhile(trackers: Trackers) -> None:
+async def test_a_queued_command_is_rejected_if_its_session_is_revoked_meanwhile(trackers: Trackers) -> None:
     service, peer = trackers[0].service, peer_id("late")
     async with service.command_budget.turn("ben", c.PutPeer, is_small=False):
         queued = asyncio.create_task(

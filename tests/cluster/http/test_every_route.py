@@ -1,4 +1,7 @@
-"""Walks the route table: who is refused where. A route that is not in `SAMPLES` fails the walk."""
+"""Tests the authentication, authorization and validation of every route.
+
+Each route needs an entry in `SAMPLES`.
+"""
 
 from __future__ import annotations
 
@@ -26,13 +29,12 @@ BENS = peer_id("ben's")
 
 @dataclass(frozen=True)
 class Sample:
-    """A request that a member (an admin, the owner) may make, and how strangers to the group are
-    answered: 403 where the group's inside is concerned, 200 or 404 where everyone may."""
+    """A valid request to a route, and the response that a user outside the group should get."""
 
     path: str
     body: Any = None
-    stranger: int = 403
-    secret: str = ""  # what no stranger may find in the answer
+    outsider_status: int = 403  # 403 for the group's contents. Public routes have their normal status.
+    secret: str = ""  # Text that must not appear in the response to an outsider.
 
 
 FACT = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a"), "complete": True}
@@ -41,7 +43,7 @@ ANNOUNCEMENT = {"addresses": ["http://h:1"], "facts": []}
 REPORT = {"name": "hull.bin", "manifest_id": manifest_id("a"), "peer_id": ANNAS, "fault": "bad_piece"}
 JOIN = {"id": "n9", "secret": "guess", "raft": "h:1", "http": "h:2", "csr_pem": "", "peer_ca_csr_pem": ""}
 NEW_INVITE = {"secret_hash": "0" * 64, "valid_seconds": 60}
-NEW_COMPUTER = {
+NEW_DEVICE = {
     "user": "anna",
     "secret": "invented",
     "peer_id": BENS,
@@ -51,13 +53,13 @@ NEW_COMPUTER = {
 }
 
 SAMPLES: dict[str, Sample] = {
-    "status": Sample("/v1/status", stranger=200),
+    "status": Sample("/v1/status", outsider_status=200),
     "list_nodes": Sample("/v1/cluster/nodes"),
     "remove_node": Sample("/v1/cluster/nodes/n2"),
     "create_cluster_invite": Sample("/v1/cluster/invites", NEW_INVITE | {"grant": {"type": "tracker"}}),
     "list_cluster_invites": Sample("/v1/cluster/invites/tracker"),
     "revoke_cluster_invite": Sample("/v1/cluster/invites/tracker/all"),
-    "join_node": Sample("/v1/cluster/joins", JOIN, stranger=403),
+    "join_node": Sample("/v1/cluster/joins", JOIN, outsider_status=403),
     "transfer_leadership": Sample("/v1/cluster/leader", {"to": "n2"}),
     "create_operator": Sample("/v1/cluster/operators", {"name": "eve", "csr_pem": ""}),
     "list_operators": Sample("/v1/cluster/operators"),
@@ -78,16 +80,16 @@ SAMPLES: dict[str, Sample] = {
     "enable_user": Sample("/v1/cluster/users/anna/disabled"),
     "delete_user": Sample("/v1/cluster/users/anna"),
     "set_policy": Sample("/v1/policy", {"registration": "open"}),
-    "register": Sample("/v1/users", {"user": "anna", "password": PASSWORD}, stranger=409),
-    "login": Sample("/v1/sessions", {"user": "anna", "password": "wrong"}, stranger=401),
-    "logout": Sample("/v1/sessions/current", stranger=200),
-    "whoami": Sample("/v1/sessions/current", stranger=200),
+    "register": Sample("/v1/users", {"user": "anna", "password": PASSWORD}, outsider_status=409),
+    "login": Sample("/v1/sessions", {"user": "anna", "password": "wrong"}, outsider_status=401),
+    "logout": Sample("/v1/sessions/current", outsider_status=200),
+    "whoami": Sample("/v1/sessions/current", outsider_status=200),
     "change_password": Sample(
-        "/v1/users/me/password", {"password": "wrong", "new_password": PASSWORD}, stranger=401
+        "/v1/users/me/password", {"password": "wrong", "new_password": PASSWORD}, outsider_status=401
     ),
-    "list_groups": Sample("/v1/groups", stranger=200),
-    "create_group": Sample("/v1/groups", {"name": "boats"}, stranger=409),
-    "show_group": Sample("/v1/groups/boats", stranger=200, secret='"members":[{'),
+    "list_groups": Sample("/v1/groups", outsider_status=200),
+    "create_group": Sample("/v1/groups", {"name": "boats"}, outsider_status=409),
+    "show_group": Sample("/v1/groups/boats", outsider_status=200, secret='"members":[{'),
     "delete_group": Sample("/v1/groups/boats"),
     "list_members": Sample("/v1/groups/boats/members"),
     "accept_request": Sample("/v1/groups/boats/members/anna", {"role": "member"}),
@@ -103,11 +105,11 @@ SAMPLES: dict[str, Sample] = {
         {"public_links": True, "editors": "all", "token_lifetime_seconds": 3600, "replication_factor": 3},
     ),
     "list_join_requests": Sample("/v1/groups/boats/join-requests"),
-    "request_join": Sample("/v1/groups/boats/join-requests", stranger=200),
+    "request_join": Sample("/v1/groups/boats/join-requests", outsider_status=200),
     "reject_all_requests": Sample("/v1/groups/boats/join-requests"),
-    "withdraw_request": Sample("/v1/groups/boats/own-join-request", stranger=404),
+    "withdraw_request": Sample("/v1/groups/boats/own-join-request", outsider_status=404),
     "reject_request": Sample("/v1/groups/boats/join-requests/anna"),
-    "show_ca": Sample("/v1/ca", stranger=200),
+    "show_ca": Sample("/v1/ca", outsider_status=200),
     "list_invites": Sample("/v1/invites/group?group=boats"),
     "create_invite": Sample("/v1/invites", NEW_INVITE | {"grant": {"type": "group", "group": "boats"}}),
     "revoke_invite": Sample("/v1/invites/group/all?group=boats"),
@@ -119,7 +121,7 @@ SAMPLES: dict[str, Sample] = {
     "login_with_key": Sample(
         "/v1/groups/boats/sessions",
         {"secret": "invented", "peer_id": BENS, "csr_pem": "", "name": "pc"},
-        stranger=401,
+        outsider_status=401,
     ),
     "list_files": Sample("/v1/groups/boats/files"),
     "show_file": Sample("/v1/groups/boats/files/hull.bin"),
@@ -155,24 +157,24 @@ SAMPLES: dict[str, Sample] = {
     "list_revocations": Sample("/v1/groups/boats/revocations"),
     "list_unaware_peers": Sample("/v1/groups/boats/members/carl/unaware-peers"),
     "note_heard": Sample(f"/v1/peers/{ANNAS}/heard", {"epoch": 1}),
-    "list_signing_keys": Sample("/v1/keys", stranger=200),
-    "list_peers": Sample("/v1/peers", stranger=200),
-    "remove_peer": Sample(f"/v1/peers/{ANNAS}", stranger=404),
+    "list_signing_keys": Sample("/v1/keys", outsider_status=200),
+    "list_peers": Sample("/v1/peers", outsider_status=200),
+    "remove_peer": Sample(f"/v1/peers/{ANNAS}", outsider_status=404),
     "recover_user": Sample("/v1/cluster/users/anna/recovery", NEW_INVITE),
-    "redeem_device_invite": Sample("/v1/peers", NEW_COMPUTER),
+    "redeem_device_invite": Sample("/v1/peers", NEW_DEVICE),
     "claim_run": Sample(f"/v1/peers/{ANNAS}/runs", {}),
-    "put_peer": Sample(f"/v1/peers/{ANNAS}", {"csr_pem": ""}, stranger=409),
+    "put_peer": Sample(f"/v1/peers/{ANNAS}", {"csr_pem": ""}, outsider_status=409),
     "announce": Sample(f"/v1/peers/{ANNAS}/announce", ANNOUNCEMENT),
-    "watch": Sample("/v1/watch?since=999999", stranger=410),
-    "health": Sample("/healthz", stranger=200),
-    "ready": Sample("/readyz", stranger=200),
+    "watch": Sample("/v1/watch?since=999999", outsider_status=410),
+    "health": Sample("/healthz", outsider_status=200),
+    "ready": Sample("/readyz", outsider_status=200),
     "metrics": Sample("/metrics"),
-    "openapi": Sample("/openapi.json", stranger=200),
+    "openapi": Sample("/openapi.json", outsider_status=200),
 }
 
 
-class OneOperatorElsewhere:
-    """Certificates are checked, and nobody here has an operator's."""
+class AuthorityWithoutOperators:
+    """A fake CA that requires certificates, but recognizes no client as an operator."""
 
     def ca_pem(self) -> str:
         return "the CA's certificate"
@@ -190,10 +192,10 @@ class OneOperatorElsewhere:
         return None
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
-        raise AssertionError("nobody gets this far")
+        raise AssertionError("no request should get this far")
 
     def peer_client_context(self) -> Any:
-        raise AssertionError("no peer asks for a check of an address")
+        raise AssertionError("no reachability check should dial a peer")
 
     async def certify_peer(self, peer: str, csr_pem: str) -> tuple[str, int]:
         return "", 0
@@ -201,9 +203,10 @@ class OneOperatorElsewhere:
 
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
-    """anna owns boats and shares a file; ben has a group of his own; carl was in boats and was kicked; dan is in no
-    group."""
-    async with running(tmp_path, 2, authority=OneOperatorElsewhere()) as started:
+    """anna owns boats and shares a file. ben owns another group, carl was kicked from boats, and dan has no
+    group.
+    """
+    async with running(tmp_path, 2, authority=AuthorityWithoutOperators()) as started:
         started.anna = anna = await started.user("anna")
         started.ben, started.carl = await started.user("ben"), await started.user("carl")
         started.dan = await started.user("dan")
@@ -246,7 +249,7 @@ def _check(route: Route, reply: Reply, status: int, why: str) -> None:
 
 
 def _forgeries(trackers: Trackers) -> dict[str, str]:
-    """Sessions in anna's name that none of them may be taken for."""
+    """Return invalid session tokens that must never authenticate anna, keyed by description."""
     service = trackers[0].service
     now_ms = service.wall_ms()
     claims = SessionClaims(
@@ -288,7 +291,7 @@ def _forgeries(trackers: Trackers) -> dict[str, str]:
     }
 
 
-async def test_no_session_and_forged_sessions_are_refused_before_anything_else(trackers: Trackers) -> None:
+async def test_missing_and_forged_sessions_are_rejected_first(trackers: Trackers) -> None:
     forgeries = _forgeries(trackers)
     for route in ROUTES:
         if route.access is not Access.SESSION:
@@ -296,15 +299,15 @@ async def test_no_session_and_forged_sessions_are_refused_before_anything_else(t
         _check(route, await _try(trackers, route, None), 401, "no session")
         for why, session in forgeries.items():
             if route.name == "logout" and why in ("another epoch", "no such user", "expired"):
-                continue  # genuine, so signing out succeeds
+                continue  # These tokens are correctly signed, so signing out succeeds.
             _check(route, await _try(trackers, route, session), 401, why)
-        # Also for a group that does not exist, and a body that makes no sense: the session comes first.
+        # The session is checked first, even if the group does not exist and the body is invalid.
         path = SAMPLES[route.name].path.replace("boats", "nothing")
         reply = await trackers.call(route.method, path, data=b"{", session=None)
-        _check(route, reply, 401, "no session and no sense")
+        _check(route, reply, 401, "no session and an invalid body")
 
 
-async def test_a_key_that_was_retired_signs_for_nobody(trackers: Trackers) -> None:
+async def test_sessions_signed_by_an_expired_signing_key_are_rejected(trackers: Trackers) -> None:
     service = trackers[0].service
     assert (await trackers.call("GET", "/v1/groups", session=trackers.anna)).status == 200
     await service.write_idempotent(RetireSigningKey(service.keys.key_id, service.wall_ms() - 1))
@@ -314,8 +317,8 @@ async def test_a_key_that_was_retired_signs_for_nobody(trackers: Trackers) -> No
                 _check(route, await _try(trackers, route, trackers.anna, node=node), 401, "an old key")
 
 
-async def test_a_session_that_ended_opens_nothing(trackers: Trackers) -> None:
-    """Signed out, or the password was changed: whoever stole it meanwhile has nothing."""
+async def test_a_revoked_session_is_rejected_on_every_route(trackers: Trackers) -> None:
+    """A stolen session must be useless after a sign-out or a password change."""
     signed_out = await trackers.login("anna")
     assert (await trackers.call("DELETE", "/v1/sessions/current", session=signed_out)).status == 200
     before = await trackers.login("anna")
@@ -330,15 +333,15 @@ async def test_a_session_that_ended_opens_nothing(trackers: Trackers) -> None:
 
 
 @pytest.mark.parametrize("who", ["ben", "carl", "dan"])
-async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who: str) -> None:
-    """ben is a member of another group; carl was kicked; dan never was in any."""
+async def test_non_members_learn_nothing_about_a_group(trackers: Trackers, who: str) -> None:
+    """ben is in another group, carl was kicked, and dan was never in any group."""
     session = getattr(trackers, who)
     before = trackers[0].machine.revision
     for route in ROUTES:
         sample = SAMPLES[route.name]
         if route.name in ("logout", "request_join", "create_group"):
-            continue  # these change something of the stranger's own
-        expected = sample.stranger
+            continue  # These routes legitimately change the outsider's own data.
+        expected = sample.outsider_status
         reply = await _try(trackers, route, session)
         _check(route, reply, expected, who)
         if sample.secret:
@@ -353,13 +356,13 @@ async def test_strangers_to_a_group_learn_nothing_of_it(trackers: Trackers, who:
                 text: reply.json[text].replace("boats", "nothing") for text in ("detail", "hint")
             }
             del same["revision"]
-            assert same.items() <= other.json.items(), f"{route.name} tells that the group exists"
-    assert trackers[0].machine.revision == before, "a refused request changed something"
+            assert same.items() <= other.json.items(), f"{route.name} reveals that the group exists"
+    assert trackers[0].machine.revision == before, "a rejected request changed the state"
 
 
 KEY_ROUTES = {route.name for route in ROUTES if route.allows_keys}
 # The other routes with a session. A new route must either allow keys, or be listed here.
-ONLY_FOR_PEOPLE = """
+USER_ONLY_ROUTES = """
     logout change_password create_group delete_group accept_request promote_member demote_member set_role transfer_group
     kick_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
     reject_request create_invite list_invites revoke_invite
@@ -369,14 +372,14 @@ ONLY_FOR_PEOPLE = """
 """
 
 
-async def test_an_access_key_uses_only_its_routes_and_speaks_for_no_sibling(trackers: Trackers) -> None:
+async def test_an_access_key_is_limited_to_its_routes_and_its_own_peer(trackers: Trackers) -> None:
     with_session = {route.name for route in ROUTES if route.access is Access.SESSION}
-    assert with_session == KEY_ROUTES | set(ONLY_FOR_PEOPLE.split())
+    assert with_session == KEY_ROUTES | set(USER_ONLY_ROUTES.split())
     await trackers.access_key("boats", trackers.anna, "secret", write=True)
     session, sibling = await trackers.login_with_key("boats", "secret", "pod"), peer_id("sibling")
     await trackers.login_with_key("boats", "secret", "sibling")
     before = trackers[0].machine.revision
-    for name in ONLY_FOR_PEOPLE.split():
+    for name in USER_ONLY_ROUTES.split():
         reply = await _try(trackers, BY_NAME[name], session)
         assert (reply.status, reply.json["detail"]) == (403, "An access key may not do this."), name
     for route in (BY_NAME[name] for name in KEY_ROUTES):
@@ -394,7 +397,7 @@ async def test_an_access_key_uses_only_its_routes_and_speaks_for_no_sibling(trac
     assert trackers[0].machine.revision == before
     groups = (await trackers.call("GET", "/v1/groups", session=session)).json["groups"]
     peers = (await trackers.call("GET", "/v1/peers", session=session)).json["peers"]
-    assert ([each["name"] for each in groups], [each["name"] for each in peers]) == (["boats"], ["pod"])
+    assert ([group["name"] for group in groups], [peer["name"] for peer in peers]) == (["boats"], ["pod"])
 
 
 async def test_operators_routes_need_a_certificate(trackers: Trackers) -> None:
@@ -408,7 +411,8 @@ async def test_operators_routes_need_a_certificate(trackers: Trackers) -> None:
 
 async def test_writes_need_a_request_id(trackers: Trackers) -> None:
     for route in ROUTES:
-        if not route.writes or route.access is Access.OPERATOR:  # whose certificate is asked for first
+        # Operator routes fail on the certificate first.
+        if not route.writes or route.access is Access.OPERATOR:
             continue
         for key in ("", "x", "00000000-0000-4000-8000-000000000000", "ffffffff-ffff-7fff-8fff-ffffffffffff"):
             reply = await _try(trackers, route, trackers.anna, key=key)
@@ -442,7 +446,7 @@ def _json(value: Any) -> bytes:
     return orjson.dumps(value)
 
 
-async def test_reads_without_a_quorum_are_refused_and_writes_are_definitely_not_done(
+async def test_without_a_quorum_reads_and_writes_fail_with_a_definite_outcome(
     trackers: Trackers,
 ) -> None:
     trackers[1].consensus.cut_off = True
@@ -476,13 +480,13 @@ async def test_reads_without_a_quorum_are_refused_and_writes_are_definitely_not_
     inside = await trackers.call(
         "GET", "/v1/groups/boats/files?consistency=stale", session=trackers.anna, node=1
     )
-    assert inside.status == 503, "membership decides about access, so it is never read stale"
+    assert inside.status == 503, "membership controls access, so it must never be read stale"
 
 
-async def test_a_node_without_a_quorum_answers_no_read_of_the_replicated_state(tmp_path: Path) -> None:
+async def test_a_node_without_a_quorum_rejects_every_read_of_the_replicated_state(tmp_path: Path) -> None:
     about_the_node = {"status", "show_ca", "list_nodes", "health", "ready", "metrics", "openapi"}
     reads = [route for route in ROUTES if route.method == "GET" and route.name not in about_the_node]
-    async with running(tmp_path) as trackers:  # without certificates, this process is an operator
+    async with running(tmp_path) as trackers:  # Without certificates, this process is an operator.
         anna = await trackers.user("anna")
         await trackers.group("boats", anna)
         trackers[0].consensus.cut_off = True

@@ -1,4 +1,4 @@
-"""One account, with all of its access keys, gets a bounded share of a node's CPU time, memory and pools."""
+"""Tests that one account, with all its access keys, gets a bounded share of a node's CPU, memory and pools."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from testkit.waiting import until
 MIB = 1 << 20
 
 
-async def key_sessions(trackers: Trackers, maker: str, count: int) -> list[str]:
+async def key_sessions(trackers: Trackers, creator: str, count: int) -> list[str]:
     """Create a group with `count` access keys. Return a session for each key, whose peer is `peer_id(f"pod{number}")`."""
-    await trackers.group("fleet", maker)
+    await trackers.group("fleet", creator)
     sessions = []
     for number in range(count):
-        await trackers.access_key("fleet", maker, f"secret{number}", name=f"key{number}")
+        await trackers.access_key("fleet", creator, f"secret{number}", name=f"key{number}")
         sessions.append(await trackers.login_with_key("fleet", f"secret{number}", f"pod{number}"))
     return sessions
 
@@ -31,7 +31,7 @@ async def key_sessions(trackers: Trackers, maker: str, count: int) -> list[str]:
 async def connect(
     trackers: Trackers, stack: AsyncExitStack, line: str, session: str, *headers: str
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Send the head of a request on a connection of its own."""
+    """Open a new connection, and send the request line and headers."""
     reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
     stack.callback(writer.close)
     head = [f"{line} HTTP/1.1", "Host: x", f"Authorization: Bearer {session}", *headers]
@@ -74,10 +74,10 @@ async def test_invalid_bodies_use_up_the_quota_of_their_sender(tmp_path: Path, c
         codes = [(await trackers.call("POST", path, data=garbage, session=session)).code for _ in range(6)]
         assert codes == ["invalid"] * 4 + ["overloaded"] * 2
         assert (await trackers.call("POST", announce, data=garbage, session=ben)).code == "invalid"
-        await trackers.login("ana")  # small requests are not affected
+        await trackers.login("ana")  # Small requests are not affected.
 
 
-async def test_the_keys_of_one_maker_cannot_fill_the_memory_for_bodies(tmp_path: Path) -> None:
+async def test_the_keys_of_one_creator_cannot_exhaust_the_body_memory(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"bodies_bytes_max": MIB}) as trackers, AsyncExitStack() as stack:
         ana = await trackers.user("ana")
         for number, session in enumerate(await key_sessions(trackers, ana, 8)):
@@ -91,14 +91,14 @@ async def test_the_keys_of_one_maker_cannot_fill_the_memory_for_bodies(tmp_path:
         assert (await trackers.call("POST", path, data=padded, session=ana)).status == 200
 
 
-async def test_the_keys_of_one_maker_cannot_evict_the_connections_of_people(tmp_path: Path) -> None:
+async def test_the_keys_of_one_creator_cannot_evict_user_connections(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"connections_max": 32}) as trackers, AsyncExitStack() as stack:
         ana = await trackers.user("ana")
         sessions = await key_sessions(trackers, ana, 30)
         for session in [ana, ana, ana, *sessions]:
             reader, _ = await connect(trackers, stack, "GET /v1/watch", session)
             assert await status_of(reader) == 200
-        await until(lambda: len(trackers[0].service.hub) <= 20)  # the number of slots for users
+        await until(lambda: len(trackers[0].service.hub) <= 20)  # This is the number of user slots.
         assert len(trackers[0].service.hub._by_user.get("ana", ())) == 3
 
 
@@ -125,7 +125,8 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
             )
             for _ in range(5)
         ]
-        await asyncio.wait(changes, return_when=asyncio.FIRST_COMPLETED)  # her share is used up
+        # eve's share of the queue is now full.
+        await asyncio.wait(changes, return_when=asyncio.FIRST_COMPLETED)
         queued = passwords._executor._work_queue.qsize()
         sign_in = asyncio.create_task(trackers.login("ana"))
         await until(lambda: sign_in.done() or passwords._executor._work_queue.qsize() > queued)
@@ -133,7 +134,7 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
         await asyncio.gather(sign_in, *changes)
 
 
-async def test_the_keys_of_one_maker_share_one_relay_quota(tmp_path: Path) -> None:
+async def test_the_keys_of_one_creator_share_one_relay_quota(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"insecure": False}) as trackers, AsyncExitStack() as stack:
         sessions = await key_sessions(trackers, await trackers.user("ana"), 2)
         for number, session in enumerate(sessions):

@@ -1,4 +1,4 @@
-"""Invites through the API: who may manage which type, redeeming one, and the limit on wrong secrets."""
+"""Tests for the invite routes: who may manage each type, redemption, and the throttling of wrong secrets."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def register(trackers: Trackers, user: str, secret: str, group: str = "boa
     return reply.status, reply.json.get("detail", "")
 
 
-async def test_a_stranger_enters_with_a_link_once_and_the_secret_is_not_in_the_list(
+async def test_a_group_invite_registers_one_user_and_its_secret_is_not_listed(
     trackers: Trackers,
 ) -> None:
     made = await trackers.call("POST", "/v1/invites", body=BODY, session=trackers.anna)
@@ -49,7 +49,7 @@ async def test_a_stranger_enters_with_a_link_once_and_the_secret_is_not_in_the_l
 
 
 @pytest.mark.parametrize("invite_type", ["account", "tracker"])
-async def test_a_session_cannot_reach_the_types_of_operators(trackers: Trackers, invite_type: str) -> None:
+async def test_a_user_cannot_manage_operator_invite_types(trackers: Trackers, invite_type: str) -> None:
     for method, path, body in (
         ("POST", "/v1/invites", BODY | {"grant": {"type": invite_type}}),
         ("GET", f"/v1/invites/{invite_type}", None),
@@ -59,7 +59,7 @@ async def test_a_session_cannot_reach_the_types_of_operators(trackers: Trackers,
 
 
 @pytest.mark.parametrize("invite_type", ["group", "key"])
-async def test_a_plain_member_manages_no_invites(trackers: Trackers, invite_type: str) -> None:
+async def test_a_plain_member_cannot_manage_invites(trackers: Trackers, invite_type: str) -> None:
     await trackers.access_key("boats", trackers.anna, "secret")
     await trackers.call("POST", "/v1/invites", body=BODY, session=trackers.anna)
     await register(trackers, "ben", SECRET)
@@ -95,12 +95,12 @@ async def test_device_invites_are_short_lived_and_private(trackers: Trackers) ->
     assert await count(trackers.anna) == 0
 
 
-async def test_somebody_who_tries_many_links_must_wait(trackers: Trackers) -> None:
+async def test_guessing_invite_secrets_is_throttled(trackers: Trackers) -> None:
     tried = [(await register(trackers, "cia", str(number)))[0] for number in range(12)]
     assert tried == [403] * 10 + [429] * 2
 
 
-async def test_a_removal_says_how_many_links_it_has_ended(trackers: Trackers) -> None:
+async def test_a_kick_reports_how_many_invites_it_revoked(trackers: Trackers) -> None:
     for secret in ("0", "1"):
         await trackers.call(
             "POST", "/v1/invites", body=BODY | {"secret_hash": secret * 64}, session=trackers.anna
@@ -111,7 +111,7 @@ async def test_a_removal_says_how_many_links_it_has_ended(trackers: Trackers) ->
     assert reply.json["invites_revoked"] == 2
 
 
-async def test_a_homes_tracker_is_closed_before_its_first_request(trackers: Trackers) -> None:
+async def test_a_tracker_in_a_home_is_closed_before_its_first_registration(trackers: Trackers) -> None:
     trackers[0].service.claim = ClaimTracker("n1", "anna", True, None)
     reply = await trackers.call("POST", "/v1/users", body={"user": "mal", "password": PASSWORD})
     assert reply.status == 403

@@ -1,4 +1,4 @@
-"""From nothing to a swarm, through HTTP, on three nodes: the way everyone goes."""
+"""Tests the main HTTP flows on three nodes: from registration to a swarm, idempotent retries, and sign-out."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
     assert [(file["seeders"], file["leechers"]) for file in reply.json["files"]] == [(1, 0)]
 
 
-async def test_a_write_repeated_on_another_node_gets_the_first_answer(trackers: Trackers) -> None:
+async def test_a_write_retried_on_another_node_returns_the_original_response(trackers: Trackers) -> None:
     anna = await trackers.user("anna")
     key = new_key()
     first = await trackers.call("POST", "/v1/groups", body={"name": "boats"}, session=anna, key=key)
@@ -68,7 +68,7 @@ async def test_a_write_repeated_on_another_node_gets_the_first_answer(trackers: 
     assert other.json["field"] == "Idempotency-Key"
 
 
-async def test_registering_repeated_gets_the_first_answer_and_another_password_is_another_request(
+async def test_a_retried_registration_is_idempotent_unless_the_password_differs(
     trackers: Trackers,
 ) -> None:
     key, body = new_key(), {"user": "anna", "password": PASSWORD}
@@ -81,13 +81,13 @@ async def test_registering_repeated_gets_the_first_answer_and_another_password_i
     assert (taken.status, taken.code) == (409, "conflict")
 
 
-async def test_changing_the_password_ends_sessions_everywhere_and_can_be_repeated(trackers: Trackers) -> None:
+async def test_a_password_change_revokes_sessions_on_all_nodes_and_can_be_retried(trackers: Trackers) -> None:
     anna = await trackers.user("anna")
     body, key = {"password": PASSWORD, "new_password": "a new password"}, new_key()
     path = "/v1/users/me/password"
     wrong = await trackers.call("PUT", path, body=body | {"password": "not this one"}, session=anna)
     assert wrong.code == "bad-credentials"
-    assert "register" not in wrong.json["hint"], "who is signed in has an account"
+    assert "register" not in wrong.json["hint"], "a signed-in user already has an account"
     first = await trackers.call("PUT", path, body=body, session=anna, key=key)
     assert first.status == 200, first.body
     again = await trackers.call("PUT", path, body=body, session=anna, key=key, node=2)
@@ -101,7 +101,7 @@ async def test_changing_the_password_ends_sessions_everywhere_and_can_be_repeate
     await trackers.login("anna", "a new password", node=1)
 
 
-async def test_signing_out_ends_this_session_alone_and_is_idempotent(trackers: Trackers) -> None:
+async def test_sign_out_revokes_only_this_session_and_is_idempotent(trackers: Trackers) -> None:
     anna, other = await trackers.user("anna"), await trackers.login("anna", node=1)
     for node in (0, 1, 2):
         reply = await trackers.call("DELETE", "/v1/sessions/current", session=anna, node=node)
@@ -110,19 +110,23 @@ async def test_signing_out_ends_this_session_alone_and_is_idempotent(trackers: T
     assert (await trackers.call("GET", "/v1/sessions/current", session=other)).json["user"] == "anna"
 
 
-async def test_signing_out_of_another_session_is_another_request(trackers: Trackers) -> None:
-    """The first answer was lost, the user signed in again and signs out: the home may still have the first key."""
+async def test_signing_out_of_another_session_needs_a_new_idempotency_key(trackers: Trackers) -> None:
+    """After a lost response and a new sign-in, the client may reuse the Idempotency-Key of the first
+    sign-out.
+    """
     first, key = await trackers.user("anna"), new_key()
     path = "/v1/sessions/current"
     assert (await trackers.call("DELETE", path, session=first, key=key)).status == 200
     second = await trackers.login("anna")
     reply = await trackers.call("DELETE", path, session=second, key=key)
-    assert (reply.status, reply.code) == (422, "request-mismatch"), "it is not said to be done"
+    assert (reply.status, reply.code) == (422, "request-mismatch"), (
+        "the sign-out must not be reported as done"
+    )
     assert (await trackers.call("DELETE", path, session=second)).status == 200
     assert (await trackers.call("GET", path, session=second)).status == 401
 
 
-async def test_signing_out_at_a_node_that_is_behind_ends_the_session(trackers: Trackers) -> None:
+async def test_sign_out_on_a_lagging_node_fails_until_it_has_caught_up(trackers: Trackers) -> None:
     anna, behind = await trackers.user("anna"), trackers[1].consensus
     behind.lagging = True
     body = {"password": PASSWORD, "new_password": "a new password"}
@@ -136,7 +140,7 @@ async def test_signing_out_at_a_node_that_is_behind_ends_the_session(trackers: T
     assert (await trackers.call("GET", path, session=session)).status == 401
 
 
-async def test_who_waits_for_a_revision_is_answered_when_it_comes_and_forgotten_when_it_does_not(
+async def test_revision_waiters_are_woken_or_removed(
     trackers: Trackers,
 ) -> None:
     anna, service = await trackers.user("anna"), trackers[0].service

@@ -1,4 +1,4 @@
-"""What every declared operation gets from its declaration, and the one operation that changes group settings."""
+"""Tests the behaviour that operations derive from their declarations, and updates of group settings."""
 
 from __future__ import annotations
 

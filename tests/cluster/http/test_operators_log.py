@@ -1,4 +1,4 @@
-"""The log of operators says how each act ended."""
+"""Tests that the operator audit log records the outcome of each action."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ from cluster.consensus import MembershipUnknownError
 from testkit.trackers.in_memory import running
 
 
-async def test_acts_are_done_refused_or_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def no_answer(*_: object, **__: object) -> None:
+async def test_the_outcome_is_done_rejected_or_unknown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(*_: object, **__: object) -> None:
         raise MembershipUnknownError("no answer in time")
 
     async with running(tmp_path, 2) as trackers:
-        monkeypatch.setattr(trackers[0].consensus, "remove_node", no_answer)
+        monkeypatch.setattr(trackers[0].consensus, "remove_node", time_out)
         await trackers.user("ben")
         await trackers.call("PUT", "/v1/cluster/users/ben/disabled")
         await trackers.call("PUT", "/v1/cluster/users/nobody/disabled")

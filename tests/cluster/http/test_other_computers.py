@@ -1,4 +1,4 @@
-"""A session acts only as its own computer. Each route that takes a peer's id is tried, or has a reason why not."""
+"""Tests that a session can act only as its own device. Every route with a peer id is tested or exempted."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from state_machine import commands as c
 from testkit.invites import device_invite
 from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, running
 
-AS_THAT_PEER: dict[str, dict[str, Any] | None] = {
+ACTS_AS_PEER: dict[str, dict[str, Any] | None] = {
     "announce": {"addresses": [], "facts": [], "whole": True},
     "put_keeper": None,
     "put_follower": {"report": {"seen_revision": 1}, "after_revision": 1},
@@ -22,12 +22,12 @@ AS_THAT_PEER: dict[str, dict[str, Any] | None] = {
     "change_claims": {},
     "note_heard": {"epoch": 1},
     "claim_run": {},
-    "create_invite": None,  # It names the peer in its body; see `call`.
+    "create_invite": None,  # The peer id is in the body. See `call`.
     "check_peer": {"addresses": []},
     "relay_peer": None,
 }
-ABOUT_THAT_PEER = {"remove_peer", "remove_keeper", "accept_keeper", "lift_quarantine"}
-NEEDS_ITS_KEY = {"put_peer"}
+MANAGES_PEER = {"remove_peer", "remove_keeper", "accept_keeper", "lift_quarantine"}
+NEEDS_PEER_KEY = {"put_peer"}
 
 
 @pytest.fixture
@@ -36,8 +36,11 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
         yield started
 
 
-async def computers(trackers: Trackers) -> dict[str, str]:
-    """Return the sessions of ben's computers. `linked` has a password of its own; the others use the account's."""
+async def device_sessions(trackers: Trackers) -> dict[str, str]:
+    """Return the sessions of ben's devices.
+
+    `linked` has its own password, and the others use the account's.
+    """
     sessions = {"first": await trackers.user("ben"), "second": await trackers.login("ben")}
     await trackers.peer("first", sessions["first"])
     password = new_secret()
@@ -55,28 +58,28 @@ async def computers(trackers: Trackers) -> dict[str, str]:
     return sessions
 
 
-async def call(trackers: Trackers, name: str, computer: str, session: str) -> Reply:
-    route = next(each for each in ROUTES if each.name == name)
-    path = route.path.format(group="crew", name="hull", peer_id=peer_id(computer))
-    body = AS_THAT_PEER[name]
+async def call(trackers: Trackers, name: str, device: str, session: str) -> Reply:
+    route = next(candidate for candidate in ROUTES if candidate.name == name)
+    path = route.path.format(group="crew", name="hull", peer_id=peer_id(device))
+    body = ACTS_AS_PEER[name]
     if name == "create_invite":
         body = {
-            "grant": {"type": "device", "peer_id": peer_id(computer)},
+            "grant": {"type": "device", "peer_id": peer_id(device)},
             "secret_hash": hash_of(new_secret()),
         }
     return await trackers.call(route.method, path, body=body, session=session)
 
 
-def test_no_route_is_forgotten() -> None:
+def test_every_route_with_a_peer_id_is_covered() -> None:
     named = {route.name for route in ROUTES if "{peer_id}" in route.path}
-    assert named | {"create_invite"} == AS_THAT_PEER.keys() | ABOUT_THAT_PEER | NEEDS_ITS_KEY
+    assert named | {"create_invite"} == ACTS_AS_PEER.keys() | MANAGES_PEER | NEEDS_PEER_KEY
 
 
-async def test_a_session_acts_only_as_its_own_computer(trackers: Trackers) -> None:
-    sessions = await computers(trackers)
-    for name in AS_THAT_PEER:
+async def test_a_session_acts_only_as_its_own_device(trackers: Trackers) -> None:
+    sessions = await device_sessions(trackers)
+    for name in ACTS_AS_PEER:
         for caller, other in (("first", "second"), ("first", "linked"), ("linked", "first")):
             assert (await call(trackers, name, other, sessions[caller])).status == 403, (name, caller, other)
-        if name != "relay_peer":  # its answer has no end
+        if name != "relay_peer":  # The relay's response never ends.
             for own, session in sessions.items():
                 assert (await call(trackers, name, own, session)).status == 200, (name, own)

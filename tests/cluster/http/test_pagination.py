@@ -1,4 +1,4 @@
-"""Lists come in pages that are bounded in rows and bytes, and the client joins them."""
+"""Tests that pages are bounded in rows and bytes, and that the client reassembles them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from state_machine.state.rows import Holding, Peer, swarm_key
 from testkit.trackers.in_memory import Trackers, file_body, manifest_id, peer_id, running
 
 FILES = "/v1/groups/boats/files"
-# A limit of the state, or of the handler, keeps the lists of these routes well below the size of a page.
+# These routes need no pagination, because a limit in the state or the handler keeps their lists short.
 SHORT_LISTS = {
     *("status", "list_nodes", "list_operators", "list_signing_keys"),
     *("list_keepers", "list_unaware_peers"),
@@ -29,7 +29,7 @@ SHORT_LISTS = {
 
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
-    """The monotonic clock stands still, so each user has one burst of 10,000 rows."""
+    """The monotonic clock is frozen, so each user has exactly one burst of 10,000 rows."""
     async with running(tmp_path, changes={"user_rows_per_second": 1000}, monotonic=lambda: 0.0) as started:
         started.ana = await started.user("ana")
         await started.group("boats", started.ana)
@@ -43,7 +43,7 @@ async def client(trackers: Trackers) -> AsyncIterator[TrackerClient]:
 
 
 def publish(trackers: Trackers, names: list[str], message: str = "") -> None:
-    """Apply the commands without the log, which is much faster. There is only one node."""
+    """Apply the commands directly to the only node's state machine, which is much faster than the log."""
     commands = [
         c.PublishVersion(
             "boats", name, "file", 1, 1, 16384, manifest_id(name), True, "ana", 0, 0, message=message
@@ -128,7 +128,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
             patch.setattr(
                 trackers[0].service.metrics,
                 "request",
-                lambda *about: pages.append(calls(*about)),  # noqa: B023
+                lambda *arguments: pages.append(calls(*arguments)),  # noqa: B023
             )
             joined = await call()
         assert len(pages) > 1, name

@@ -1,4 +1,4 @@
-"""A tracker dials a peer back: the answer is true, and no other machine is ever dialled."""
+"""Tests that dial-back checks give correct results, and never connect to a third party."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def checked(trackers: Trackers, address: str) -> tuple[str, str]:
 
 @pytest.fixture
 async def peer() -> AsyncIterator[str]:
-    """The URL of a server that answers as the peer `me`."""
+    """The URL of a server that responds as the peer `me`."""
 
     async def hello(request: web.BaseRequest) -> web.StreamResponse:
         return web.Response(body=orjson.dumps({"peer_id": ME}))
@@ -55,12 +55,12 @@ async def peer() -> AsyncIterator[str]:
     await runner.cleanup()
 
 
-async def test_a_peer_that_answers_is_reached(trackers: Trackers, peer: str) -> None:
+async def test_a_responding_peer_is_reached(trackers: Trackers, peer: str) -> None:
     assert await checked(trackers, peer) == ("reached", "")
 
 
-async def test_every_failure_says_the_same_and_takes_as_long(trackers: Trackers) -> None:
-    """Otherwise a member could learn which ports of this machine are open."""
+async def test_all_failures_have_the_same_reason_and_duration(trackers: Trackers) -> None:
+    """Otherwise a member could scan the ports of this host."""
     other_program = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     silent = await asyncio.start_server(lambda _, __: None, "127.0.0.1", 0)
     open_ports = [server.sockets[0].getsockname()[1] for server in (other_program, silent)]
@@ -84,7 +84,7 @@ async def test_every_failure_says_the_same_and_takes_as_long(trackers: Trackers)
 @pytest.mark.parametrize(
     "address", ["http://198.51.100.7:80", "http://[2001:db8::7]:80", "http://h/x", "ftp://h"]
 )
-async def test_other_machines_are_never_dialled(
+async def test_other_hosts_are_never_dialled(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch, address: str
 ) -> None:
     monkeypatch.setattr(asyncio, "open_connection", None)
@@ -93,7 +93,7 @@ async def test_other_machines_are_never_dialled(
     assert reason
 
 
-async def test_many_checks_at_once_are_refused(trackers: Trackers) -> None:
+async def test_too_many_concurrent_checks_are_rejected(trackers: Trackers) -> None:
     session = await trackers.user("ada")
     await trackers.peer("me", session)
     body = {"addresses": [f"http://127.0.0.1:{free_ports(1)[0]}"]}

@@ -1,4 +1,4 @@
-"""What the API says of itself: OpenAPI, the reference pages, metrics."""
+"""Tests the API's self-description: the OpenAPI document, the generated reference, error types and metrics."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def generator() -> ModuleType:
     return module
 
 
-def test_the_reference_is_what_the_code_says() -> None:
+def test_the_generated_reference_is_up_to_date() -> None:
     pages = generator().pages(FOLDER)
     for path, text in pages.items():
         assert path.read_text(encoding="utf-8") == text, f"run docs/reference/generate_http.py: {path.name}"
-    there = set((FOLDER / "problems").glob("*.md"))
-    assert there == {path for path in pages if path.parent.name == "problems"}
+    on_disk = set((FOLDER / "problems").glob("*.md"))
+    assert on_disk == {path for path in pages if path.parent.name == "problems"}
 
 
 def test_openapi_names_every_route_and_every_reference_resolves() -> None:
@@ -47,7 +47,7 @@ def test_openapi_names_every_route_and_every_reference_resolves() -> None:
         for method, operation in item.items()
     }
     assert operations.keys() == {(route.method, route.path) for route in ROUTES}
-    assert {operation["operationId"] for operation in operations.values()} == {r.name for r in ROUTES}
+    assert {operation["operationId"] for operation in operations.values()} == {route.name for route in ROUTES}
     schemas = described["components"]["schemas"]
 
     def references(value: Any) -> list[str]:
@@ -60,7 +60,11 @@ def test_openapi_names_every_route_and_every_reference_resolves() -> None:
     assert found
     assert all(ref.removeprefix("#/components/schemas/") in schemas for ref in found)
     for route in ROUTES:
-        names = {p["name"] for p in operations[route.method, route.path]["parameters"] if p["in"] == "path"}
+        names = {
+            parameter["name"]
+            for parameter in operations[route.method, route.path]["parameters"]
+            if parameter["in"] == "path"
+        }
         assert names == {part[1:-1] for part in route.path.split("/") if part.startswith("{")}
 
 
@@ -79,9 +83,9 @@ def test_a_rejection_becomes_a_problem_document(error: Error, outcome: str) -> N
     assert set(document) == set(t.Problem.__struct_fields__)
 
 
-@pytest.mark.parametrize("refusal", list(Refusal))
-def test_every_refused_proposal_is_definite_and_has_words(refusal: Refusal) -> None:
-    problem = problems.proposal_rejected(Rejected(refusal))
+@pytest.mark.parametrize("reason", list(Refusal))
+def test_every_rejected_proposal_is_definite_and_has_a_message(reason: Refusal) -> None:
+    problem = problems.proposal_rejected(Rejected(reason))
     assert problem.kind.outcome == "definite"
     assert problem.detail.endswith("nothing was done.")
 
@@ -91,7 +95,7 @@ def test_codes_are_unique_and_statuses_are_errors() -> None:
     assert all(400 <= kind.status < 600 for kind in kinds.KINDS.values())
 
 
-async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
+async def test_metrics_parse_as_prometheus_text(tmp_path: Path) -> None:
     async with running(tmp_path) as trackers:
         anna = await trackers.user("anna")
         await trackers.group("boats", anna)
@@ -106,7 +110,8 @@ async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
         assert samples["trimaran_http_requests_total", "401", "list_groups"] == 1
         assert samples["trimaran_http_request_seconds_count", "register"] == 1
         assert samples["trimaran_http_request_seconds_bucket", "+Inf", "register"] == 1
-        assert samples["trimaran_proposals_total", "applied"] == 3  # a key, a user, a group
+        # One each for the signing key, user and group.
+        assert samples["trimaran_proposals_total", "applied"] == 3
         assert samples["trimaran_raft_role", "leader"] == 1
         assert samples["trimaran_state", "groups"] == 1
         assert samples["trimaran_revision",] == trackers[0].machine.revision

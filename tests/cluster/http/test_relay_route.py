@@ -1,4 +1,4 @@
-"""A relayed connection lasts only as long as the waiting peer's right to the relay, and its user's quota."""
+"""Tests that a relayed connection is closed when its peer loses relay permission or exhausts its quota."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 @asynccontextmanager
 async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWriter, asyncio.StreamReader]]:
-    """Both ends of a connection to ben's peer, whose request to the relay is closed already."""
+    """Yield both ends of a relayed connection to ben's peer, after the peer's control request has closed."""
 
     async def connect(first: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -71,26 +71,28 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
     ],
     ids=lambda command: type(command).__name__,
 )
-async def test_a_connection_ends_with_the_right_to_it(trackers: Trackers, command: c.AnyCommand) -> None:
+async def test_a_connection_is_closed_when_the_permission_is_revoked(
+    trackers: Trackers, command: c.AnyCommand
+) -> None:
     async with relayed(trackers) as (_, reader):
         await trackers[0].service.write_idempotent(command)
         assert await reader.read() == b""
         assert (await trackers.call("POST", RELAY, session=trackers.ben)).status >= 400
 
 
-async def test_a_connection_ends_at_the_quota(trackers: Trackers) -> None:
+async def test_a_connection_is_closed_at_the_quota(trackers: Trackers) -> None:
     async with relayed(trackers) as (caller, reader):
         caller.write(bytes(5000))
         assert len(await reader.read()) <= 1000
 
 
-async def test_a_stranger_with_an_old_account_gets_neither_relay_nor_groups(trackers: Trackers) -> None:
+async def test_an_outsider_with_an_old_account_cannot_use_the_relay_or_see_groups(trackers: Trackers) -> None:
     mal = await trackers.user("mal")
     await trackers.group("own", mal)
     peer = await trackers.peer("mal's", mal)
     await trackers[0].service.write_idempotent(c.ClaimTracker("n1", "ana", True, None))
-    refused = await trackers.call("POST", f"/v1/peers/{peer}/relay", session=mal)
-    assert refused.status == 403 and "owner for a link" in refused.json["hint"]
+    rejected = await trackers.call("POST", f"/v1/peers/{peer}/relay", session=mal)
+    assert rejected.status == 403 and "owner for a group invite" in rejected.json["hint"]
     for method, path in (("GET", "/v1/groups/{}"), ("POST", "/v1/groups/{}/join-requests")):
         real, none = [
             await trackers.call(method, path.format(name), session=mal) for name in ("crew", "none")
@@ -106,4 +108,4 @@ async def test_a_stranger_with_an_old_account_gets_neither_relay_nor_groups(trac
         await trackers[0].service.write_idempotent(command)
     headers = {"Authorization": f"Bearer {mal}"}
     async with trackers.http.post(f"{trackers[0].url}/v1/peers/{peer}/relay", headers=headers) as waiting:
-        assert waiting.status == 200, "the hint works"
+        assert waiting.status == 200, "following the hint grants access"

@@ -1,4 +1,4 @@
-"""A repeated request gets the same answer as the first one, although the clock has moved on."""
+"""Tests that a retried request gets the original response, even after time has passed."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def test_a_repeated_request_reports_the_stored_expiry(
         ana = await trackers.user("ana")
         await trackers.group("boats", ana)
         await trackers.peer("laptop", ana)
-        # A tracker invite needs a CA, and with one the operator would need a certificate.
+        # A tracker invite needs a CA, and with a CA the operator would need a certificate, so mock both.
         authority = Mock(signing_pin=AsyncMock(return_value="pin"), published_new_ca=lambda: None)
         monkeypatch.setattr(trackers[0].service, "authority", authority)
         monkeypatch.setattr(operators, "check_operator", AsyncMock(return_value=operators.LOCAL_PROGRAM))
@@ -48,10 +48,10 @@ async def test_a_repeated_request_reports_the_stored_expiry(
 
 
 @pytest.mark.parametrize("kind", ["account", "group", "device"])
-async def test_a_stranger_without_the_secret_cannot_make_a_redemption_too_old(
+async def test_an_attacker_without_the_secret_cannot_make_a_redemption_too_old(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    """The stranger's request names the same user, is dated ahead, and is then evicted from the idempotency cache."""
+    """The attacker's request names the same user, has a future timestamp, and is then evicted from the cache."""
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 1)
     async with running(tmp_path) as trackers:
 

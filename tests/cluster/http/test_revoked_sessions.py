@@ -1,4 +1,4 @@
-"""A session that was revoked or has expired uses up none of its former user's quotas."""
+"""Tests that a revoked or expired session cannot use up the quotas of its former user."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SESSION = "/v1/sessions/current"
         ("revoked", "PUT", "/v1/users/me/password"),
     ],
 )
-async def test_its_requests_do_not_count_as_changes_of_the_user(
+async def test_an_inactive_session_does_not_use_the_write_quota_of_its_user(
     tmp_path: Path, end: str, method: str, path: str
 ) -> None:
     now_ms = int(time.time() * 1000)
@@ -60,8 +60,11 @@ async def connect(trackers: Trackers, session: str, cleanup: ExitStack) -> Conne
     return connection
 
 
-async def test_its_open_connections_give_up_the_slots_of_the_user(tmp_path: Path) -> None:
-    """There are 4 slots for strangers and 10 for users. When those are full, the user's oldest connection is closed."""
+async def test_the_connections_of_a_revoked_session_lose_their_user_slots(tmp_path: Path) -> None:
+    """There are 4 unauthenticated slots and 10 user slots.
+
+    A full user pool evicts the user's oldest connection.
+    """
     async with running(tmp_path, changes={"connections_max": 16}) as trackers:
         own, stolen = await trackers.user("ana"), await trackers.login("ana")
         with ExitStack() as cleanup:

@@ -1,4 +1,4 @@
-"""One caller's handlers cannot monopolize the event loop."""
+"""Tests that one caller's handlers cannot monopolize the event loop."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ async def test_small_reads_of_one_user_are_sliced(tmp_path: Path, monkeypatch: p
         waiting.append(request)
         await barrier.wait()
         iterations.append(loop.iteration)
-        sum(range(2_000_000))  # far longer than a slice
+        sum(range(2_000_000))  # This takes far longer than a slice.
         return await whoami(service, request, operation)
 
     monkeypatch.setitem(dispatcher.HANDLERS, "whoami", slow_read)
@@ -106,7 +106,7 @@ async def test_small_reads_of_one_user_are_sliced(tmp_path: Path, monkeypatch: p
     ("path", "owner", "step", "status"),
     [("/v1/unknown", web.UrlDispatcher, "resolve", 404), ("/v1/sessions/current", Sessions, "read", 401)],
 )
-async def test_routing_and_authentication_of_strangers_are_sliced(
+async def test_routing_and_authentication_of_unauthenticated_clients_are_sliced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, owner: type, step: str, status: int
 ) -> None:
     requests_by_iteration: dict[int, set[object]] = {}
@@ -114,7 +114,7 @@ async def test_routing_and_authentication_of_strangers_are_sliced(
 
     def slow_step(*arguments: Any, **options: Any) -> Any:
         requests_by_iteration.setdefault(loop.iteration, set()).add(asyncio.current_task())
-        sum(range(500_000))  # longer than a slice
+        sum(range(500_000))  # This takes longer than a slice.
         return original(*arguments, **options)
 
     async with running(tmp_path) as trackers:
@@ -126,7 +126,7 @@ async def test_routing_and_authentication_of_strangers_are_sliced(
     assert max(map(len, requests_by_iteration.values())) <= 3
 
 
-async def test_only_paths_that_can_name_a_resource_are_routed(tmp_path: Path) -> None:
+async def test_the_path_length_limit_allows_the_longest_names(tmp_path: Path) -> None:
     longest_name = "\N{ROCKET}" * 64
     async with running(tmp_path) as trackers:
         longest = await trackers.call("PUT", f"/v1/groups/{longest_name}/members/{longest_name}")

@@ -1,4 +1,4 @@
-"""Rights given and taken back: tokens, revocations, keys, quarantine, invitations, operators."""
+"""Tests for granting and revoking access: tokens, sessions, signing keys, bans, invites and operators."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 
 async def keys(trackers: Trackers, node: int = 0) -> dict[str, VerifyingKey]:
-    """What a peer knows: fetched, not taken from the inside."""
+    """Fetch the verification keys through the API, as a peer would."""
     reply = await trackers.call("GET", "/v1/keys", session=trackers.ben, node=node)
     return {
         key["key_id"]: VerifyingKey.from_raw(
@@ -69,7 +69,9 @@ async def token(trackers: Trackers, user: str = "ben", node: int = 0) -> tuple[i
 async def revocations(trackers: Trackers, group: str = "boats") -> Revocations:
     reply = await trackers.call("GET", f"/v1/groups/{group}/revocations", session=trackers.anna)
     known = Revocations()
-    known.replace(group, [(r["user"], r["manifest_id"], r["epoch"]) for r in reply.json["revocations"]])
+    known.replace(
+        group, [(row["user"], row["manifest_id"], row["epoch"]) for row in reply.json["revocations"]]
+    )
     return known
 
 
@@ -78,14 +80,14 @@ def now_ms(trackers: Trackers) -> int:
 
 
 async def claims_of(trackers: Trackers, node: int = 0) -> Claims:
-    status, answer = await token(trackers, node=node)
-    assert status == 200, answer
-    claims = verify_token(answer["token"], await keys(trackers, 1 - node), now_ms(trackers))
+    status, response = await token(trackers, node=node)
+    assert status == 200, response
+    claims = verify_token(response["token"], await keys(trackers, 1 - node), now_ms(trackers))
     assert (claims.peer_id, claims.group) == (BENS, "boats")
     return claims
 
 
-async def test_a_token_of_any_node_is_verified_with_what_any_other_tells(trackers: Trackers) -> None:
+async def test_a_token_from_one_node_verifies_with_the_keys_from_another(trackers: Trackers) -> None:
     for node in (0, 1):
         claims = await claims_of(trackers, node)
         assert (claims.user, claims.peer_id, claims.group) == ("ben", BENS, "boats")
@@ -94,7 +96,7 @@ async def test_a_token_of_any_node_is_verified_with_what_any_other_tells(tracker
 
 
 @pytest.mark.parametrize("way", ["passwd", "logout", "reset", "disable"])
-async def test_the_end_of_a_session_voids_the_tokens_of_the_users_peers(trackers: Trackers, way: str) -> None:
+async def test_revoking_a_session_revokes_the_tokens_of_the_user(trackers: Trackers, way: str) -> None:
     before = await claims_of(trackers)
     new = "another good one"
     match way:
@@ -112,7 +114,7 @@ async def test_the_end_of_a_session_voids_the_tokens_of_the_users_peers(trackers
             reply = await trackers.call("PUT", path)
     assert reply.status == 200, reply.body
     assert (await revocations(trackers)).covers(before)
-    assert (await token(trackers))[0] == 401, "the session has ended"
+    assert (await token(trackers))[0] == 401, "the session is revoked"
     if way == "disable":
         sign_in = {"user": "ben", "password": PASSWORD}
         assert (await trackers.call("POST", "/v1/sessions", body=sign_in)).status == 403
@@ -123,35 +125,35 @@ async def test_the_end_of_a_session_voids_the_tokens_of_the_users_peers(trackers
     assert not (await revocations(trackers)).covers(await claims_of(trackers)), "new tokens are valid"
 
 
-async def test_a_user_removes_a_stolen_peer_and_goes_on_with_another(trackers: Trackers) -> None:
+async def test_a_user_removes_a_stolen_device_and_keeps_using_another(trackers: Trackers) -> None:
     before = await claims_of(trackers)
     laptop = await trackers.login("ben")
     laptops = await trackers.peer("ben's laptop", laptop)
     await trackers.announce(BENS, trackers.ben, whole=True)
     listed = (await trackers.call("GET", "/v1/peers", session=laptop)).json["peers"]
-    assert {each["peer_id"]: (each["running"], each["current"]) for each in listed} == {
+    assert {peer["peer_id"]: (peer["running"], peer["current"]) for peer in listed} == {
         BENS: (True, False),
         laptops: (False, True),
     }
     own = await trackers.call("DELETE", f"/v1/peers/{laptops}", session=laptop)
-    assert (own.status, own.code) == (409, "conflict"), "that would be a logout"
+    assert (own.status, own.code) == (409, "conflict"), "a device must sign out instead of removing itself"
     other = await trackers.call("DELETE", f"/v1/peers/{BENS}", session=trackers.carl)
     assert other.status == 404, "another user's peer"
 
     assert (await trackers.call("DELETE", f"/v1/peers/{BENS}", session=laptop)).status == 200
     assert (await revocations(trackers)).covers(before)
-    assert (await token(trackers))[0] == 401, "the stolen peer's session has ended"
+    assert (await token(trackers))[0] == 401, "the stolen peer's session is revoked"
     (left,) = (await trackers.call("GET", "/v1/peers", session=laptop)).json["peers"]
     assert left["peer_id"] == laptops
 
 
-async def test_no_token_for_anothers_peer(trackers: Trackers) -> None:
-    status, answer = await token(trackers, "carl")
-    assert (status, answer["code"], answer["field"]) == (403, "denied", "peer_id")
+async def test_no_token_is_issued_for_the_peer_of_another_user(trackers: Trackers) -> None:
+    status, response = await token(trackers, "carl")
+    assert (status, response["code"], response["field"]) == (403, "denied", "peer_id")
 
 
 @pytest.mark.parametrize("way", ["kicked", "left", "deleted"])
-async def test_what_ends_a_membership_voids_its_tokens_and_a_new_one_begins_anew(
+async def test_ending_a_membership_revokes_its_tokens_even_after_rejoining(
     trackers: Trackers, way: str
 ) -> None:
     before = await claims_of(trackers)
@@ -167,8 +169,8 @@ async def test_what_ends_a_membership_voids_its_tokens_and_a_new_one_begins_anew
             await trackers.call("PUT", "/v1/groups/boats/files/hull", body=file_body(), session=trackers.anna)
     assert reply.status == 200, reply.body
     for node in (0, 1):
-        status, answer = await token(trackers, node=node)
-        assert (status, answer["code"]) == (403, "denied")
+        status, response = await token(trackers, node=node)
+        assert (status, response["code"]) == (403, "denied")
     assert (await revocations(trackers)).covers(before)
 
     await trackers.call("POST", "/v1/groups/boats/join-requests", session=trackers.ben)
@@ -176,24 +178,24 @@ async def test_what_ends_a_membership_voids_its_tokens_and_a_new_one_begins_anew
     after = await claims_of(trackers)
     known = await revocations(trackers)
     assert not known.covers(after, manifest_id("a"))
-    assert known.covers(before), "the old right does not revive"
+    assert known.covers(before), "the old token stays revoked"
 
 
-async def test_who_has_asked_to_join_is_told_to_wait(trackers: Trackers) -> None:
+async def test_a_user_with_a_pending_join_request_is_told_to_wait(trackers: Trackers) -> None:
     zoe = await trackers.user("zoe")
     path = "/v1/groups/boats/files"
-    stranger = await trackers.call("GET", path, session=zoe)
-    assert stranger.json["hint"].endswith("ask to join: trimaran group join boats")
+    outsider = await trackers.call("GET", path, session=zoe)
+    assert outsider.json["hint"].endswith("ask to join: trimaran group join boats")
     await trackers.call("POST", "/v1/groups/boats/join-requests", session=zoe)
     asked = await trackers.call("GET", path, session=zoe)
-    assert (asked.status, asked.json["detail"]) == (403, stranger.json["detail"])
+    assert (asked.status, asked.json["detail"]) == (403, outsider.json["detail"])
     assert asked.json["hint"] == "You have asked to join; an admin of the group must accept."
     assert (await trackers.call("GET", path, session=await trackers.user("yan"))).json[
         "hint"
-    ] == stranger.json["hint"]
+    ] == outsider.json["hint"]
 
 
-async def test_a_removed_file_voids_tokens_for_it_alone(trackers: Trackers) -> None:
+async def test_removing_a_file_revokes_tokens_only_for_that_file(trackers: Trackers) -> None:
     before = await claims_of(trackers)
     reply = await trackers.call("DELETE", "/v1/groups/boats/files/hull", session=trackers.anna)
     assert reply.status == 200
@@ -202,7 +204,7 @@ async def test_a_removed_file_voids_tokens_for_it_alone(trackers: Trackers) -> N
     assert not known.covers(before, manifest_id("other"))
 
 
-async def test_a_replaced_key_outlives_long_tokens_but_that_of_a_removed_node_does_not(
+async def test_a_rotated_key_outlives_long_tokens_but_the_key_of_a_removed_node_does_not(
     tmp_path: Path,
 ) -> None:
     clock, days_ms = [1_800_000_000_000], 3 * 86_400_000
@@ -220,11 +222,13 @@ async def test_a_replaced_key_outlives_long_tokens_but_that_of_a_removed_node_do
             clock[0] += step_ms
             await service.keys.update()
         assert ((await keys(trackers))[first].valid_until_ms or 0) >= clock[0] + days_ms
-        assert {each.valid_until_ms - clock[0] for each in service.retirements("n1")} == {31 * 60_000}
+        assert {retirement.valid_until_ms - clock[0] for retirement in service.retirements("n1")} == {
+            31 * 60_000
+        }
 
 
 async def test_keys_rotate_with_an_overlap_and_nothing_fails(tmp_path: Path) -> None:
-    """Time is given: a key lives 10 s here, the new one is announced and used half of that later."""
+    """With a fake clock, a key rotates after 10 s, and its successor starts signing 5 s after publication."""
     clock = [1_800_000_000_000]
     changes = {"signing_key_seconds": 10.0, "session_seconds": 100.0}
     async with running(tmp_path, changes=changes, wall_ms=lambda: clock[0]) as trackers:
@@ -236,9 +240,9 @@ async def test_keys_rotate_with_an_overlap_and_nothing_fails(tmp_path: Path) -> 
         assert private[0].stat().st_mode & 0o777 == 0o600
 
         clock[0] += 10_001
-        await service.keys.update()  # makes a new one
-        await service.keys.update()  # announces it
-        assert service.keys.key_id == first, "nobody is asked to believe a key he has not heard of"
+        await service.keys.update()  # This call creates a new key.
+        await service.keys.update()  # This call publishes the new key.
+        assert service.keys.key_id == first, "a key must not sign before it has propagated"
         assert len(await keys(trackers)) == 2
         session = await trackers.login("ben")
         clock[0] += 5_001
@@ -247,7 +251,7 @@ async def test_keys_rotate_with_an_overlap_and_nothing_fails(tmp_path: Path) -> 
         assert second != first
         retired = (await keys(trackers))[first]
         assert retired.valid_until_ms is not None
-        assert retired.valid_until_ms >= clock[0] + 100_000, "until its last session has ended"
+        assert retired.valid_until_ms >= clock[0] + 100_000, "the key is valid until its last session expires"
         assert not (tmp_path / "n1" / "signing" / f"{first}.key").exists()
         assert (await trackers.call("GET", "/v1/groups", session=session)).status == 200
         renewed = await trackers.login("ben")
@@ -257,14 +261,14 @@ async def test_keys_rotate_with_an_overlap_and_nothing_fails(tmp_path: Path) -> 
         assert (expired.status, expired.code) == (401, "unauthenticated")
 
 
-async def test_a_restarted_node_signs_with_the_key_it_had(tmp_path: Path) -> None:
+async def test_a_restarted_node_signs_with_its_previous_key(tmp_path: Path) -> None:
     from cluster.service.signing_keys import NodeKeys
 
     async with running(tmp_path) as trackers:
         service = trackers[0].service
 
         async def propose(command: object) -> bool:
-            raise AssertionError(f"nothing is to be announced again: {command}")
+            raise AssertionError(f"the key must not be published again: {command}")
 
         again = NodeKeys(trackers[0].machine, service.settings, "n1", propose, service.wall_ms)
         again.load()
@@ -272,7 +276,7 @@ async def test_a_restarted_node_signs_with_the_key_it_had(tmp_path: Path) -> Non
         assert again.key_id == service.keys.key_id
 
 
-async def test_a_lost_key_folder_means_a_new_key_and_the_old_one_retired(tmp_path: Path) -> None:
+async def test_a_lost_key_folder_leads_to_a_new_key_and_retires_the_old_key(tmp_path: Path) -> None:
     from cluster.service.signing_keys import NodeKeys
 
     clock = [1_800_000_000_000]
@@ -296,7 +300,7 @@ async def test_a_lost_key_folder_means_a_new_key_and_the_old_one_retired(tmp_pat
         assert row is not None and row.valid_until_ms is not None
 
 
-async def test_removing_a_node_retires_its_keys_within_a_tokens_life(trackers: Trackers) -> None:
+async def test_removing_a_node_retires_its_keys_within_one_token_lifetime(trackers: Trackers) -> None:
     key_id = trackers[1].service.keys.key_id
     reply = await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")
     assert reply.status == 200, reply.body
@@ -308,7 +312,10 @@ async def test_removing_a_node_retires_its_keys_within_a_tokens_life(trackers: T
 
 
 async def remove_all_but_the_keys(trackers: Trackers, monkeypatch: pytest.MonkeyPatch) -> str:
-    """n2 leaves the membership, and what should be written next is refused; the id of its key."""
+    """Remove n2 from the membership, but make the following write fail.
+
+    Returns the id of n2's signing key.
+    """
     cluster = trackers.cluster
 
     async def remove(node_id: str, *, deadline_seconds: float) -> None:
@@ -324,7 +331,7 @@ async def remove_all_but_the_keys(trackers: Trackers, monkeypatch: pytest.Monkey
     return key_id
 
 
-async def test_removing_a_node_again_retires_the_keys_that_were_left(
+async def test_retrying_a_node_removal_retires_the_remaining_keys(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key_id = await remove_all_but_the_keys(trackers, monkeypatch)
@@ -333,7 +340,7 @@ async def test_removing_a_node_again_retires_the_keys_that_were_left(
     assert (await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")).status == 404, "nothing is left"
 
 
-async def test_the_leader_retires_the_keys_that_removed_nodes_left(tmp_path: Path) -> None:
+async def test_the_leader_retires_leftover_keys_of_removed_nodes(tmp_path: Path) -> None:
     async with running(tmp_path, 2, changes={"prune_seconds": 0.05}) as trackers:
         left, own = trackers[1].service.keys.key_id, trackers[0].service.keys.key_id
         del trackers.cluster.nodes["n2"]
@@ -342,7 +349,9 @@ async def test_the_leader_retires_the_keys_that_removed_nodes_left(tmp_path: Pat
         assert signing_keys.get(own).valid_until_ms is None
 
 
-async def test_membership_changes_say_whether_they_may_have_happened(trackers: Trackers) -> None:
+async def test_failed_membership_changes_report_whether_they_may_have_taken_effect(
+    trackers: Trackers,
+) -> None:
     trackers[0].consensus.membership_error = MembershipError("another change is under way")
     reply = await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")
     assert (reply.status, reply.json["outcome"], reply.json["detail"]) == (
@@ -350,7 +359,7 @@ async def test_membership_changes_say_whether_they_may_have_happened(trackers: T
         "definite",
         "another change is under way",
     )
-    assert "cluster status" in reply.json["hint"], "files and members of groups have nothing to do with it"
+    assert "cluster status" in reply.json["hint"], "the hint must be about nodes, not groups"
     trackers[0].consensus.membership_error = MembershipUnknownError("not confirmed in time")
     reply = await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")
     assert (reply.status, reply.json["outcome"]) == (504, "indefinite")
@@ -371,7 +380,7 @@ async def swarm(trackers: Trackers, user: str = "carl") -> list[dict[str, Any]]:
     return peers
 
 
-async def test_several_witnesses_quarantine_a_peer_one_liar_does_not_and_an_admin_lifts_it(
+async def test_a_ban_needs_several_reporters_and_an_admin_can_lift_it(
     trackers: Trackers,
 ) -> None:
     fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "complete": True}
@@ -404,7 +413,7 @@ async def test_an_unreachable_peer_is_hidden_until_it_announces(trackers: Tracke
     assert len(await swarm(trackers)) == 1
 
 
-class Issuing:
+class PermissiveAuthority:
     """An authority that would issue a certificate to anyone."""
 
     def __init__(self) -> None:
@@ -424,12 +433,12 @@ class Issuing:
         ("POST", f"/v1/peers/{BENS}/announce", {"addresses": ["http://127.0.0.1:1"], "facts": []}),
     ],
 )
-async def test_a_session_that_ends_while_the_body_comes_changes_nothing(
+async def test_a_session_revoked_while_the_body_is_in_transit_changes_nothing(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch, method: str, path: str, body: dict[str, Any]
 ) -> None:
-    service, authority = trackers[0].service, Issuing()
+    service, authority = trackers[0].service, PermissiveAuthority()
     monkeypatch.setattr(service, "authority", authority)
-    check, admitted, go_on = service.sessions.check, asyncio.Event(), asyncio.Event()
+    check, admitted, resume = service.sessions.check, asyncio.Event(), asyncio.Event()
 
     def checked(authorization: str | None) -> SessionClaims:
         claims = check(authorization)
@@ -439,7 +448,7 @@ async def test_a_session_that_ends_while_the_body_comes_changes_nothing(
     async def slowly() -> AsyncIterator[bytes]:
         data = orjson.dumps(body)
         yield data[:5]
-        await go_on.wait()
+        await resume.wait()
         yield data[5:]
 
     monkeypatch.setattr(service.sessions, "check", checked)
@@ -451,40 +460,40 @@ async def test_a_session_that_ends_while_the_body_comes_changes_nothing(
         await admitted.wait()
     assert (await trackers.call("DELETE", "/v1/sessions/current", session=trackers.ben)).status == 200
     revision = trackers[0].machine.revision
-    go_on.set()
+    resume.set()
     reply = await late
     assert (reply.status, reply.code) == (401, "unauthenticated"), reply.body
     assert trackers[0].machine.revision == revision
     assert authority.issued == []
 
 
-async def test_registering_anothers_name_does_not_make_his_requests_too_old(
+async def test_registering_a_taken_name_does_not_make_its_requests_too_old(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 5)
     ahead = new_key(wall_milliseconds=lambda: now_ms(trackers) + limits.REQUEST_ID_AHEAD_MS_MAX - 5_000)
     taken = {"user": "anna", "password": "whatever it is"}
     assert (await trackers.call("POST", "/v1/users", body=taken, key=ahead)).status == 409
-    for _ in range(limits.REQUESTS_KEPT_MAX + 1):  # until that is forgotten
+    for _ in range(limits.REQUESTS_KEPT_MAX + 1):  # Evict the first request from the idempotency cache.
         assert (await trackers.call("POST", "/v1/users", body=taken)).status >= 400
     assert (await trackers.call("POST", "/v1/users", body=taken, key=ahead)).code == "request-too-old"
     reply = await trackers.call("POST", "/v1/groups", body={"name": "ships"}, session=trackers.anna)
     assert reply.status == 200, reply.body
 
 
-async def test_the_longest_name_can_be_registered_and_that_be_repeated(trackers: Trackers) -> None:
+async def test_the_longest_name_can_be_registered_and_the_request_retried(trackers: Trackers) -> None:
     body, key = {"user": "é" * limits.USER_NAME_CHARS_MAX, "password": PASSWORD}, new_key()
     first = await trackers.call("POST", "/v1/users", body=body, key=key)
     again = await trackers.call("POST", "/v1/users", body=body, key=key, node=1)
     assert (first.status, again.status, first.json["revision"]) == (200, 200, again.json["revision"])
 
 
-async def test_registration_by_invitation(trackers: Trackers) -> None:
+async def test_registration_by_invite(trackers: Trackers) -> None:
     reply = await trackers.call("PUT", "/v1/policy", body={"registration": "invitation"}, key="")
     assert reply.status == 200
     body = {"user": "fred", "password": PASSWORD}
-    refused = await trackers.call("POST", "/v1/users", body=body, node=1)
-    assert (refused.status, refused.code, refused.json["field"]) == (403, "denied", "invite")
+    rejected = await trackers.call("POST", "/v1/users", body=body, node=1)
+    assert (rejected.status, rejected.code, rejected.json["field"]) == (403, "denied", "invite")
     code = new_secret()
     invite = {"grant": {"type": "account"}, "secret_hash": hash_of(code)}
     assert (await trackers.call("POST", "/v1/cluster/invites", body=invite)).status == 200
@@ -493,7 +502,7 @@ async def test_registration_by_invitation(trackers: Trackers) -> None:
     second = await trackers.call(
         "POST", "/v1/users", body={"user": "gina", "password": PASSWORD, "invite": code}
     )
-    assert second.status == 403, "it is good for one"
+    assert second.status == 403, "the invite is single-use"
     assert code not in str(trackers.cluster.log)
 
 
@@ -516,28 +525,28 @@ async def test_nothing_secret_is_in_the_log(trackers: Trackers) -> None:
     assert b"$argon2id$" in logged
 
 
-async def test_a_token_expires_and_one_from_an_unknown_key_is_refused(trackers: Trackers) -> None:
-    _, answer = await token(trackers)
+async def test_expired_tokens_and_tokens_from_unknown_keys_are_rejected(trackers: Trackers) -> None:
+    _, response = await token(trackers)
     with pytest.raises(TokenError) as caught:
-        verify_token(answer["token"], await keys(trackers), answer["expires_at_ms"])
+        verify_token(response["token"], await keys(trackers), response["expires_at_ms"])
     assert caught.value.fault is TokenFault.EXPIRED
     with pytest.raises(TokenError) as caught:
-        verify_token(answer["token"], {}, now_ms(trackers))
+        verify_token(response["token"], {}, now_ms(trackers))
     assert caught.value.fault is TokenFault.KEY_UNKNOWN
 
 
-async def test_a_change_of_password_under_way_does_not_undo_an_operators(
+async def test_a_password_change_in_flight_does_not_undo_an_operator_reset(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever knows carl's old password has asked first, and waits to have the new one hashed."""
+    """An attacker with carl's old password starts a change first, and is delayed while the new one is hashed."""
     passwords = trackers[0].service.passwords
-    hash_now, waiting, go_on = passwords.hash, asyncio.Event(), asyncio.Event()
+    hash_now, waiting, resume = passwords.hash, asyncio.Event(), asyncio.Event()
 
-    async def hash_late(password: str, **about: str) -> str:
+    async def hash_late(password: str, **options: str) -> str:
         if password == "the thief's own":
             waiting.set()
-            await go_on.wait()
-        return await hash_now(password, **about)
+            await resume.wait()
+        return await hash_now(password, **options)
 
     monkeypatch.setattr(passwords, "hash", hash_late)
     body = {"password": PASSWORD, "new_password": "the thief's own"}
@@ -548,7 +557,7 @@ async def test_a_change_of_password_under_way_does_not_undo_an_operators(
         await waiting.wait()
     body = {"new_password": "given by the operator"}
     assert (await trackers.call("PUT", "/v1/cluster/users/carl/password", body=body)).status == 200
-    go_on.set()
+    resume.set()
     reply = await late
     assert (reply.status, reply.code, reply.json["outcome"]) == (409, "conflict", "definite")
     await trackers.login("carl", "given by the operator")
@@ -558,7 +567,7 @@ async def test_an_operator_gives_a_user_a_new_password(trackers: Trackers) -> No
     path, body = "/v1/cluster/users/carl/password", {"new_password": "a password that is new"}
     key = new_key()
     revisions = set()
-    for node in (0, 1):  # the second time it is answered from memory
+    for node in (0, 1):  # The second response comes from the idempotency cache.
         reply = await trackers.call("PUT", path, body=body, key=key, node=node)
         assert reply.status == 200
         revisions.add(reply.json["revision"])
@@ -576,7 +585,7 @@ async def test_an_operator_gives_a_user_a_new_password(trackers: Trackers) -> No
     assert (short.status, short.json["field"]) == (400, "new_password")
 
 
-async def test_binding_a_peer_renews_the_session_and_signing_out_ends_all_of_its_name(
+async def test_binding_a_peer_renews_the_session_and_sign_out_revokes_all_renewals(
     trackers: Trackers,
 ) -> None:
     path = f"/v1/peers/{BENS}"
@@ -585,7 +594,7 @@ async def test_binding_a_peer_renews_the_session_and_signing_out_ends_all_of_its
     assert (await trackers.call("GET", "/v1/sessions/current", session=renewed)).json["user"] == "ben"
     assert (await trackers.call("DELETE", "/v1/sessions/current", session=trackers.ben)).status == 200
     assert (await trackers.call("GET", "/v1/sessions/current", session=renewed)).status == 401
-    # Not only for as long as the one that was shown would have lasted.
+    # The revocation must outlive the renewed session, not just the session that was presented.
     ((_, rows),) = trackers[0].machine.state.revoked_sessions.items()
     (ended,) = rows.values()
     assert ended.expires_ms >= datetime.fromisoformat(bound["session_expires_at"]).timestamp() * 1000

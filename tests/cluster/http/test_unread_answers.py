@@ -1,4 +1,7 @@
-"""A user who reads no answers takes little of a tracker's memory. Over TLS, where asyncio hides a part of its buffers."""
+"""Tests that a client that never reads its responses uses little tracker memory.
+
+The test uses TLS, because asyncio then hides part of its buffers.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,9 @@ MIB = 1 << 20
 
 @pytest.mark.parametrize("path", ["/v1/watch?since={since}", "/v1/groups/boats/files"])
 @pytest.mark.slow
-async def test_unread_answers_are_limited_and_read_ones_are_whole(tmp_path: Path, path: str) -> None:
+async def test_unread_responses_use_bounded_memory_and_read_responses_are_complete(
+    tmp_path: Path, path: str
+) -> None:
     trackers = Trackers(tmp_path, nodes=1)
     node = trackers.nodes["n1"]
     node.start({f"TRIMARAN_SERVICE_{name}_BYTES_MAX": str(8 * MIB) for name in ("WATCH_UNSENT", "ANSWERS")})
@@ -32,7 +37,7 @@ async def test_unread_answers_are_limited_and_read_ones_are_whole(tmp_path: Path
         session = (await trackers.client().login("ada", PASSWORD)).session
         ada = trackers.client().as_session(session)
         since = (await ada.create_group("boats")).revision
-        names = ['"' * 250 + f"{number:04}" for number in range(FILES)]  # long in JSON
+        names = ['"' * 250 + f"{number:04}" for number in range(FILES)]  # Quotes double in size in JSON.
         content = {"kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": MIB, "manifest_id": "a" * 64}
         for start in range(0, FILES, 10):
             await asyncio.gather(
@@ -56,13 +61,15 @@ async def test_unread_answers_are_limited_and_read_ones_are_whole(tmp_path: Path
         )
         with ExitStack() as held:
             for _ in range(100):
-                line = held.enter_context(tls.wrap_socket(socket.socket(), server_hostname="127.0.0.1"))
+                connection = held.enter_context(tls.wrap_socket(socket.socket(), server_hostname="127.0.0.1"))
                 # With small segments, the kernel buffers as little as on a real network.
-                line.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1000)
-                line.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-                line.connect(host_and_port(node.url))
-                line.sendall(request.encode())
-                assert line.recv(12) in (b"HTTP/1.1 200", b"HTTP/1.1 503", b""), "answered, refused or closed"
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1000)
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+                connection.connect(host_and_port(node.url))
+                connection.sendall(request.encode())
+                assert connection.recv(12) in (b"HTTP/1.1 200", b"HTTP/1.1 503", b""), (
+                    "served, rejected or closed"
+                )
             await ada.create_group("sails")
             grown = node.process.peak_bytes() - before
             assert grown < 70 * MIB

@@ -1,4 +1,4 @@
-"""A watcher whose connection was torn down must never be what stops a node: applying an entry asks its sink."""
+"""Tests that a sink on an aborted connection never raises, because the hub uses sinks while applying the log."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from cluster.http.watch import StreamSink
 
 
 class TornDown(asyncio.Transport):
-    """As asyncio's TLS transport after `abort()`: it says that it is closing, and everything else raises."""
+    """Behaves like asyncio's TLS transport after `abort()`: `is_closing` is true, and other methods raise."""
 
     def is_closing(self) -> bool:
         return True
@@ -20,8 +20,8 @@ class TornDown(asyncio.Transport):
         raise AttributeError("'NoneType' object has no attribute '_write_appdata'")
 
 
-async def test_a_torn_connection_takes_nothing_and_breaks_nothing() -> None:
+async def test_an_aborted_connection_ignores_writes() -> None:
     sink = StreamSink(TornDown())
-    sink.write(b"news")
+    sink.write(b"event")
     assert sink.queued_bytes() == 0
     assert sink.is_closed()

@@ -1,4 +1,7 @@
-"""What Schemathesis cannot know from the document. Its process loads this file; see `test_openapi_document.py`."""
+"""Schemathesis hooks for the rules that the OpenAPI document cannot express.
+
+The Schemathesis subprocess of the OpenAPI test loads this module.
+"""
 
 from __future__ import annotations
 
@@ -21,25 +24,25 @@ USABLE = {
     "addresses": ["https://127.0.0.1:9"],
     "raft": "127.0.0.1:9",
 }
-# These would take away what the other routes are tried with.
+# These operations would delete the fixtures that the other routes need.
 DELETING = {"delete_group", "leave_group", "remove_file", "delete_user"}
-names_what_exists = cycle([True, True, False])
+use_existing_names = cycle([True, True, False])
 
 
 @schemathesis.hook
 def before_call(context: object, case: schemathesis.Case, kwargs: dict[str, Any]) -> None:
     name = case.operation.definition.raw["operationId"]
     path = case.meta.components.get("path")
-    if (path is None or path.mode.is_positive) and name not in DELETING and next(names_what_exists):
+    if (path is None or path.mode.is_positive) and name not in DELETING and next(use_existing_names):
         case.path_parameters = {key: EXISTING.get(key, value) for key, value in case.path_parameters.items()}
-        if name == "rename_file":  # The other routes need "film" under its name.
+        if name == "rename_file":  # The other routes need "film" to keep its name.
             case.path_parameters["name"] = "spare"
         if isinstance(case.body, dict) and case.meta.generation.mode.is_positive:
             case.body = {key: USABLE.get(key, value) for key, value in case.body.items()}
-    # For a future revision the tracker waits, and then answers 503, as intended.
+    # For a future revision, the tracker correctly waits and then returns 503.
     if re.fullmatch("[0-9]{1,18}", str(case.query.get("min_revision"))):
         case.query["min_revision"] = 1
-    # A key must be new and have the present time, which no schema can say.
+    # An Idempotency-Key must be unique and have a current timestamp, which a schema cannot express.
     if uuid7_ms(str(case.headers.get("Idempotency-Key"))) is not None:
         case.headers["Idempotency-Key"] = new_key()
 
@@ -48,7 +51,7 @@ def before_call(context: object, case: schemathesis.Case, kwargs: dict[str, Any]
 def every_documented_path_has_a_route(
     context: object, response: schemathesis.Response, case: schemathesis.Case
 ) -> None:
-    """Schemathesis takes every 404 for a name that does not exist."""
+    """Check for missing routes, because Schemathesis takes every 404 for a missing resource."""
     if case.meta.generation.mode.is_positive and response.status_code == 404:
         assert response.json()["code"] != "no-such-route", "the document allows this path"
 
@@ -57,13 +60,13 @@ def every_documented_path_has_a_route(
 def filter_failure(
     context: object, failure: Exception, case: schemathesis.Case, response: schemathesis.Response
 ) -> bool:
-    """Return whether a finding is a fault. These are all the exceptions."""
+    """Return whether a failure is a real bug. This function lists all known false positives."""
     if isinstance(failure, RejectedPositiveData):
         problem = response.json()
         return not (
-            # Parsers decide what a key, a certificate request or an address is. A schema cannot.
+            # A schema cannot describe a valid key, certificate request or address.
             problem["field"] in ("key_pem", "csr_pem", "addresses", "raft", "http")
-            # Nor can it ask for a normal form, or count bytes. The document says both in words.
+            # A schema cannot require a normal form or count bytes. The document states both rules in prose.
             or "Unicode normal form C" in problem["detail"]
             or re.search(r"file name has \d+ bytes", problem["detail"])
             # JSON Schema counts 1.0 as an integer. The tracker does not, and the document says so.
@@ -75,9 +78,9 @@ def filter_failure(
         )
     if isinstance(failure, AcceptedNegativeData):
         return not (
-            # "Too large" is a refusal, too.
+            # "Too large" is also a valid rejection.
             response.status_code == 413
-            # One wrong name must not cost a peer its other files: the answer lists the fact as dropped.
+            # One invalid name must not fail the whole announcement, so the response lists it as dropped.
             or (case.path.endswith("/announce") and response.json().get("dropped"))
         )
     return True

@@ -1,6 +1,6 @@
-"""Schemathesis sends right and wrong requests to a real tracker, and compares the answers with its OpenAPI document.
+"""Fuzzes a real tracker with Schemathesis, and checks the responses against the OpenAPI document.
 
-`schemathesis.toml` has the bounds and the seed. `schemathesis_hooks.py` explains the findings that are no faults.
+`schemathesis.toml` has the limits and the seed. The hooks module lists the known false positives.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from testkit.trackers.in_memory import PASSWORD, file_body, running
 from testkit.trackers.processes import Trackers
 
 HERE = Path(__file__).parent
-# Rate limits would answer in place of the handlers, and hashes would take most of the time.
+# Rate limits would reject requests before the handlers run, and password hashing would dominate the time.
 SETTINGS = {
     "USER_CHANGES_PER_SECOND": 10_000,
     "REGISTRATIONS_PER_ADDRESS": 10_000,
@@ -33,7 +33,7 @@ SETTINGS = {
     "ATTEMPTS_PER_ACCOUNT": 10_000,
     "HASH_MEMORY_KIB": 8,
 }
-# The answers of these routes never end. Only their refusals are tried, by the stranger.
+# The responses of these routes never end, so only unauthenticated requests to them are tested.
 STREAMS = {"watch", "relay_peer"}
 
 
@@ -55,7 +55,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 
 async def populate(trackers: Trackers) -> dict[str, str]:
-    """Make what the hooks name, so that requests get past "not found". Return variables for Schemathesis."""
+    """Create the resources that the hooks refer to, and return the environment variables for Schemathesis."""
     client = trackers.client()
     for user in ("ana", "ben"):
         await client.register(user, PASSWORD)
@@ -77,9 +77,10 @@ async def populate(trackers: Trackers) -> dict[str, str]:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "caller", ["user", *(pytest.param(each, marks=pytest.mark.long) for each in ("stranger", "operator"))]
+    "caller",
+    ["user", *(pytest.param(caller, marks=pytest.mark.long) for caller in ("anonymous", "operator"))],
 )
-async def test_the_tracker_does_what_its_document_says(
+async def test_the_tracker_conforms_to_its_openapi_document(
     trackers: Trackers, tmp_path: Path, caller: str
 ) -> None:
     variables = await populate(trackers)
@@ -108,7 +109,7 @@ async def test_the_tracker_does_what_its_document_says(
         assert done.returncode == 0
         assert f"Tested: {len(names)}" in done.stdout
 
-    if caller == "stranger":
+    if caller == "anonymous":
         await run(routes(Access.OPEN, Access.INVITE))
         await run(
             routes(Access.SESSION, Access.OPERATOR), "--phases=fuzzing", "--mode=positive", "--max-examples=1"
@@ -117,7 +118,7 @@ async def test_the_tracker_does_what_its_document_says(
         header = f"--header=Authorization: Bearer {variables['SESSION']}"
         await run(routes(Access.SESSION) - STREAMS - {"logout"}, header)
         ana = trackers.client().as_session(variables["SESSION"])
-        await ana.show_file("crew", "film")  # the rights lasted
+        await ana.show_file("crew", "film")  # The user still has access.
         await run({"logout"}, header)
     else:
         await run(
@@ -125,11 +126,11 @@ async def test_the_tracker_does_what_its_document_says(
             f"--request-cert={folder.operator}",
             f"--request-cert-key={folder.operator_key}",
         )
-        await trackers.client(operator=True).operators_log()  # the rights lasted
+        await trackers.client(operator=True).operators_log()  # The operator still has access.
     assert "Traceback" not in node.log.read_text()
 
 
-def test_the_document_allows_the_characters_in_names_that_the_rules_allow() -> None:
+def test_the_documented_name_pattern_matches_the_validation_rules() -> None:
     pattern = re.compile(str(NAME_SCHEMA["pattern"]))
     for character in map(chr, range(0x10000)):
         for name in (f"{character}0", f"0{character}0", f"0{character}"):
