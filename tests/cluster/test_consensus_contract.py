@@ -1,4 +1,4 @@
-"""What the service relies on, asked of the stand-in in memory and of real Raft nodes alike."""
+"""Contract tests for the `Consensus` interface, run against both the in-memory fake and real Raft nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DEADLINE = 5.0
 class Cluster:
     nodes: list[Consensus]
     machines: list[StateMachine]
-    isolate: Callable[[], Awaitable[None]]  # leave the first node without a majority
+    isolate: Callable[[], Awaitable[None]]  # Leaves the first node without a quorum.
     leadership: list[list[bool]]
 
     @property
@@ -36,7 +36,7 @@ class Cluster:
         return next(number for number, node in enumerate(self.nodes) if node.is_leader())
 
 
-def _real(folder: Path, machines: list[StateMachine]) -> list[Consensus]:
+def _raft_nodes(folder: Path, machines: list[StateMachine]) -> list[Consensus]:
     infos = tuple(
         NodeInfo(f"n{number}", f"127.0.0.1:{port}", f"http://127.0.0.1:{number}", "")
         for number, port in enumerate(free_ports(3), 1)
@@ -62,14 +62,14 @@ async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         async def isolate() -> None:
             memory.nodes["n1"].cut_off = True
     else:
-        nodes = _real(tmp_path, machines)
+        nodes = _raft_nodes(tmp_path, machines)
 
         async def isolate() -> None:
             await asyncio.gather(nodes[1].stop(), nodes[2].stop())
 
     leadership: list[list[bool]] = [[] for _ in nodes]
-    for node, told in zip(nodes, leadership, strict=True):
-        node.on_leadership(told.append)
+    for node, changes in zip(nodes, leadership, strict=True):
+        node.on_leadership(changes.append)
     for node in nodes:
         await node.start()
     try:
@@ -84,50 +84,50 @@ def user(name: str) -> bytes:
     return codec.encode(RegisterUser(name, "hash", 0))
 
 
-async def test_what_is_applied_comes_with_the_machines_answer(cluster: Cluster) -> None:
+async def test_an_applied_proposal_returns_the_state_machine_result(cluster: Cluster) -> None:
     for number, node in enumerate(cluster.nodes):
-        end = await node.propose(user(f"u{number}"), deadline_seconds=DEADLINE)
-        assert isinstance(end, Applied)
-        assert isinstance(end.result, outcomes.Applied)
-        assert end.result.value == {"user": f"u{number}"}
-        assert f"u{number}" in cluster.machines[number].state.users, "it is applied on the asked node"
+        outcome = await node.propose(user(f"u{number}"), deadline_seconds=DEADLINE)
+        assert isinstance(outcome, Applied)
+        assert isinstance(outcome.result, outcomes.Applied)
+        assert outcome.result.value == {"user": f"u{number}"}
+        assert f"u{number}" in cluster.machines[number].state.users, "the proposing node has applied it"
 
 
-async def test_a_refusal_is_an_answer_and_so_is_nonsense(cluster: Cluster) -> None:
+async def test_denied_and_malformed_commands_are_applied_with_an_error_result(cluster: Cluster) -> None:
     for command, code in (
         (codec.encode(CreateGroup("g", "nobody", 0)), Code.DENIED),
         (b"\xc1 nonsense", Code.MALFORMED),
     ):
-        end = await cluster.nodes[0].propose(command, deadline_seconds=DEADLINE)
-        assert isinstance(end, Applied)
-        assert isinstance(end.result, outcomes.Refused)
-        assert end.result.describe().code is code
+        outcome = await cluster.nodes[0].propose(command, deadline_seconds=DEADLINE)
+        assert isinstance(outcome, Applied)
+        assert isinstance(outcome.result, outcomes.Refused)
+        assert outcome.result.describe().code is code
 
 
-async def test_many_at_once_each_get_their_own_answer(cluster: Cluster) -> None:
-    async def one(number: int) -> None:
+async def test_concurrent_proposals_get_their_own_results(cluster: Cluster) -> None:
+    async def propose_one(number: int) -> None:
         node = cluster.nodes[number % 3]
-        end = await node.propose(user(f"u{number}"), deadline_seconds=DEADLINE)
-        assert isinstance(end, Applied)
-        assert end.result.value == {"user": f"u{number}"}
+        outcome = await node.propose(user(f"u{number}"), deadline_seconds=DEADLINE)
+        assert isinstance(outcome, Applied)
+        assert outcome.result.value == {"user": f"u{number}"}
 
-    await asyncio.gather(*(one(number) for number in range(300)))
+    await asyncio.gather(*(propose_one(number) for number in range(300)))
     for node in cluster.nodes:
         await node.read_barrier(deadline_seconds=DEADLINE)
     assert len({state_digest(machine) for machine in cluster.machines}) == 1
     assert cluster.machines[0].revision == 300
 
 
-async def test_a_barrier_shows_what_was_acknowledged_anywhere(cluster: Cluster) -> None:
+async def test_a_read_barrier_sees_writes_acknowledged_by_any_node(cluster: Cluster) -> None:
     for number in range(30):
-        asked, reading = number % 3, (number + 1) % 3
-        end = await cluster.nodes[asked].propose(user(f"u{number}"), deadline_seconds=DEADLINE)
-        assert isinstance(end, Applied)
-        await cluster.nodes[reading].read_barrier(deadline_seconds=DEADLINE)
-        assert f"u{number}" in cluster.machines[reading].state.users
+        writer, reader = number % 3, (number + 1) % 3
+        outcome = await cluster.nodes[writer].propose(user(f"u{number}"), deadline_seconds=DEADLINE)
+        assert isinstance(outcome, Applied)
+        await cluster.nodes[reader].read_barrier(deadline_seconds=DEADLINE)
+        assert f"u{number}" in cluster.machines[reader].state.users
 
 
-async def test_one_leads_and_all_know_it(cluster: Cluster) -> None:
+async def test_all_nodes_agree_on_one_leader(cluster: Cluster) -> None:
     leader = cluster.leader
     assert [node.is_leader() for node in cluster.nodes].count(True) == 1
     assert cluster.nodes[leader].node_id == f"n{leader + 1}"
@@ -140,12 +140,12 @@ async def test_one_leads_and_all_know_it(cluster: Cluster) -> None:
     assert cluster.leadership[leader][-1:] == [True]
 
 
-async def test_without_a_majority_every_call_ends(cluster: Cluster) -> None:
+async def test_calls_fail_instead_of_hanging_without_a_quorum(cluster: Cluster) -> None:
     await cluster.isolate()
     for _ in range(3):
         async with asyncio.timeout(10):
-            end = await cluster.nodes[0].propose(user("lost"), deadline_seconds=1.0)
-            assert isinstance(end, Rejected | Unknown)
+            outcome = await cluster.nodes[0].propose(user("lost"), deadline_seconds=1.0)
+            assert isinstance(outcome, Rejected | Unknown)
             with pytest.raises(BarrierError):
                 await cluster.nodes[0].read_barrier(deadline_seconds=1.0)
     await until(lambda: cluster.nodes[0].quorum_age_seconds() > 0.5)
@@ -153,8 +153,8 @@ async def test_without_a_majority_every_call_ends(cluster: Cluster) -> None:
     assert not cluster.nodes[0].status().quorum
 
 
-async def test_a_stopped_node_takes_nothing(cluster: Cluster) -> None:
+async def test_a_stopped_node_rejects_proposals(cluster: Cluster) -> None:
     await cluster.nodes[0].stop()
-    end = await cluster.nodes[0].propose(user("late"), deadline_seconds=1.0)
-    assert isinstance(end, Rejected)
-    assert end.refusal is Refusal.STOPPING
+    outcome = await cluster.nodes[0].propose(user("late"), deadline_seconds=1.0)
+    assert isinstance(outcome, Rejected)
+    assert outcome.refusal is Refusal.STOPPING
