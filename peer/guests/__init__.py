@@ -1,9 +1,7 @@
-"""Guest links: files of a group for people outside it, who need nothing but a browser.
+"""Public links: HTTP downloads of a group's files for people who have no account and no Trimaran.
 
-The engine (`session/engine.py`) makes `GuestLinks`, and asks it to check all links whenever a right may have changed.
-
-    server.py         answers the requests of guests: the page of a link, and files with ranges
-    pages.py          the pages that a browser shows
-    torrent_file.py   writes the .torrent of a link
-    links.py          which links there are, how long each counts, and what ends it
+A public link is a capability URL that this device serves. `PublicLinks` stores the links and decides which
+are valid, and the engine has it check them whenever a permission may have changed. `PublicLinkServer`
+serves landing pages and file content. A link can also be exported as a torrent that uses the link as its
+web seed.
 """

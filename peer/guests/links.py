@@ -1,12 +1,14 @@
-"""The guest links of this home: which there are, how long each counts, and what ends it.
+"""The registry of this home's public links: creation, validation, revocation and persistence.
 
-A link has a secret of its own, and stands for one version of a file: it never gains later content, and serves the files
-of that version for as long as this peer has them. It ends with its time, with the right of its maker,
-and when this peer no longer shares the file. The session makes, lists and ends links here, and `server.py` looks up the
-link of each request. An ended link is forgotten, and cannot count again.
+A link is a random secret that gives access to one version of a share, and never to later versions. The
+link becomes invalid when it expires, when its creator loses permission, or when this device stops sharing
+the version. An invalid link is deleted, so it cannot become valid again.
 
-The peer may have been off when a right ended. So each link keeps the grant that the trackers named when it was made
-(`state_machine/queries.py` `guest_grant`). After a start, it is served only when they have named the same grant again.
+A permission can be revoked while this device is offline. Each link therefore stores a grant, an opaque
+value that the trackers return for the file and that changes on revocation. After a restart, a link is
+served only once the trackers have confirmed its grant.
+
+RPC handlers create, list and revoke links, and `PublicLinkServer` looks up the link of each request.
 """
 
 from __future__ import annotations
@@ -38,30 +40,30 @@ log = logging.getLogger("trimaran.peer.guests")
 
 LINKS_MAX: Final = 1000
 SECRET_BYTES: Final = 16
-RETRY_SECONDS: Final = 1.0  # while no tracker confirms a grant
+RETRY_SECONDS: Final = 1.0  # The delay after a failed attempt to confirm a grant.
 _SETTING: Final = "guest-links"
 
 
 class GuestLink(Struct, kw_only=True):
-    """Saved in the home: fields keep their names, and new ones need a default."""
+    """One public link. It is persisted, so fields must keep their names and new fields need defaults."""
 
     secret: str
     group: str
     name: str
     manifest_id: str
-    kind: str
+    kind: str  # "file" or "folder".
     size_bytes: int
     made_by: str
-    made_ms: int
+    made_ms: int  # Both times are milliseconds since the Unix epoch.
     expires_ms: int
-    fetched_bytes: int = 0
-    torrent: str | None = None  # where this file was written
-    info_hash: str = ""  # of its torrent, in hex
-    grant: str  # see `FileAnswer.guest_grant`
+    fetched_bytes: int = 0  # The total sent to all clients.
+    torrent: str | None = None  # The path of the exported .torrent file.
+    info_hash: str = ""  # The torrent's info hash, in hexadecimal.
+    grant: str  # The grant that the trackers returned when the link was created.
 
     @property
     def link_id(self) -> str:
-        """The name of the link for people. It says nothing about the secret."""
+        """A short identifier that is safe to display and log, because it does not reveal the secret."""
         return hashlib.sha256(self.secret.encode()).hexdigest()[:8]
 
     @property
@@ -70,29 +72,34 @@ class GuestLink(Struct, kw_only=True):
 
 
 def path_of(link: GuestLink, *parts: str) -> str:
-    """Return the path of a link's URL, or of a file below it.
+    """Return the URL path of a link, or of the file at `parts` inside a linked folder.
 
-    The secret stands in the path, because libtorrent drops web seeds with a query on the local network.
+    The secret is in the path because libtorrent rejects web seeds on the local network that have a query
+    string.
     """
     return "/" + "/".join(quote(part, safe="") for part in ("s", link.secret, link.name, *parts))
 
 
 class _Saved(Struct):
-    """What the home keeps."""
+    """The record that is stored in the home's database, as MessagePack."""
 
     links: list[GuestLink] = []
     address: GuestAddress = GuestAddress()
-    url: str = ""  # the first part of each link, as it was last
+    url: str = ""  # The most recent base URL of the links.
 
 
 class GuestContext(SharingContext, Protocol):
-    """The parts of the running peer that guest links use. `Engine` implements it."""
+    """The parts of the running peer that public links use. `Engine` implements it."""
 
     settings: PeerSettings
 
 
 class GuestLinks:
-    """`on_change` is called when a link has ended, or can no longer be served. For the event loop only."""
+    """The public links of this home. Use it only on the event loop.
+
+    `on_change` is called whenever a link may have become unservable, so that the server can abort its
+    transfers.
+    """
 
     def __init__(self, context: GuestContext, address: GuestAddress) -> None:
         self._context = context
@@ -100,12 +107,13 @@ class GuestLinks:
         self.address = msgspec.structs.replace(address, listen=address.listen or saved.address.listen)
         self.url = saved.url
         self._links = {link.secret: link for link in saved.links}
-        # Secrets of links: those that are not served until their grant is confirmed, and those to ask about.
+        # Both sets hold secrets. An unconfirmed link is not served. A link that is only queued for
+        # confirmation is still served.
         self._unconfirmed = set(self._links)
         self._to_confirm: set[str] = set()
         self._is_confirmation_due = asyncio.Event()
         self._is_saved = True
-        self._saving = asyncio.Lock()
+        self._save_lock = asyncio.Lock()
         self.on_change: Callable[[], None] = lambda: None
 
     def __iter__(self) -> Iterator[GuestLink]:
@@ -114,29 +122,31 @@ class GuestLinks:
     def __len__(self) -> int:
         return len(self._links)
 
-    # --- what counts ----------------------------------------------------------------------------
+    # --- validation -----------------------------------------------------------------------------
 
     def find(self, secret: str) -> GuestLink | None:
-        """Return the link with this secret; None if there is none, or if it has ended."""
+        """Return the link with this secret, or None if it is unknown, expired or revoked."""
         link = self._links.get(secret)
-        return None if link is None or self._has_ended(link) else link
+        return None if link is None or self._is_revoked(link) else link
 
     def served(self, link: GuestLink) -> GroupKey | None:
-        """Return the group whose content a link gives away; None if it cannot be served now."""
+        """Return the link's group if the link may be served now, and otherwise None.
+
+        None can be temporary, for example while the grant is unconfirmed.
+        """
         credentials, catalog = self._context.agent.credentials, self._context.catalog
         group = GroupKey(link.group, credentials.group_id(link.group) or 0)
-        if (
-            self._links.get(link.secret) is not link
-            or self._has_ended(link)
-            or link.secret in self._unconfirmed
-            or not credentials.has_fresh_token(link.group)  # this user may be no member any more
-            or not catalog.knows((group, link.manifest_id))
-            or catalog.why_refused(group, link.key)
-        ):
+        if self._links.get(link.secret) is not link or self._is_revoked(link):
+            return None
+        # Without a fresh token, the user may no longer be a member.
+        if link.secret in self._unconfirmed or not credentials.has_fresh_token(link.group):
+            return None
+        if not catalog.knows((group, link.manifest_id)) or catalog.why_refused(group, link.key):
             return None
         return group
 
-    def _has_ended(self, link: GuestLink) -> bool:
+    def _is_revoked(self, link: GuestLink) -> bool:
+        """Return whether the link is permanently invalid, which includes expiry."""
         catalog = self._context.catalog
         copies = [copy for copy in catalog.find(link.group, link.name) if not copy.is_removed]
         return (
@@ -152,32 +162,35 @@ class GuestLinks:
         )
 
     def check(self) -> None:
-        """Forget the links that have ended. Called whenever a right may have changed, and about once a second."""
-        self._forget([link for link in self if self._has_ended(link)])
+        """Delete the invalid links.
 
-    def _forget(self, ended: list[GuestLink]) -> None:
-        for link in ended:
+        The engine calls this about once a second and after permission changes.
+        """
+        self._delete([link for link in self if self._is_revoked(link)])
+
+    def _delete(self, links: list[GuestLink]) -> None:
+        for link in links:
             del self._links[link.secret]
             self._is_saved = False
-            log.info("the guest link %s to %s/%s has ended", link.link_id, link.group, link.name)
+            log.info("public link %s to %s/%s expired or was revoked", link.link_id, link.group, link.name)
         self.on_change()
-        if not self._is_saved and not self._saving.locked():
+        if not self._is_saved and not self._save_lock.locked():
             self._context.run_in_background(self._save())
 
     def set_allowed(self, group: str, allowed: bool) -> None:
-        """The owner of a group allows guest links, or does not. Called whenever a tracker tells it."""
+        """Apply a group's `public_links` setting. Called whenever a tracker reports the setting."""
         links = [link for link in self if link.group == group]
-        self._confirm_soon(links)  # events may have been missed
+        self._queue_confirmation(links)  # Events may have been missed.
         if not allowed:
-            # Only the grant ends a link, because this news may be older than the link.
+            # Suspend the links until their grants are checked. The setting may be older than a link.
             self._unconfirmed.update(link.secret for link in links)
 
-    def _confirm_soon(self, links: list[GuestLink]) -> None:
+    def _queue_confirmation(self, links: list[GuestLink]) -> None:
         self._to_confirm.update(link.secret for link in links)
         self._is_confirmation_due.set()
 
     async def keep_confirming(self) -> None:
-        """Ask the trackers for the grants that are due, one at a time, until cancelled."""
+        """Confirm the queued links' grants with the trackers, one at a time, until cancelled."""
         while True:
             await self._is_confirmation_due.wait()
             while self._to_confirm:
@@ -188,9 +201,8 @@ class GuestLinks:
 
     async def _confirm(self, link: GuestLink) -> None:
         try:
-            is_granted = (
-                await self._context.client.show_file(link.group, link.name)
-            ).guest_grant == link.grant
+            response = await self._context.client.show_file(link.group, link.name)
+            is_granted = response.guest_grant == link.grant
         except TrackerError as error:
             if not is_refusal(error):
                 self._to_confirm.add(link.secret)
@@ -198,37 +210,41 @@ class GuestLinks:
                 return
             is_granted = False
         if not is_granted and link.secret in self._links:
-            self._forget([link])
-        if link.secret not in self._to_confirm:  # else there is news that this answer may not know
+            self._delete([link])
+        if link.secret not in self._to_confirm:  # If it was queued again, this response may be stale.
             self._unconfirmed.discard(link.secret)
 
-    # --- making and ending ----------------------------------------------------------------------
+    # --- creation and revocation ----------------------------------------------------------------
 
     async def make(self, group: str, name: str, valid_seconds: int) -> GuestLink:
-        """Make a link to the current version of a file, which this peer must share. Raises TrimaranError."""
+        """Create and save a link to the current version of a share. Raises TrimaranError.
+
+        The group must allow public links, and this device must have a complete, unmodified copy of the
+        version.
+        """
         context = self._context
         with translated_errors():
             await context.agent.ensure_token(group)
-            answer = await context.client.show_file(group, name)
-        if answer.guest_grant is None:
+            response = await context.client.show_file(group, name)
+        if response.guest_grant is None:
             raise DeniedError(
-                f"The owner of {group} has not allowed guest links.",
+                f"The owner of {group} has not enabled public links.",
                 code="guest-links-off",
-                hint=f"The owner can allow them: {command_line('group config', group, 'public_links', 'true')}",
+                hint=f"The owner can enable them: {command_line('group config', group, 'public_links', 'true')}",
             )
-        file = answer.file
+        file = response.file
         if not _has_intact_copy(context, ShareKey(group, name, file.manifest_id)):
             reasons = "".join(f" {copy.reason}" for copy in context.catalog.find(group, name) if copy.reason)
             raise NotFoundError(
-                f"This peer does not share the whole of {group}/{name}.{reasons}",
+                f"This device does not have a complete copy of {group}/{name}.{reasons}",
                 code="not-shared-here",
-                hint=f"Get it first: {command_line('get', f'{group}/{name}')}",
+                hint=f"Download it first: {command_line('get', f'{group}/{name}')}",
             )
         if len(self) >= LINKS_MAX:
             raise ConflictError(
-                f"This peer has {LINKS_MAX} guest links already.",
+                f"This device has reached the limit of {LINKS_MAX} public links.",
                 code="over-limit",
-                hint=f"End some of them: {command_line('link revoke', 'LINK')}",
+                hint=f"Revoke a link: {command_line('link revoke', 'LINK')}",
             )
         now_ms = time.time_ns() // 1_000_000
         link = GuestLink(
@@ -241,94 +257,96 @@ class GuestLinks:
             made_by=context.signed_in_as,
             made_ms=now_ms,
             expires_ms=now_ms + valid_seconds * 1000,
-            grant=answer.guest_grant,
+            grant=response.guest_grant,
         )
         self._links[link.secret] = link
-        self._confirm_soon([link])  # the event that ends it may have come before this answer
+        self._queue_confirmation([link])  # A revocation event may have arrived before this response.
         self._is_saved = False
         if not await self._save():
             self._links.pop(link.secret, None)
-            raise _disk_full("No link was made.")
+            raise _disk_full("No link was created.")
         return link
 
     async def save_changes(self) -> None:
-        """Save changes to the fields of a link. Raises TrimaranError."""
+        """Save changes to the fields of a new link. Raises NoSpaceError if saving fails."""
         if not await self._save():
-            raise _disk_full("No link was made.")
+            raise _disk_full("No link was created.")
 
-    async def end(self, named: str) -> GuestLink:
-        """End the link with this id, secret or URL, and the transfers that use it. Raises TrimaranError."""
-        link = next((each for each in self if each.link_id == named or each.secret in named.split("/")), None)
+    async def end(self, reference: str) -> GuestLink:
+        """Revoke the link with this ID, secret or URL, and abort its transfers. Raises TrimaranError."""
+        segments = reference.split("/")
+        link = next((link for link in self if link.link_id == reference or link.secret in segments), None)
         if link is None:
             raise NotFoundError(
-                f"There is no guest link {named} in this home.",
+                f"There is no public link {reference} in this home.",
                 code="no-such-link",
-                hint=f"See the links: {command_line('link list')}",
+                hint=f"List the links: {command_line('link list')}",
             )
         del self._links[link.secret]
         self._is_saved = False
         self.on_change()
         if not await self._save():
             raise _disk_full(
-                "The link has ended, but counts again if the peer is restarted before there is room."
+                "The link is revoked, but becomes valid again if the daemon restarts before space is freed."
             )
         return link
 
     async def _save(self) -> bool:
-        """Save all links. Return whether that succeeded; `check` tries again later."""
-        async with self._saving:
+        """Save all links, and return whether that succeeded. After a failure, `check` tries again."""
+        async with self._save_lock:
             self._is_saved = True
             body = msgspec.msgpack.encode(_Saved(list(self), self.address, self.url))
             try:
                 await asyncio.to_thread(self._context.database.put_setting, _SETTING, body)
             except OSError as error:
                 self._is_saved = False
-                log.warning("the guest links could not be saved: %s", error.strerror or error)
+                log.warning("failed to save the public links: %s", error.strerror or error)
             return self._is_saved
 
     async def save_address(self, address: GuestAddress, url: str) -> None:
-        """Keep where the links are served, so that their URLs stay the same after the next start."""
+        """Save the server's address, so that the URLs of the links survive a restart."""
         if (address, url) != (self.address, self.url):
             self.address, self.url = address, url
             await self._save()
 
     async def stop(self) -> None:
-        """Save how much was fetched."""
+        """Save the download counters and any unsaved changes."""
         if self._links or not self._is_saved:
             await self._save()
 
     def report(self, link: GuestLink) -> GuestLinkReport:
-        reason = (
-            ""
-            if _has_intact_copy(self._context, link.key)
-            else "the file has changed here; guests get only what this peer still has of it"
-        )
-        return _report(link, self.url, reason if self.served(link) else "it cannot be served now")
+        """Describe a link for the user. The result's `reason` is empty if the link is fully available."""
+        if not self.served(link):
+            reason = "it is temporarily unavailable"
+        elif not _has_intact_copy(self._context, link.key):
+            reason = "the local copy has changed; only the data that this device still has is available"
+        else:
+            reason = ""
+        return _report(link, self.url, reason)
 
 
 def _has_intact_copy(context: GuestContext, key: ShareKey) -> bool:
     """Return whether this peer has a complete and unmodified copy of the version."""
     for copy in context.catalog.find(key.group, key.name):
         offers = context.catalog.offers(copy.group, copy.name)
-        is_whole = any(each.key == key and context.catalog.holding(each) is Holding.WHOLE for each in offers)
+        is_whole = any(
+            offer.key == key and context.catalog.holding(offer) is Holding.WHOLE for offer in offers
+        )
         is_version = copy.version is not None and copy.version.manifest_id == key.manifest_id
-        if (
-            is_whole
-            and is_version
-            and copy.state is State.COMPLETE
-            and not copy.update
-            and not copy.conflicts
-        ):
+        is_settled = copy.state is State.COMPLETE and not copy.update and not copy.conflicts
+        if is_whole and is_version and is_settled:
             return True
     return False
 
 
 def saved_guest_links(database: StateDatabase) -> list[GuestLinkReport]:
-    """Return reports about the links of a peer that does not run. Blocks."""
+    """Describe the unexpired links in the database, for use while the daemon is stopped. Blocks."""
     saved = _load(database)
     now_ms = time.time() * 1000
     return [
-        _report(link, saved.url, "this peer does not run") for link in saved.links if link.expires_ms > now_ms
+        _report(link, saved.url, "the daemon is not running")
+        for link in saved.links
+        if link.expires_ms > now_ms
     ]
 
 
@@ -360,5 +378,7 @@ def _report(link: GuestLink, url: str, reason: str) -> GuestLinkReport:
 
 def _disk_full(outcome: str) -> TrimaranError:
     return NoSpaceError(
-        f"The disk with this peer's home is full. {outcome}", code="no-space", hint="Make room there."
+        f"The disk that holds Trimaran's home folder is full. {outcome}",
+        code="no-space",
+        hint="Free some space on that disk.",
     )

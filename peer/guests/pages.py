@@ -1,7 +1,7 @@
-"""The pages that a browser shows for a guest link: what it is, how large, from whom, and one button.
+"""The HTML pages of public links: a download page for a file, a folder index, and a "not found" page.
 
-`server.py` sends them. Names come from members, so everything is escaped, and the policy in `HEADERS` lets the browser run
-no script and load nothing.
+`PublicLinkServer` sends them with `HEADERS`. Group members choose the names on these pages, so every name
+is escaped, and the Content-Security-Policy forbids scripts and external resources.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from peer.guests.links import GuestLink, path_of
 from state_machine.timestamps import rfc3339
 from trimaran.formatting import format_size, format_time
 
-ENTRIES_MAX: Final = 5000  # shown of a folder
+ENTRIES_MAX: Final = 5000  # Rows in a folder index.
 
 _STYLE: Final = (
     "body{font:1rem/1.5 system-ui,sans-serif;max-width:40rem;margin:10vh auto;padding:0 1rem;color:#1b1f24;background:#fff}"
@@ -37,46 +37,52 @@ HEADERS: Final = {
 
 
 def file_page(link: GuestLink) -> str:
-    """The page of a link to a single file."""
-    return _page(link.name, _about(link) + _button(f"{path_of(link)}?download=1"))
+    """Return the landing page of a link to a single file."""
+    return _page(link.name, _summary(link) + _download_button(f"{path_of(link)}?download=1"))
 
 
 def folder_page(link: GuestLink, folder: Sequence[str], entries: Sequence[tuple[str, int, bool]]) -> str:
-    """The page of a folder: `folder` is its path below the link, and each entry a name, a size and whether it is a folder."""
-    rows = "".join(
-        f'<tr><td><a href="{escape(path_of(link, *folder, name))}{"/" if is_folder else ""}">{_text(name)}'
-        f"{'/' if is_folder else ''}</a></td><td>{format_size(size_bytes)}</td></tr>"
-        for name, size_bytes, is_folder in entries[:ENTRIES_MAX]
-    )
-    more = len(entries) - ENTRIES_MAX
-    rest = f"<p>And {more} more.</p>" if more > 0 else ""
+    """Return the index of the folder at the path `folder` inside a link.
+
+    Each entry is (name, size in bytes, whether it is a folder).
+    """
+    rows = []
+    for name, size_bytes, is_folder in entries[:ENTRIES_MAX]:
+        slash = "/" if is_folder else ""
+        anchor = f'<a href="{escape(path_of(link, *folder, name))}{slash}">{_isolated(name)}{slash}</a>'
+        rows.append(f"<tr><td>{anchor}</td><td>{format_size(size_bytes)}</td></tr>")
+    omitted = len(entries) - ENTRIES_MAX
+    footer = f"<p>And {omitted} more.</p>" if omitted > 0 else ""
     title = "/".join([link.name, *folder])
-    return _page(title, f"{_about(link)}<table>{rows}</table>{rest}")
+    return _page(title, f"{_summary(link)}<table>{''.join(rows)}</table>{footer}")
 
 
 def gone_page() -> str:
+    """Return the page for an unknown, expired or revoked link. It does not reveal which applies."""
     return _page(
-        "There is nothing here",
-        "<p>This link has ended, or was not copied as a whole. Ask for a new one.</p>",
+        "Link not found",
+        "<p>This link has expired, was revoked, or is incomplete. Ask the sender for a new one.</p>",
     )
 
 
 def _page(title: str, body: str) -> str:
     return (
         '<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
-        f"<title>{escape(title)}</title><style>{_STYLE}</style><h1>{_text(title)}</h1>{body}</html>"
+        f"<title>{escape(title)}</title><style>{_STYLE}</style><h1>{_isolated(title)}</h1>{body}</html>"
     )
 
 
-def _about(link: GuestLink) -> str:
+def _summary(link: GuestLink) -> str:
     size, until = format_size(link.size_bytes), format_time(rfc3339(link.expires_ms))
-    return f"<p>{size}, from {_text(link.made_by)}. The link works until {until}, by the sender's clock.</p>"
+    return (
+        f"<p>{size}, from {_isolated(link.made_by)}. The link works until {until}, by the sender's clock.</p>"
+    )
 
 
-def _button(target: str) -> str:
+def _download_button(target: str) -> str:
     return f'<a class="get" href="{escape(target)}">Download</a>'
 
 
-def _text(text: str) -> str:
-    """Escape a name. Characters that change the direction of the text could make it look like another name."""
+def _isolated(text: str) -> str:
+    """Escape a name, and keep its bidirectional control characters from reordering the surrounding text."""
     return f"<bdi>{escape(text)}</bdi>"

@@ -1,4 +1,8 @@
-"""The header `Range` of a request (RFC 9110, 14). The server for guests and the page's previews read it here."""
+"""HTTP range requests (RFC 9110, section 14), for public links and the web UI's previews.
+
+Only a single byte range is supported. A request for several ranges gets the whole file, as the RFC
+permits.
+"""
 
 from __future__ import annotations
 
@@ -10,21 +14,25 @@ from aiohttp import web
 _RANGE: Final = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 
 
-def asked_range(request: web.BaseRequest, size_bytes: int, tag: str) -> range | None:
-    """Return the bytes that a request asks for, of a file with this ETag. The range is empty if the file is shorter.
+def asked_range(request: web.BaseRequest, size_bytes: int, etag: str) -> range | None:
+    """Return the byte range that a request selects in a file with this size and ETag.
 
-    None means the whole file, with the status 200. Several ranges at once are answered like that, too.
+    None means that the whole file is sent with status 200: there is no supported Range header, If-Range
+    does not match, or the file is empty. An empty range means that the request is unsatisfiable (status
+    416).
     """
-    asked = _RANGE.fullmatch(request.headers.get("Range", "").strip())
-    first, last = asked.groups() if asked is not None else ("", "")
-    if not (first or last) or size_bytes == 0 or request.headers.get("If-Range", tag) != tag:
+    match = _RANGE.fullmatch(request.headers.get("Range", "").strip())
+    first, last = match.groups() if match is not None else ("", "")
+    if not (first or last) or size_bytes == 0 or request.headers.get("If-Range", etag) != etag:
         return None
     if first:
-        return range(int(first), min(int(last) + 1 if last else size_bytes, size_bytes))
+        stop = int(last) + 1 if last else size_bytes
+        return range(int(first), min(stop, size_bytes))
+    # "bytes=-N" selects the last N bytes.
     return range(max(0, size_bytes - int(last)), size_bytes)
 
 
 def content_range(part: range, size_bytes: int) -> dict[str, str]:
-    """Return the header for an answer with the status 206, or with 416 if the part is empty."""
-    which = f"{part.start}-{part.stop - 1}" if part else "*"
-    return {"Content-Range": f"bytes {which}/{size_bytes}"}
+    """Return the Content-Range header for a 206 response, or for a 416 response if `part` is empty."""
+    span = f"{part.start}-{part.stop - 1}" if part else "*"
+    return {"Content-Range": f"bytes {span}/{size_bytes}"}

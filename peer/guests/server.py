@@ -1,13 +1,13 @@
-"""The server for guests: answers browsers, download programs and BitTorrent clients that have a guest link.
+"""The HTTP server for public links. Its clients are browsers, download tools and BitTorrent clients.
 
-`LocalSession` opens it when the first link is made, and at the next starts while there are links. It has a port of its own,
-and asks `links.py` about every request and, while it sends, about every right that may have changed.
+    /s/SECRET/NAME          The file. A browser first gets a page with a download button.
+    /s/SECRET/FOLDER/       The index of a folder.
+    /s/SECRET/FOLDER/PATH   A file in a folder.
 
-    /s/SECRET/NAME             the file; for a browser a page with a button
-    /s/SECRET/FOLDER/          a page with the files in a folder
-    /s/SECRET/FOLDER/PATH      a file in a folder
-
-The addresses of files are those of a web seed (BEP 19).
+The file URLs follow the web seed layout (BEP 19), and support range and conditional requests (RFC 9110).
+The server has its own port, separate from the peer protocol. It starts when the first link is created, or
+with the daemon if there are saved links. `PublicLinks` authorizes every request, and a running transfer is
+aborted as soon as its link may no longer be served.
 """
 
 from __future__ import annotations
@@ -41,47 +41,50 @@ from trimaran.hints import command_line
 log = logging.getLogger("trimaran.peer.guests")
 
 CONNECTIONS_MAX: Final = 128
-BLOCK_BYTES: Final = 1 << 20  # read at once
-WRITE_SECONDS_MAX: Final = 60.0  # a guest who does not read for so long loses the connection
+BLOCK_BYTES: Final = 1 << 20  # The size of one disk read.
+WRITE_SECONDS_MAX: Final = 60.0  # A client that stops reading for this long is disconnected.
 IDLE_SECONDS_MAX: Final = 30.0
-RETRY_SECONDS: Final = 5.0  # while another program has the port
-CERTIFICATE_SECONDS: Final = 3600.0  # between readings of a certificate, which is renewed from time to time
-# Somewhere outside: guests are not where the trackers are.
-_OUTSIDE: Final = "https://192.0.2.1"
+RETRY_SECONDS: Final = 5.0  # The delay after a failed attempt to listen.
+CERTIFICATE_SECONDS: Final = 3600.0  # How often the TLS certificate is reloaded.
+# An address from the documentation range (RFC 5737). The route to it selects the interface that faces the
+# internet, because the clients of a link need not be on the trackers' network.
+_INTERNET_URL: Final = "https://192.0.2.1"
 
 
 class GuestServer:
+    """Serves the public links within the peer's upload limit. Use it only on the event loop."""
+
     def __init__(self, context: GuestContext, links: GuestLinks, uploads: Uploads) -> None:
         self._context = context
         self._links = links
         self._had_links = len(links) > 0
         self._uploads = uploads
-        self._transfers: dict[asyncio.Transport, GuestLink] = {}
+        self._transfers: dict[asyncio.Transport, GuestLink] = {}  # The connections that are sending a file.
         self._runner: web.ServerRunner | None = None
         self._http: LimitedServer | None = None
-        self._opening = asyncio.Lock()
+        self._start_lock = asyncio.Lock()
         self._port = 0
-        links.on_change = self._links_changed
+        links.on_change = self._abort_invalid_transfers
 
     # --- start and stop -------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Accept connections, if that has not begun, and find out the present address. Raises TrimaranError."""
-        async with self._opening:
+        """Start listening if necessary, and update the links' base URL. Raises TrimaranError."""
+        async with self._start_lock:
             if self._http is None:
                 await self._listen()
             await self._save_address()
 
     async def keep_open(self) -> None:
-        """Open the server if there were links at the start. Try again while another program has its port."""
-        is_wanted = self._had_links  # their guests are told if they have ended meanwhile
-        while is_wanted:
+        """Start the server if there were links at startup. Retry after a failure while any link remains."""
+        should_open = self._had_links  # Even if the links have expired since, their clients get a 404 page.
+        while should_open:
             try:
                 await self.open()
             except TrimaranError as error:
-                log.warning("guest links do not work: %s", error.message)
+                log.warning("public links are unavailable: %s", error.message)
                 await asyncio.sleep(RETRY_SECONDS)
-                is_wanted = len(self._links) > 0
+                should_open = len(self._links) > 0
             else:
                 return
 
@@ -90,7 +93,7 @@ class GuestServer:
         host, _, port = address.listen.rpartition(":")
         tls = await asyncio.to_thread(_tls_context, address) if address.certificate or address.key else None
         http = LimitedServer(
-            self._answer,
+            self._handle,
             tls=tls,
             slots_max=CONNECTIONS_MAX,
             handler_cancellation=True,
@@ -105,29 +108,30 @@ class GuestServer:
             await runner.cleanup()
             in_use = error.errno == errno.EADDRINUSE
             raise TrimaranError(
-                f"Guest links cannot be served at {address.listen}: "
+                f"Public links cannot be served at {address.listen}: "
                 + ("the port is in use." if in_use else f"{error.strerror or error}."),
                 exit_code=Exit.CONFLICT if in_use else Exit.USAGE,
                 code="cannot-listen",
-                hint="Choose another address in the setting link_listen. Links that were sent already then no longer work.",
+                hint="Set link_listen to another address. Links that you have already sent will stop working.",
             ) from error
         self._http, self._runner = http, runner
         if tls is not None:
-            self._context.run_in_background(_keep_reading_certificate(tls, address))
+            self._context.run_in_background(_reload_certificate(tls, address))
 
     async def _save_address(self) -> None:
-        """Save the port, so that it stays the same, and the URL, which changes with the network of this machine."""
+        """Save the port, which must stay stable, and the base URL, which depends on the current network."""
         address = self._links.address
         host = address.listen.rpartition(":")[0]
         url = address.url
         if not url:
             advertised = self._context.settings.advertise
             name = urlsplit(advertised[0]).hostname if advertised else None
-            local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_OUTSIDE])
+            local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_INTERNET_URL])
             url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
         await self._links.save_address(replace(address, listen=f"{host}:{self._port}"), url)
 
     async def stop(self) -> None:
+        """Stop listening, abort all transfers, and save the links."""
         if self._http is not None:
             await self._http.stop_listening()
         self._links.on_change = lambda: None
@@ -137,40 +141,41 @@ class GuestServer:
             await self._runner.cleanup()
         await self._links.stop()
 
-    def _links_changed(self) -> None:
-        """End the transfers whose link has ended, or may not be served now."""
+    def _abort_invalid_transfers(self) -> None:
+        """Reset the connections whose link may no longer be served."""
         for transport, link in list(self._transfers.items()):
             if self._links.served(link) is None:
                 reset(transport)
 
-    # --- answers --------------------------------------------------------------------------------
+    # --- requests -------------------------------------------------------------------------------
 
-    async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Handle a request: aiohttp calls this."""
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Authorize a request by the secret in its path, and respond with a page or a file."""
         if request.method not in ("GET", "HEAD"):
-            return _plain(405, "Only GET and HEAD are possible.")
+            return _plain(405, "Only GET and HEAD are allowed.")
         path, _, query = request.raw_path.partition("?")
         try:
             _, kind, secret, name, *parts = [unquote(part, errors="strict") for part in path.split("/")]
-        except ValueError:  # too few parts, or no UTF-8
+        except ValueError:  # The path has too few segments, or is not UTF-8.
             return _not_found()
         link = self._links.find(secret) if kind == "s" else None
         if link is None or link.name != name:
             return _not_found()
         assert self._http is not None
+        # A valid secret authenticates the connection for the purpose of the connection limits.
         self._http.prove(request.protocol, network_of(request.remote or ""))
         group = self._links.served(link)
         manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
         if group is None or manifest is None:
             return _plain(
-                503, "This file cannot be sent at the moment. Try again later.", {"Retry-After": "30"}
+                503, "This file is temporarily unavailable. Try again later.", {"Retry-After": "30"}
             )
         if (entry := manifest.find("/".join(parts))) is not None:
             if manifest.kind == "file" and not query and _is_browser(request):
                 return _html(pages.file_page(link))
             return await self._send_file(request, link, group, entry)
         folder = parts[:-1] if parts and not parts[-1] else parts
-        entries = await asyncio.to_thread(_entries, manifest, folder) if manifest.kind == "folder" else []
+        entries = await asyncio.to_thread(_list_folder, manifest, folder) if manifest.kind == "folder" else []
         if folder and not entries:
             return _not_found()
         return _html(pages.folder_page(link, folder, entries))
@@ -178,9 +183,9 @@ class GuestServer:
     async def _send_file(
         self, request: web.BaseRequest, link: GuestLink, group: GroupKey, entry: FileEntry
     ) -> web.StreamResponse:
-        """Send a file, or the range of it that the request names."""
+        """Send a file or the requested range of it, after evaluating the conditional headers."""
         size_bytes = entry.size_bytes
-        tag = f'"{hashlib.sha256(link.secret.encode() + entry.file_hash).hexdigest()[:32]}"'
+        etag = f'"{hashlib.sha256(link.secret.encode() + entry.file_hash).hexdigest()[:32]}"'
         start, end = 0, size_bytes
         headers = {
             "Accept-Ranges": "bytes",
@@ -188,21 +193,21 @@ class GuestServer:
             "Content-Disposition": _disposition(entry.path.rpartition("/")[2] or link.name),
             "Content-Security-Policy": "default-src 'none'; sandbox",
             "Content-Type": "application/octet-stream",
-            "ETag": tag,
+            "ETag": etag,
             "Server": SERVER_NAME,
             "Vary": "Accept",
             "X-Content-Type-Options": "nosniff",
         }
-        # RFC 9110, 13.2.2. Only If-None-Match accepts a weak tag.
-        if "If-Match" in request.headers and not _tags(request, "If-Match") & {"*", tag}:
-            return _plain(412, "This is another version of the file.")
-        if _tags(request, "If-None-Match") & {"*", tag, f"W/{tag}"}:
+        # RFC 9110, 13.2.2. Only If-None-Match accepts a weak ETag.
+        if "If-Match" in request.headers and not _etags(request, "If-Match") & {"*", etag}:
+            return _plain(412, "The file does not match If-Match.")
+        if _etags(request, "If-None-Match") & {"*", etag, f"W/{etag}"}:
             return web.Response(
                 status=304, headers={name: headers[name] for name in ("Cache-Control", "ETag", "Vary")}
             )
-        if (part := asked_range(request, size_bytes, tag)) is not None:
+        if (part := asked_range(request, size_bytes, etag)) is not None:
             if not part:
-                return _plain(416, "The file is shorter.", content_range(part, size_bytes))
+                return _plain(416, "The requested range is not satisfiable.", content_range(part, size_bytes))
             start, end = part.start, part.stop
             headers |= content_range(part, size_bytes)
         response = web.StreamResponse(status=206 if "Content-Range" in headers else 200, headers=headers)
@@ -218,9 +223,9 @@ class GuestServer:
             if not await self._send_bytes(request, response, link, group, (entry, start, end)):
                 if response.prepared:
                     raise ConnectionResetError
-                return _plain(503, "This file has changed, and cannot be sent at the moment.")
+                return _plain(503, "This file has changed on the sender's device and is unavailable.")
         except (OSError, TimeoutError):
-            reset(transport)  # only the end of the connection can report an error
+            reset(transport)  # After the headers, only a reset can signal an error.
             raise
         finally:
             del self._transfers[transport]
@@ -234,8 +239,11 @@ class GuestServer:
         group: GroupKey,
         part: tuple[FileEntry, int, int],
     ) -> bool:
-        """Send the bytes of a file from `start` to `end`, as fast as the upload limit of this peer allows. Return False if
-        this peer lacks some. The store hashes them, which a browser cannot."""
+        """Stream `part`, which is (file, start, end), within the upload limit.
+
+        Return False if some data is unavailable or the link may no longer be served. The store verifies
+        the hashes of what it reads, because an HTTP client cannot.
+        """
         entry, start, end = part
         context, loop = self._context, asyncio.get_running_loop()
         swarm, block = context.swarms.get((group, link.manifest_id)), memoryview(b"")
@@ -262,20 +270,20 @@ class GuestServer:
             if swarm is not None:
                 swarm.uploaded_bytes += count
                 swarm.upload_rate.add(count, loop.time())
-        if not response.prepared:  # an empty file
+        if not response.prepared:  # The file is empty.
             await response.prepare(request)
         async with asyncio.timeout(WRITE_SECONDS_MAX):
             await response.write_eof()
         return True
 
 
-def _entries(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
-    """Return the name and size of everything in a folder, and whether it is a folder itself. Blocks."""
+def _list_folder(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
+    """Return (name, total size in bytes, whether it is a folder) for each child of a folder. Blocks."""
     prefix = "".join(f"{part}/" for part in folder)
     found: dict[tuple[str, bool], int] = {}
     for path, size_bytes in [
         *((entry.path, entry.size_bytes) for entry in manifest.files),
-        *((f"{each}/", 0) for each in manifest.empty_folders),
+        *((f"{empty_folder}/", 0) for empty_folder in manifest.empty_folders),
     ]:
         if path.startswith(prefix) and path != prefix:
             name, slash, _ = path.removeprefix(prefix).partition("/")
@@ -283,19 +291,21 @@ def _entries(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool
     return [(name, size_bytes, is_folder) for (name, is_folder), size_bytes in sorted(found.items())]
 
 
-def _tags(request: web.BaseRequest, header: str) -> set[str]:
-    return {tag.strip() for line in request.headers.getall(header, ()) for tag in line.split(",")}
+def _etags(request: web.BaseRequest, header: str) -> set[str]:
+    return {etag.strip() for line in request.headers.getall(header, ()) for etag in line.split(",")}
 
 
 def _is_browser(request: web.BaseRequest) -> bool:
-    """Whether a person opens the link. Programs that download do not ask for HTML."""
+    """Guess whether a person opened the link in a browser. Download tools do not ask for HTML."""
     return "text/html" in request.headers.get("Accept", "") and "Range" not in request.headers
 
 
 def _disposition(name: str) -> str:
-    """Let the browser save the file under its name (RFC 6266)."""
-    plain = re.sub(r'[^ -~]|["\\%]', "_", name)
-    return f"attachment; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe='')}"
+    """Return a Content-Disposition value that saves the file under `name`, with an ASCII fallback (RFC
+    6266).
+    """
+    fallback = re.sub(r'[^ -~]|["\\%]', "_", name)
+    return f"attachment; filename=\"{fallback}\"; filename*=UTF-8''{quote(name, safe='')}"
 
 
 def _html(page: str, status: int = 200) -> web.Response:
@@ -317,7 +327,7 @@ def _plain(status: int, text: str, headers: dict[str, str] | None = None) -> web
 
 
 def _tls_context(address: GuestAddress) -> ssl.SSLContext:
-    """Read the certificate that guests see. Blocks. Raises TrimaranError."""
+    """Load the TLS certificate for public links. Blocks. Raises UsageError."""
     if not address.url.startswith("https://"):
         raise UsageError(
             "The setting link_cert needs an https URL with the name in the certificate.",
@@ -329,16 +339,16 @@ def _tls_context(address: GuestAddress) -> ssl.SSLContext:
         context.load_cert_chain(address.certificate, address.key or None)
     except (OSError, ValueError) as error:
         raise UsageError(
-            f"The certificate for guests {address.certificate} cannot be used: {getattr(error, 'strerror', None) or error}.",
+            f"The certificate for public links {address.certificate} cannot be used: {getattr(error, 'strerror', None) or error}.",
             code="bad-certificate",
             hint="Set link_cert to a certificate with its chain, and link_key to its key, both as PEM.",
         ) from error
     return context
 
 
-async def _keep_reading_certificate(tls: ssl.SSLContext, address: GuestAddress) -> None:
-    """Use a renewed certificate without a restart."""
+async def _reload_certificate(tls: ssl.SSLContext, address: GuestAddress) -> None:
+    """Reload the certificate periodically, so that a renewal needs no restart."""
     while True:
         await asyncio.sleep(CERTIFICATE_SECONDS)
-        with suppress(OSError, ValueError):  # it is being replaced at this moment
+        with suppress(OSError, ValueError):  # A renewal may be replacing the files right now.
             await asyncio.to_thread(tls.load_cert_chain, address.certificate, address.key or None)

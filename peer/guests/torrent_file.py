@@ -1,7 +1,7 @@
-"""Write the .torrent file of a guest link.
+"""Exports a public link as a .torrent file, so that a BitTorrent client can download and verify it.
 
-The torrent has version 1 (BEP 3), which all clients read. It is private (BEP 27), uses the manifest's piece boundaries,
-and names the link as its web seed (BEP 19).
+The torrent uses the version 1 format (BEP 3), which all clients read. It is private (BEP 27), uses the
+manifest's piece boundaries, and has the link as its web seed (BEP 19).
 """
 
 from __future__ import annotations
@@ -32,13 +32,15 @@ async def write_torrent(
     """Write a link's torrent to a new file, and record it in the link. Raises TrimaranError and OSError."""
     if os.path.lexists(path):
         raise ConflictError(
-            f"{path} exists. No link was made.", code="target-exists", hint="Name a new file."
+            f"{path} already exists. No link was created.",
+            code="target-exists",
+            hint="Choose another file name.",
         )
     group = links.served(link)
     manifest = await asyncio.to_thread(context.store.manifest, link.manifest_id)
     if group is None or manifest is None:
-        raise _changed(link)
-    info = _info(link, manifest, await _hash_pieces(context, link, group, manifest, on_progress))
+        raise _source_changed_error(link)
+    info = _info_dictionary(link, manifest, await _hash_pieces(context, link, group, manifest, on_progress))
     await asyncio.to_thread(write_durably, path, _torrent(link, info, links.url), mode=0o600)
     link.torrent = str(path)
     link.info_hash = hashlib.sha1(bencode(info)).hexdigest()  # noqa: S324 - BEP 3 requires SHA-1
@@ -55,36 +57,36 @@ async def _hash_pieces(
         for number, start, end in manifest.files_in(*manifest.stretch(index)):
             data = context.store.read_range(group, manifest.files[number], start, end)
             if data is None:
-                raise _changed(link)
+                raise _source_changed_error(link)
             digest.update(data)
         return digest.digest()
 
     hashes = []
-    began_at = reported_at = time.monotonic()
+    started_at = reported_at = time.monotonic()
     for index in range(manifest.pieces):
         hashes.append(
             await asyncio.get_running_loop().run_in_executor(context.file_threads, hash_piece, index)
         )
         if time.monotonic() - reported_at > PROGRESS_SECONDS:
             reported_at = time.monotonic()
-            on_progress(_progress(link, index * manifest.piece_bytes, reported_at - began_at))
+            on_progress(_progress(link, index * manifest.piece_bytes, reported_at - started_at))
     return hashes
 
 
-def _info(link: GuestLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
-    """Return the part of a torrent whose SHA-1 is the info hash."""
+def _info_dictionary(link: GuestLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
+    """Return the torrent's info dictionary, whose SHA-1 is the info hash."""
     if not manifest.size_bytes:
         raise UsageError(
-            f"{link.name} is empty, and a torrent cannot be. No link was made.",
+            f"{link.name} is empty, and a torrent needs content. No link was created.",
             code="empty-torrent",
-            hint="Leave out --torrent.",
+            hint="Omit --torrent.",
         )
     info = {
         b"name": link.name.encode(),
         b"piece length": manifest.piece_bytes,
         b"pieces": b"".join(hashes),
         b"private": 1,
-        # Each link gets an info hash of its own, which strangers cannot compute.
+        # This gives each link its own info hash, which cannot be computed without the secret.
         b"source": hashlib.sha256(f"torrent {link.secret}".encode()).hexdigest().encode(),
     }
     if manifest.kind == "file":
@@ -100,7 +102,7 @@ def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
         b"info": info,
         b"url-list": [web_seed.encode()],
         b"created by": b"Trimaran",
-        b"comment": f"A private link, without DHT and peer exchange. If it has ended, ask {link.made_by}.".encode(),
+        b"comment": f"A private link, without DHT and peer exchange. If it has expired, ask {link.made_by}.".encode(),
     }
     return bytes(bencode(torrent))
 
@@ -119,9 +121,9 @@ def _progress(link: GuestLink, done_bytes: int, seconds: float) -> Progress:
     )
 
 
-def _changed(link: GuestLink) -> TrimaranError:
+def _source_changed_error(link: GuestLink) -> TrimaranError:
     return IntegrityError(
-        f"{link.name} is no longer on this disk as it was shared. No link was made.",
+        f"{link.name} has changed on disk since it was shared. No link was created.",
         code="source-changed",
-        hint=f"Check it: {command_line('verify', f'{link.group}/{link.name}')}",
+        hint=f"Verify it: {command_line('verify', f'{link.group}/{link.name}')}",
     )
