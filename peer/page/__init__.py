@@ -1,19 +1,13 @@
-"""The page: a web page on this machine that shows what the peer does, and controls it.
+"""The web UI: a single-page application on 127.0.0.1 that shows and controls this device's daemon.
 
-The peer's process serves it on 127.0.0.1. The verb `open_page` returns its address, for `trimaran ui`.
+The daemon starts `WebUiServer` when the user runs `trimaran ui`. The browser code is in the `static`
+folder. It uses Preact and has no build step.
 
-    browser   static/app.js        draws the page from documents, and sends what the user does
-      ↕ HTTP  server.py            checks who asks (access.py), and sends the documents and their changes
-              board.py             the documents: one for each group, file and transfer
-              transfers.py         writes the documents of downloads, shares and followed groups
-              groups.py            writes the documents of groups, files and trackers
-              clusters.py          writes the documents of groups in the home's other clusters
-              downloads.py         runs the downloads that begin on the page
-              browsing.py          lists shared folders, and the folders of this computer
-              actions.py           does what the user asked for, with the same verbs as the commands
-              previews.py          sends the bytes of a group's file, as a picture, sound, video or plain bytes
-              local_files.py       the actions for the trash, conflicts, and "Show in folder" (file_manager.py)
-              write_locations.py   decides where these actions may write
+State flows to the browser as JSON documents. Background tasks write groups, files and transfers to a
+`DocumentStore`, and the server streams the changes to each tab as server-sent events. These tasks run only
+while a tab is open. User input flows back as actions: `Actions` maps each POST request to an RPC method or
+to a handler that only the web UI has.
 
-While no browser shows the page, nothing is read for it.
+A web UI token grants less than the command line does. It can call only the RPC methods that are marked for
+the web UI, and it cannot write to locations from which programs load code.
 """

@@ -1,11 +1,11 @@
-"""Access to the page: codes, which admit a browser once, and tokens, which admit it from then on.
+"""Authentication for the web UI: one-time login codes, bearer tokens, and a check of the client's OS user.
 
-`site.py` checks every request with this module. A code is part of the address that `trimaran ui` prints. The page
-exchanges it for a token at once, and keeps the token in the memory of its tab. There are no cookies, because a browser
-sends the cookies of 127.0.0.1 to the programs of all users on all ports of this machine.
+The URL that `trimaran ui` prints contains a login code. The browser exchanges the code for a token, and
+keeps the token in the tab's session storage. Cookies are not used, because a browser sends the cookies of
+127.0.0.1 to every port, including the ports of other users' programs.
 
-Codes and tokens end when the server stops. Any user of the machine can then take its port, and open tabs would hand
-their tokens to that user.
+Codes and tokens exist only in memory. After the server stops, any local user can bind its port and collect
+the tokens of open tabs, so a token must not outlive the server.
 """
 
 from __future__ import annotations
@@ -24,26 +24,32 @@ from typing import Final
 CODE_SECONDS: Final = 600.0
 TOKEN_SECONDS: Final = 30 * 86_400.0
 TOKENS_MAX: Final = 32
-# Linux's tables of sockets, and what stands before an IPv4 address in each (RFC 4291, 2.5.5.2).
+# Linux's socket tables, each with the prefix that it puts before an IPv4 address (RFC 4291, 2.5.5.2).
 _SOCKET_TABLES: Final = (("/proc/net/tcp", b""), ("/proc/net/tcp6", bytes(10) + b"\xff\xff"))
-_READINGS_MAX: Final = 3  # a reading can skip a socket while others are being closed
+_TABLE_READS_MAX: Final = 3  # A read can miss a socket while other sockets are being closed.
 
 
 class PageAccess:
+    """Issues and validates login codes and tokens. Use it only on the event loop."""
+
     def __init__(self) -> None:
-        # When each ends (Unix time), by its hash; the oldest first.
+        # Both map the SHA-256 of a secret to its expiry (Unix time), oldest first.
         self._codes: dict[str, float] = {}
         self._tokens: dict[str, float] = {}
 
     def new_code(self) -> str:
+        """Return a login code that can be used once within `CODE_SECONDS`."""
         now = time.time()
-        self._codes = {code: end for code, end in self._codes.items() if end > now}
+        self._codes = {digest: expiry for digest, expiry in self._codes.items() if expiry > now}
         code = secrets.token_urlsafe(16)
         self._codes[_hash(code)] = now + CODE_SECONDS
         return code
 
     def enter(self, code: str) -> str | None:
-        """Return a token for a code, which is void from then on. None if the code was used, or is too old."""
+        """Exchange a login code for a token. Return None if the code is unknown, used or expired.
+
+        When there are more than `TOKENS_MAX` tokens, the oldest is revoked.
+        """
         now = time.time()
         if self._codes.pop(_hash(code), 0.0) < now:
             return None
@@ -57,30 +63,36 @@ class PageAccess:
         return time.time() < self._tokens.get(_hash(token), 0.0)
 
     def end_all(self) -> None:
+        """Revoke all codes and tokens."""
         self._codes.clear()
         self._tokens.clear()
 
 
 def is_of_this_user(client: tuple[str, int], server: tuple[str, int]) -> bool:
-    """Whether a program of this user holds the connection between these IPv4 addresses and ports. Blocks.
+    """Return whether the client's socket belongs to the OS user who runs this process. Blocks.
 
-    False if Linux does not name the user (proc_net(5)). Always True on other systems: there only the code protects.
+    `client` and `server` are the (IPv4 address, port) endpoints of a local TCP connection. On Linux the
+    owner comes from the socket tables in proc_net(5), and an unknown owner gives False. On other systems
+    the result is always True, so only codes and tokens protect the web UI.
     """
-    return sys.platform != "linux" or _user_of(client, server) == os.geteuid()
+    return sys.platform != "linux" or _socket_owner(client, server) == os.geteuid()
 
 
-def _user_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    for table, prefix in _SOCKET_TABLES * _READINGS_MAX:
-        ends = _as_listed(prefix, *client), _as_listed(prefix, *server)
+def _socket_owner(client: tuple[str, int], server: tuple[str, int]) -> int | None:
+    for table, prefix in _SOCKET_TABLES * _TABLE_READS_MAX:
+        endpoints = _proc_address(prefix, *client), _proc_address(prefix, *server)
         with suppress(OSError):
             for line in Path(table).read_text(encoding="ascii").splitlines()[1:]:
                 _, local, remote, _, _, _, _, user_id, _, inode, *_ = line.split()
-                if (local, remote) == ends and inode != "0":  # a closed socket is listed as root's
+                if (local, remote) == endpoints and inode != "0":  # Linux lists a closed socket as root's.
                     return int(user_id)
     return None
 
 
-def _as_listed(prefix: bytes, host: str, port: int) -> str:
+def _proc_address(prefix: bytes, host: str, port: int) -> str:
+    """Format an endpoint as the socket tables do: hexadecimal 32-bit words in host byte order, then the
+    port.
+    """
     words = struct.iter_unpack("=I", prefix + socket.inet_aton(host))
     return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
 

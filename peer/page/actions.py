@@ -1,7 +1,9 @@
-"""The actions of the page: what its buttons do.
+"""Dispatch of the web UI's actions, the requests that its buttons and forms send.
 
-`server.py` calls `Actions.do` with the name and the arguments that a browser has sent. An action is a verb that is marked
-for the page, or one of the few here that concern the page itself.
+`WebUiServer` passes the name and JSON arguments of each request to `Actions`. An action is either an RPC
+method that is marked for the web UI, or a handler that only the web UI has. This layer also enforces the
+limits of a web UI token: it cannot configure shell commands or mirrors, add a tracker, or write to an
+unsafe location.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ class FileArguments(Struct, frozen=True, forbid_unknown_fields=True):
 class CopyArguments(Struct, frozen=True, forbid_unknown_fields=True):
     group: str
     name: str
-    path: str  # of the copy that `save_copy` has made
+    path: str  # Where `save_copy` stored the upload.
     replace: bool
 
 
@@ -65,6 +67,8 @@ class ClusterArguments(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Actions:
+    """Validates and executes the actions of all browser tabs. Use it only on the event loop."""
+
     def __init__(
         self, board: Board, host: Host, other_clusters: ClusterDocuments, previews: Previews
     ) -> None:
@@ -72,138 +76,151 @@ class Actions:
         self._other_clusters = other_clusters
         self._previews = previews
         self._local = LocalFiles(host)
-        self.copies: set[str] = set()  # of dropped files that are not shared yet
+        self.copies: set[str] = set()  # Paths of uploaded files that are not shared yet.
         self._downloads = Downloads(board, host)
 
     async def stop(self) -> None:
+        """Cancel the downloads that were started from the web UI."""
         await self._downloads.stop()
 
     async def do(self, action: str, arguments: dict[str, Any], token: str) -> Any:
-        """Return the result of an action that the browser with this token has asked for. Raises TrimaranError."""
+        """Execute an action and return its JSON-serializable result. Raises TrimaranError.
+
+        `token` is the caller's bearer token, which the server has already validated. Preview URLs expire
+        with it.
+        """
         if (local := self._local.actions.get(action)) is not None:
-            kind, work = local
+            argument_type, handler = local
             try:
-                return await work(_converted(arguments, kind))
+                return await handler(_parse(arguments, argument_type))
             except OSError as error:
                 raise user_error(error, self._host.home.folder) from None
         match action:
             case "page.get":
-                return await self._downloads.start(_converted(arguments, Get))
+                return await self._downloads.start(_parse(arguments, Get))
             case "page.agree":
-                return await self._downloads.agree(_converted(arguments, Agree))
+                return await self._downloads.agree(_parse(arguments, Agree))
             case "page.browse":
-                return await browsing.list_shared(self._host, _converted(arguments, browsing.BrowseArguments))
+                return await browsing.list_shared(self._host, _parse(arguments, browsing.BrowseArguments))
             case "client.diff":
-                return await browsing.diff(self._host, _converted(arguments, browsing.DiffArguments))
+                return await browsing.diff(self._host, _parse(arguments, browsing.DiffArguments))
             case "files.stat":
-                return await browsing.stat(self._host, _converted(arguments, FileArguments).shared)
+                return await browsing.stat(self._host, _parse(arguments, FileArguments).shared)
             case "page.list_local":
                 return await asyncio.to_thread(
-                    browsing.list_local, _converted(arguments, browsing.LocalArguments)
+                    browsing.list_local, _parse(arguments, browsing.LocalArguments)
                 )
             case "page.name_for":
-                chosen = _converted(arguments, ShareArguments)
+                chosen = _parse(arguments, ShareArguments)
                 return await own_copies.name_for(self._host, chosen.group, Path(chosen.path))
             case "page.share_copy":
-                return await self._share_copy(_converted(arguments, CopyArguments))
-            case "page.guest_link":  # the verb can also write files, which the page must not
-                link = msgspec.structs.asdict(_converted(arguments, LinkArguments))
+                return await self._share_copy(_parse(arguments, CopyArguments))
+            case (
+                "page.guest_link"
+            ):  # The RPC method can also write a torrent file, so its arguments are limited.
+                link = msgspec.structs.asdict(_parse(arguments, LinkArguments))
                 return await perform(self._host, "links.create", link, lambda callback, value: None)
             case "page.dismiss":
-                return self._downloads.dismiss(_converted(arguments, FileArguments).shared)
+                return self._downloads.dismiss(_parse(arguments, FileArguments).shared)
             case "page.open_cluster":
-                return await self._other_clusters.open_page(_converted(arguments, ClusterArguments).home)
+                return await self._other_clusters.open_page(_parse(arguments, ClusterArguments).home)
             case "page.preview":
-                return await self._previews.grant(_converted(arguments, FileArguments).shared, token)
+                return await self._previews.grant(_parse(arguments, FileArguments).shared, token)
             case "page.preview_problem":
-                return self._previews.problem(_converted(arguments, AddressArguments).address)
+                return self._previews.problem(_parse(arguments, AddressArguments).address)
             case "page.get_instead":
-                get = _converted(arguments, Get)
+                get = _parse(arguments, Get)
                 return await self._downloads.start(get, await self._local.folder_to_replace_in(get.shared))
             case "transfers.cancel":
-                return await self._downloads.cancel(_converted(arguments, FileArguments).shared)
+                return await self._downloads.cancel(_parse(arguments, FileArguments).shared)
             case "client.join":
-                _reject_tracker_link(_converted(arguments.get("link"), str))
-                report = await self._perform(action, arguments)
+                _reject_tracker_link(_parse(arguments.get("link"), str))
+                report = await self._call_rpc(action, arguments)
                 await self._other_clusters.read()
                 return report
-        return await self._perform(action, arguments)
+        return await self._call_rpc(action, arguments)
 
-    async def _perform(self, name: str, arguments: dict[str, Any]) -> Any:
+    async def _call_rpc(self, name: str, arguments: dict[str, Any]) -> Any:
+        """Call an RPC method, provided that the web UI may use it with these arguments."""
         if name not in VERBS or not VERBS[name].is_for_page:
             raise usage_error(
-                f"The page cannot {name!r}. Nothing was done.",
-                "Reload the page: this peer has another version.",
+                f"The web UI has no action {name!r}. Nothing was changed.",
+                "Reload the page. The daemon may have been upgraded.",
                 code="no-such-action",
             )
         if name in ("sync.add", "sync.remove"):
-            await self._refuse_command_and_mirror(arguments)
+            await self._reject_command_and_mirror(arguments)
         arguments = await self._check_destination(name, arguments)
         return await perform(self._host, name, arguments, lambda callback, value: None)
 
     async def _check_destination(self, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Check where a verb will write, and return its arguments with that path resolved. Raises TrimaranError."""
+        """Check where an RPC method will write, and return its arguments with that path resolved."""
         match name:
             case "sync.add":
                 if arguments.get("path") is not None:
-                    directory = _converted(arguments["path"], str)
+                    directory = _parse(arguments["path"], str)
                 else:
-                    group = _converted(arguments.get("shared"), str)
+                    group = _parse(arguments.get("shared"), str)
                     followed = await conflicts.followed(self._host, group)
                     directory = followed.folder if followed else f"~/{DOWNLOADS_FOLDER}/{group}"
                 return arguments | {"path": str(await check_directory(directory))}
             case "replicas.add" if arguments.get("folder") is not None:
-                return arguments | {
-                    "folder": str(await check_directory(_converted(arguments["folder"], str)))
-                }
+                return arguments | {"folder": str(await check_directory(_parse(arguments["folder"], str)))}
             case "client.restore":  # A revert also updates the watched working copies.
-                group, typed = parse_shared_name(_converted(arguments.get("shared"), str))
+                group, typed = parse_shared_name(_parse(arguments.get("shared"), str))
                 share_name, _ = split_version(typed)
                 for copy in (await self._host.engine()).catalog.find(group, share_name):
                     if copy.is_watched:
                         await check_share_path(Path(copy.path))
         return arguments
 
-    async def _refuse_command_and_mirror(self, arguments: dict[str, Any]) -> None:
-        """The page cannot set them. So it does not take them away either: it could not put them back. Raises TrimaranError."""
+    async def _reject_command_and_mirror(self, arguments: dict[str, Any]) -> None:
+        """Reject a change to a synced folder that has or would get a command or a mode.
+
+        The web UI cannot set these options. It may not remove them either, because it could not restore
+        them.
+        """
         groups = [
-            each.group
-            for each in await sync.list_folders(self._host)
-            if each.command or each.mode == "mirror"
+            folder.group
+            for folder in await sync.list_folders(self._host)
+            if folder.command or folder.mode == "mirror"
         ]
         if "command" in arguments or "mode" in arguments or arguments.get("shared") in groups:
             raise usage_error(
-                "The page cannot begin, change or stop a follow that runs a command or is a mirror. Nothing was done.",
-                "Do it in a terminal.",
+                "The web UI cannot manage a synced folder that runs a command or is a mirror. Nothing was changed.",
+                "Use the command line.",
             )
 
-    async def _share_copy(self, dropped: CopyArguments) -> None:
-        """Share the copy of a dropped file. One that is refused is deleted, because the user still has the file."""
-        if dropped.path not in self.copies:
-            raise usage_error("That is no dropped file. Nothing was done.", "Drop it again.")
-        self.copies.remove(dropped.path)
-        arguments = msgspec.structs.asdict(dropped)
+    async def _share_copy(self, upload: CopyArguments) -> None:
+        """Share an uploaded file.
+
+        If sharing definitely failed, delete the upload; the user has the original.
+        """
+        if upload.path not in self.copies:
+            raise usage_error("This file was not uploaded. Nothing was changed.", "Upload it again.")
+        self.copies.remove(upload.path)
+        arguments = msgspec.structs.asdict(upload)
         try:
             await perform(self._host, "client.share_copy", arguments, lambda callback, value: None)
         except TrimaranError as error:
             if error.outcome == "definite":
-                await asyncio.to_thread(Path(dropped.path).unlink, missing_ok=True)
+                await asyncio.to_thread(Path(upload.path).unlink, missing_ok=True)
             raise
 
 
 def _reject_tracker_link(link: str) -> None:
-    with suppress(LinkError):  # `join` reports it.
+    with suppress(LinkError):  # `join` reports a malformed invite.
         if parse_link(link).type == "tracker":
             raise usage_error(
                 "This link adds a tracker, which the web UI cannot do.",
-                f"Type in a terminal: {command_line('join')}",
+                f"Run in a terminal: {command_line('join')}",
             )
 
 
-def _converted(arguments: Any, kind: type[S]) -> S:
+def _parse(arguments: Any, argument_type: type[S]) -> S:
     try:
-        return msgspec.convert(arguments, kind)
+        return msgspec.convert(arguments, argument_type)
     except msgspec.ValidationError as error:
         raise usage_error(
-            f"The page sent wrong arguments: {error}. Nothing was done.", "Reload the page."
+            f"The web UI sent invalid arguments: {error}. Nothing was changed.", "Reload the page."
         ) from error

@@ -1,8 +1,9 @@
-"""The board: the documents that the page shows, and the tabs that show them.
+"""An observable key-value store for the state that the web UI displays.
 
-A document has a key, such as `file/boats/hull.iso`, and a value for JSON. `transfers.py` and `groups.py` write the
-documents. `server.py` opens a `Tab` for each browser tab, and sends it all documents first, and then those that change.
-A slow tab gets only the latest value of each document, so what waits for it cannot grow without limit.
+A document is a JSON-serializable value under a key such as `file/boats/hull.iso`. Background tasks write
+the documents, and `WebUiServer` opens a `Tab` subscription for each browser tab. A subscription first
+delivers all documents, and then the changes. Changes are coalesced by key, so the backlog of a slow tab
+holds only the latest value of each document.
 """
 
 from __future__ import annotations
@@ -11,37 +12,39 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
-NOTHING: Final = object()
+_MISSING: Final = object()
 
 
 class Board:
-    """For the event loop only."""
+    """The current documents and their subscribers. Use it only on the event loop."""
 
     def __init__(self) -> None:
         self._documents: dict[str, Any] = {}
         self._tabs: set[Tab] = set()
 
     def __getitem__(self, key: str) -> Any:
+        """Return a document, or None if there is none with this key."""
         return self._documents.get(key)
 
     def put(self, key: str, document: Any) -> None:
-        if self._documents.get(key, NOTHING) != document:
+        """Store a document, and notify the tabs if it differs. Do not mutate the document afterwards."""
+        if self._documents.get(key, _MISSING) != document:
             self._documents[key] = document
             self._mark_changed(key)
 
     def remove(self, key: str) -> None:
-        if self._documents.pop(key, NOTHING) is not NOTHING:
+        if self._documents.pop(key, _MISSING) is not _MISSING:
             self._mark_changed(key)
 
     def replace_all(self, prefix: str, documents: Mapping[str, Any]) -> None:
-        """Write these documents, and remove all others whose keys begin with `prefix`."""
+        """Store these documents, and remove all others whose keys start with `prefix`."""
         for key in [key for key in self._documents if key.startswith(prefix) and key not in documents]:
             self.remove(key)
         for key, document in documents.items():
             self.put(key, document)
 
     def names_below(self, prefix: str) -> set[str]:
-        """Return what follows the prefix in the keys that begin with it."""
+        """Return the keys that start with `prefix`, without the prefix."""
         return {key.removeprefix(prefix) for key in self._documents if key.startswith(prefix)}
 
     def _mark_changed(self, key: str) -> None:
@@ -49,6 +52,7 @@ class Board:
             tab.mark_changed(key)
 
     def open_tab(self) -> Tab:
+        """Subscribe to all documents. The caller must call `close_tab` when the browser disconnects."""
         tab = Tab(self._documents)
         self._tabs.add(tab)
         return tab
@@ -62,20 +66,20 @@ class Board:
 
 
 class Tab:
-    """The documents that one browser tab has not been sent yet."""
+    """The subscription of one browser tab. It records the keys that have changed since the last message."""
 
     def __init__(self, documents: Mapping[str, Any]) -> None:
         self._documents = documents
         self._changed = set(documents)
         self._has_changes = asyncio.Event()
-        self._has_changes.set()  # the first message may be empty: it says that the peer answers
+        self._has_changes.set()  # Even an empty first message tells the tab that it is connected.
 
     def mark_changed(self, key: str) -> None:
         self._changed.add(key)
         self._has_changes.set()
 
     async def next_changes(self) -> dict[str, Any]:
-        """Wait for changes. Return the documents that changed (`put`), and the keys of those that are `gone`."""
+        """Wait for changes, and return `{"put": {key: document}, "gone": [key]}`."""
         await self._has_changes.wait()
         self._has_changes.clear()
         changed, self._changed = self._changed, set()

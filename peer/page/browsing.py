@@ -1,6 +1,8 @@
-"""What the page lists on demand: a shared folder with what this computer has of it, and a folder of this computer.
+"""Directory listings that the web UI requests on demand, for shared folders and for local folders.
 
-`actions.py` calls both. The second is for the chooser. It tells only names; its caller may also share the files.
+Listing a shared folder needs its manifest, which may have to be fetched from another peer. These handlers
+wait only briefly, and then raise the error `still-fetching` so that the browser can retry. The local
+listing serves the file picker, and reveals only names. `Actions` calls all of them.
 """
 
 from __future__ import annotations
@@ -20,9 +22,9 @@ from peer.verbs.host import Host
 from trimaran.errors import NotFoundError
 from trimaran.reports import Difference, Entry
 
-WAIT_SECONDS_MAX: Final = 5.0  # for a manifest; the user is looking at an empty list
-LISTED_MAX: Final = 500
-READ_MAX: Final = 50_000  # names of a local folder that are looked at
+WAIT_SECONDS_MAX: Final = 5.0  # The wait for a manifest is short, because the user sees an empty list.
+LISTED_MAX: Final = 500  # Entries per response.
+READ_MAX: Final = 50_000  # Entries of a local folder that are scanned.
 
 
 class BrowseArguments(Struct, frozen=True, forbid_unknown_fields=True):
@@ -41,7 +43,7 @@ class DiffArguments(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LocalArguments(Struct, frozen=True, forbid_unknown_fields=True):
-    path: str = ""  # without one, the user's home folder
+    path: str = ""  # Absolute, or relative to the user's home directory.
     search: str = ""
     with_files: bool = False
 
@@ -53,55 +55,66 @@ class LocalEntry(Struct, frozen=True):
 
 
 async def stat(host: Host, shared: str) -> Entry:
-    """Return what `files.stat` does, or raise `still-fetching`. Raises TrimaranError."""
+    """Like the RPC method `files.stat`, but with a short wait for the manifest. Raises TrimaranError."""
     with translated_errors():
         return await (await browse.look(host, shared, WAIT_SECONDS_MAX)).stat()
 
 
-async def diff(host: Host, asked: DiffArguments) -> list[Difference]:
-    """Return what `client.diff` does, or raise `still-fetching`. Raises TrimaranError."""
+async def diff(host: Host, arguments: DiffArguments) -> list[Difference]:
+    """Like the RPC method `client.diff`, but with a short wait for the manifests. Raises TrimaranError."""
     with translated_errors():
-        return await versions.compare(host, asked.shared, asked.other, WAIT_SECONDS_MAX)
+        return await versions.compare(host, arguments.shared, arguments.other, WAIT_SECONDS_MAX)
 
 
-async def list_shared(host: Host, asked: BrowseArguments) -> object:
-    """Return what `files.browse` does, with `marks`: what this computer has of each entry. Raises TrimaranError."""
-    choices = asdict(asked)
+async def list_shared(host: Host, arguments: BrowseArguments) -> object:
+    """Return one page of a shared folder as `{entries, total, marks}`. Raises TrimaranError.
+
+    `marks` is parallel to `entries`, and gives the local state of each entry.
+    """
+    options = asdict(arguments)
     with translated_errors():
-        listing = await (await browse.look(host, choices.pop("shared"), WAIT_SECONDS_MAX)).browse(**choices)
+        listing = await (await browse.look(host, options.pop("shared"), WAIT_SECONDS_MAX)).browse(**options)
     marks = await own_copies.marks(host, listing.entries)
     return {"entries": listing.entries, "total": listing.total, "marks": marks}
 
 
-def list_local(asked: LocalArguments) -> object:
-    """Return the `entries` of a folder without hidden ones, and the folders `above` them. Blocks. Raises TrimaranError."""
-    home, search = Path.home(), asked.search.casefold()
-    folder, found = home / asked.path, []
+def list_local(arguments: LocalArguments) -> object:
+    """List a local folder, without hidden entries. Blocks. Raises NotFoundError if it cannot be read.
+
+    The result has `entries` (folders first), `above` (the breadcrumb from the root to this folder),
+    `is_cut` (whether the listing is truncated) and `has_home` (whether the folder is or contains the home
+    directory).
+    """
+    home, search = Path.home(), arguments.search.casefold()
+    folder, found = home / arguments.path, []
     try:
         with os.scandir(folder) as names:
-            read = list(itertools.islice(names, READ_MAX))
+            scanned = list(itertools.islice(names, READ_MAX))
     except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else error
+        reason = error.strerror if isinstance(error, OSError) else error
         raise NotFoundError(
-            f"The folder {str(folder)!r} cannot be read: {why}.",
+            f"The folder {str(folder)!r} cannot be read: {reason}.",
             code="folder-unusable",
-            hint="Choose another one.",
+            hint="Choose another folder.",
         ) from error
-    for each in read:
-        if not each.name.startswith(".") and _is_text(each.name) and search in each.name.casefold():
-            with suppress(OSError):
-                if each.is_dir() or (asked.with_files and each.is_file()):
-                    found.append(LocalEntry(each.name, each.path, "folder" if each.is_dir() else "file"))
-    found.sort(key=lambda each: (each.kind != "folder", each.name.casefold()))
+    for entry in scanned:
+        if entry.name.startswith(".") or not _is_text(entry.name) or search not in entry.name.casefold():
+            continue
+        with suppress(OSError):
+            if entry.is_dir():
+                found.append(LocalEntry(entry.name, entry.path, "folder"))
+            elif arguments.with_files and entry.is_file():
+                found.append(LocalEntry(entry.name, entry.path, "file"))
+    found.sort(key=lambda entry: (entry.kind != "folder", entry.name.casefold()))
     above = [*reversed(folder.parents), folder]
     return {
-        "above": [LocalEntry(each.name or "This computer", str(each), "folder") for each in above],
+        "above": [LocalEntry(path.name or "This device", str(path), "folder") for path in above],
         "entries": found[:LISTED_MAX],
-        "is_cut": len(found) > LISTED_MAX or len(read) == READ_MAX,
-        "has_home": home.is_relative_to(folder),  # nobody means to share all that
+        "is_cut": len(found) > LISTED_MAX or len(scanned) == READ_MAX,
+        "has_home": home.is_relative_to(folder),  # The picker does not let the user select such a folder.
     }
 
 
 def _is_text(name: str) -> bool:
-    """A name on a disk may be any bytes. Such a name cannot be shared, nor be sent as JSON."""
+    """Return whether a file name is valid Unicode. Other names can be neither shared nor sent as JSON."""
     return name.encode(errors="replace").decode() == name

@@ -1,6 +1,8 @@
-"""The documents of the page about the home's other clusters: `elsewhere/HOME` has the names of the user's groups there.
+"""Web UI documents for the user's groups in other clusters.
 
-Each cluster has a peer and a page of its own. The page lists the groups of all, and goes to the page of the chosen one.
+A home that has joined several clusters has a separate home folder, daemon and web UI for each. The
+document `elsewhere/HOME` lists the user's groups in one of the other clusters. The sidebar shows those
+groups too, and selecting one redirects the browser to that cluster's web UI.
 """
 
 from __future__ import annotations
@@ -22,34 +24,38 @@ READ_SECONDS: Final = 5.0
 
 
 class ClusterDocuments:
+    """Polls the daemons of the other clusters for their group names."""
+
     def __init__(self, board: Board, host: Host) -> None:
         self._board = board
         self._home = host.options.home_folder
 
-    def _homes(self) -> list[Path]:
+    def _other_homes(self) -> list[Path]:
         first = first_home(self._home)
         return [home for home in (first, *other_homes(first)) if home != self._home]
 
     async def keep_reading(self) -> None:
+        """Refresh the documents every `READ_SECONDS` until cancelled."""
         while True:
             await self.read()
             await asyncio.sleep(READ_SECONDS)
 
     async def read(self) -> None:
-        await asyncio.gather(*map(self._read_groups, self._homes()))
+        """Refresh the documents of all other clusters once."""
+        await asyncio.gather(*map(self._read_groups, self._other_homes()))
 
     async def _read_groups(self, home: Path) -> None:
         key = f"elsewhere/{home}"
-        # The names that are known count until its trackers answer.
+        # Show the saved names until that cluster's trackers respond.
         self._board.put(key, sorted({*groups_of(home), *(self._board[key] or ())}))
-        if not has_background_peer(home):  # Looking starts no daemon.
+        if not has_background_peer(home):  # Polling must not start a daemon.
             return
         with suppress(TrimaranError):
             groups = await call_peer(options_of_home(home), lambda peer: peer.groups.list(own=True))
             self._board.put(key, [group.name for group in groups])
 
     async def open_page(self, home: str) -> str:
-        """Return the address of another cluster's page, with a code. Raises TrimaranError."""
-        if Path(home) not in self._homes():
+        """Return the URL of another cluster's web UI, with a login code. Raises TrimaranError."""
+        if Path(home) not in self._other_homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")
         return await call_peer(options_of_home(Path(home)), Client.ui)

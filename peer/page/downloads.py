@@ -1,11 +1,16 @@
-"""The downloads that begin on the page. They run in the background, so that they do not end with the tab.
+"""A queue for the downloads that are started from the web UI.
 
-    start/GROUP/NAME     what a download waits for, while its row in `ps` may not say it
-    problem/GROUP/NAME   why one has failed; with `consent`, what it asks; or, with `is_notice`, what it has replaced
-    gets/GROUP/NAME      how many have ended, because a small one may come and go between two looks at `ps`
+The downloads run as tasks of the daemon, so they continue after the tab is closed. A working copy can have
+only one download at a time, and a new download would replace the running one. Each share therefore has a
+FIFO queue, in which every job adds files to the working copy.
 
-A copy has one download at a time, and a new one would take its place. So the gets of one share wait in a line, and each
-adds to what is here.
+The queue reports to the browser through these documents:
+
+    start/GROUP/NAME     The state of the running job, which may not be in the transfer list yet.
+    problem/GROUP/NAME   An error. With `consent` it is a confirmation prompt, and with `is_notice` it
+                         lists the local changes that were moved to the trash.
+    gets/GROUP/NAME      The number of finished jobs. A small download can start and finish between two
+                         polls of the transfer list.
 """
 
 from __future__ import annotations
@@ -32,127 +37,139 @@ from trimaran.formatting import format_names
 from trimaran.reports import GetReport, Progress
 from trimaran.values import parse_shared_name
 
-WAITING_MAX: Final = 100  # gets of one share
-LOOK_SECONDS: Final = 0.5  # between two looks at a download that comes first
-# Codes of errors that end a `get`, and that the row of the transfer shows anyway, such as a pause.
+WAITING_MAX: Final = 100  # Jobs per share, including the running one.
+POLL_SECONDS: Final = 0.5  # How often a job checks whether an earlier download has finished.
+# The transfer list already shows these errors, for example as "paused".
 _SHOWN_BY_THE_TRANSFER: Final = frozenset({"cancelled", "unfinished", "peer-stopped"})
 
 
 class Get(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to download the share `GROUP/NAME`."""
+
     shared: str
-    only: tuple[str, ...] = ()  # patterns of the wanted files of a folder; without any, all of them
+    only: tuple[str, ...] = ()  # Patterns that select files of a folder. Empty means all files.
 
 
 class Agree(Struct, frozen=True, forbid_unknown_fields=True):
+    """The user's confirmation of a prompt."""
+
     shared: str
-    consent: str  # of the question that was shown
+    consent: str  # Identifies the prompt that the user saw.
 
 
 class _Job(Struct, frozen=True):
     only: tuple[str, ...]
-    followed: Path | None
+    followed: Path | None  # The synced folder to download into, if any.
     consent: str = ""
 
 
 class Downloads:
+    """The download queues of all shares. Use it only on the event loop."""
+
     def __init__(self, board: Board, host: Host) -> None:
         self._board = board
         self._host = host
-        self._lines: dict[str, list[_Job]] = {}  # by GROUP/NAME; the first one runs
-        self._asked: dict[str, _Job] = {}  # by GROUP/NAME: the one whose question is shown
+        # These three are keyed by GROUP/NAME. A share has a task exactly as long as it has a queue.
+        self._queues: dict[str, list[_Job]] = {}  # The first job is the running one.
+        self._awaiting_consent: dict[str, _Job] = {}  # The job whose prompt is displayed.
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def stop(self) -> None:
         await cancel_and_wait(*self._tasks.values())
 
     async def start(self, get: Get, followed: Path | None = None) -> None:
-        """Download to where this peer has an earlier copy, else into the group's folder. Raises TrimaranError.
+        """Queue a download, and return without waiting for it. Raises TrimaranError.
 
-        With a `followed` folder, download there. It asks before it replaces a file of the user, or brings an obeyed name.
+        The destination is the synced folder `followed` if given, else an existing working copy, else the
+        group's default folder. The job asks for confirmation before it replaces a user's file or writes an
+        unsafe path.
         """
-        await self._add(*parse_shared_name(get.shared), _Job(get.only, followed))
+        await self._enqueue(*parse_shared_name(get.shared), _Job(get.only, followed))
 
-    async def agree(self, answer: Agree) -> None:
-        """Begin the download again that has asked. Raises TrimaranError."""
-        if (job := self._asked.pop(answer.shared, None)) is None:
+    async def agree(self, reply: Agree) -> None:
+        """Queue the job that asked for confirmation again, with the user's consent. Raises TrimaranError."""
+        if (job := self._awaiting_consent.pop(reply.shared, None)) is None:
             raise NotFoundError(
-                "This question has ended. Nothing was changed.", code="no-question", hint="Get it again."
+                "This prompt has expired. Nothing was changed.", code="no-question", hint="Download it again."
             )
-        self._board.remove(f"problem/{answer.shared}")
-        await self._add(*parse_shared_name(answer.shared), replace(job, consent=answer.consent))
+        self._board.remove(f"problem/{reply.shared}")
+        await self._enqueue(*parse_shared_name(reply.shared), replace(job, consent=reply.consent))
 
     def dismiss(self, shared: str) -> None:
+        """Remove the error or prompt of a share."""
         self._board.remove(f"problem/{shared}")
-        self._asked.pop(shared, None)
+        self._awaiting_consent.pop(shared, None)
 
-    async def _add(self, group: str, name: str, job: _Job) -> None:
+    async def _enqueue(self, group: str, name: str, job: _Job) -> None:
         await own_copies.resume_paused(self._host, group, name)
         shared = f"{group}/{name}"
-        line = self._lines.setdefault(shared, [])
-        if len(line) >= WAITING_MAX:
+        queue = self._queues.setdefault(shared, [])
+        if len(queue) >= WAITING_MAX:
             raise ConflictError(
-                f"{len(line)} downloads of {name} wait already. This one was not added.",
+                f"{len(queue)} downloads of {name} are already queued. This one was not added.",
                 code="too-many-downloads",
-                hint="Wait for them, or choose many files at once.",
+                hint="Wait for them to finish, or select several files at once.",
             )
-        if job not in line:
-            line.append(job)
+        if job not in queue:
+            queue.append(job)
         if shared not in self._tasks:
             self.dismiss(shared)
-            self._tasks[shared] = asyncio.create_task(self._work_off(group, name))
+            self._tasks[shared] = asyncio.create_task(self._drain_queue(group, name))
 
     async def cancel(self, shared: str) -> None:
-        """End the download of a share, and those that wait for it. Raises TrimaranError."""
+        """Cancel the running and queued downloads of a share. Raises TrimaranError."""
         if (task := self._tasks.get(shared)) is None:
             await files.cancel(self._host, shared)
             return
         await cancel_and_wait(task)
-        if self._tasks.get(shared) is task:  # it had not begun
-            del self._tasks[shared], self._lines[shared]
-        with suppress(NotFoundError):  # it has no row in `ps` before a peer has answered
+        if self._tasks.get(shared) is task:  # A task that never started has not run its cleanup.
+            del self._tasks[shared], self._queues[shared]
+        with suppress(NotFoundError):  # The transfer is not listed until a peer has responded.
             await files.cancel(self._host, shared)
 
-    async def _work_off(self, group: str, name: str) -> None:
+    async def _drain_queue(self, group: str, name: str) -> None:
         shared = f"{group}/{name}"
-        line = self._lines[shared]
+        queue = self._queues[shared]
         try:
-            while line:
+            while queue:
                 try:
-                    self._tell_of_changes(shared, await self._get(group, name, line[0]))
+                    self._publish_trashed(shared, await self._get(group, name, queue[0]))
                 except (TrimaranError, OSError) as error:
-                    self._tell_of_error(shared, line[0], user_error(error, self._host.home.folder))
-                del line[0]
+                    self._publish_error(shared, queue[0], user_error(error, self._host.home.folder))
+                del queue[0]
                 self._board.put(f"gets/{shared}", (self._board[f"gets/{shared}"] or 0) + 1)
         finally:
-            del self._tasks[shared], self._lines[shared]
+            del self._tasks[shared], self._queues[shared]
             self._board.remove(f"start/{shared}")
 
     async def _get(self, group: str, name: str, job: _Job) -> GetReport:
-        def put_start(progress: Progress) -> None:
+        def publish_progress(progress: Progress) -> None:
             self._board.put(f"start/{group}/{name}", {"state": progress.state, "reason": progress.message})
 
-        # A paused download may last for days, and has no event for its end.
+        # A paused download can last for days, and no event signals its end.
         while await own_copies.gets_others(self._host, group, name, job.only):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_SECONDS)
-        known = job.followed or await own_copies.earlier_copy(self._host, group, name)
-        to = await asyncio.to_thread(group_folder, group) if known is None else known
+            await asyncio.sleep(POLL_SECONDS)
+        to = job.followed or await own_copies.earlier_copy(self._host, group, name)
+        if to is None:
+            to = await asyncio.to_thread(group_folder, group)
         await check_share_path((await self._host.engine()).downloads.target(group, name, to))
-        report = await files.get_asking(self._host, group, name, to, job.only, job.consent, put_start)
+        report = await files.get_asking(self._host, group, name, to, job.only, job.consent, publish_progress)
         if job.followed:
             await conflicts.look_again(self._host, group, name)
         return report
 
-    def _tell_of_error(self, shared: str, job: _Job, error: TrimaranError) -> None:
+    def _publish_error(self, shared: str, job: _Job, error: TrimaranError) -> None:
         if error.code in _SHOWN_BY_THE_TRANSFER:
             return
         problem = msgspec.to_builtins(ErrorDocument.of(error))
         if isinstance(error, ConsentError):
-            problem["consent"], self._asked[shared] = error.consent, job
-        elif error.code == "target-exists":  # of a `get` in a terminal, which this one has joined
-            problem["hint"] = "Get it again."
+            problem["consent"] = error.consent
+            self._awaiting_consent[shared] = job
+        elif error.code == "target-exists":  # This job joined a download from the command line, which failed.
+            problem["hint"] = "Download it again."
         self._board.put(f"problem/{shared}", problem)
 
-    def _tell_of_changes(self, shared: str, report: GetReport) -> None:
+    def _publish_trashed(self, shared: str, report: GetReport) -> None:
         if report.trashed_changes:
-            message = f"What you had as {format_names(report.trashed_changes)} is in the trash now."
+            message = f"Moved your version of {format_names(report.trashed_changes)} to the trash."
             self._board.put(f"problem/{shared}", {"message": message, "is_notice": True})

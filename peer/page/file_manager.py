@@ -1,7 +1,8 @@
-"""Showing a copy in the file manager of this computer's desktop. `local_files.py` says which copy.
+"""Reveals a file in the desktop's file manager, for the web UI's "Show in folder" action.
 
-Members choose the names and the content, and to open `x.app` or `x.desktop` would run it. So nothing of a share is ever
-opened. The file manager is asked to select it, or else to open the folder in which the share lies.
+Group members control the names and contents of shares, and opening `x.app` or `x.desktop` would execute
+it. So no path inside a share is ever opened. The file manager is asked to select the path (`open -R` on
+macOS, the FileManager1 D-Bus interface on Linux). The fallback opens the folder that contains the share.
 """
 
 from __future__ import annotations
@@ -17,16 +18,16 @@ from msgspec import Struct
 from trimaran.child_processes import child_options
 from trimaran.errors import NotFoundError
 
-ANSWER_SECONDS_MAX: Final = 5
+COMMAND_SECONDS_MAX: Final = 5
 
 
 class Shown(Struct, frozen=True):
     path: str
-    is_shown: bool  # False without a desktop; the page then says the path
+    is_shown: bool  # If no file manager could be opened, the web UI displays the path instead.
 
 
 def is_below(folder: Path, path: str) -> bool:
-    """Whether a path exists below a folder, and has no link in it. Blocks."""
+    """Return whether the relative `path` exists in `folder`, without symbolic links or `..`. Blocks."""
     for part in path.split("/"):
         folder /= part
         if part in ("", ".", "..") or os.path.islink(folder) or not os.path.lexists(folder):  # noqa: PTH114 - never raises
@@ -35,37 +36,42 @@ def is_below(folder: Path, path: str) -> bool:
 
 
 def show(folder: Path, path: str) -> Shown:
-    """Show a path below a folder that no member controls. Blocks. Raises TrimaranError."""
+    """Reveal the relative `path` in `folder`. Blocks. Raises NotFoundError.
+
+    `folder` itself may be opened, so it must not be part of a share.
+    """
     if not is_below(folder, path):
         raise not_here()
     return Shown(str(folder / path), any(map(_succeeds, _commands(folder, folder / path))))
 
 
 def not_here() -> NotFoundError:
-    return NotFoundError("This computer has no such file, or it is only a link.", code="not-here")
+    """Return the error for a path that is missing or is a symbolic link."""
+    return NotFoundError("This file is not on this device, or is a symbolic link.", code="not-here")
 
 
 def _commands(folder: Path, path: Path) -> list[list[str]]:
+    """Return the commands to try in order. The list is empty without a desktop."""
     if sys.platform == "darwin":
         return [["/usr/bin/open", "-R", str(path)]]
     if not any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY")):
         return []
     service = "org.freedesktop.FileManager1"
     select = [
-        *("dbus-send", "--session", "--print-reply", f"--reply-timeout={(ANSWER_SECONDS_MAX - 1) * 1000}"),
+        *("dbus-send", "--session", "--print-reply", f"--reply-timeout={(COMMAND_SECONDS_MAX - 1) * 1000}"),
         *(f"--dest={service}", "/org/freedesktop/FileManager1", f"{service}.ShowItems"),
-        *(f"array:string:{path.as_uri()}", "string:"),  # the URI has no commas, which would begin another one
+        *(f"array:string:{path.as_uri()}", "string:"),  # The URI escapes commas, which separate array items.
     ]
-    # Not the folder of the path itself: a new version could turn that into a program at this moment.
+    # Do not open the path's own parent: a new version could replace it with a program at any moment.
     return [select, ["xdg-open", f"{folder}/"]]
 
 
 def _succeeds(command: list[str]) -> bool:
-    options, nothing = child_options(), subprocess.DEVNULL
+    options, devnull = child_options(), subprocess.DEVNULL
     try:
-        child = subprocess.Popen(command, stdin=nothing, stdout=nothing, stderr=nothing, **options)  # noqa: S603
-        return child.wait(ANSWER_SECONDS_MAX) == 0
+        child = subprocess.Popen(command, stdin=devnull, stdout=devnull, stderr=devnull, **options)  # noqa: S603
+        return child.wait(COMMAND_SECONDS_MAX) == 0
     except OSError:
         return False
     except subprocess.TimeoutExpired:
-        return True  # some file managers stay in the foreground until their window is closed
+        return True  # Some file managers stay in the foreground until their window is closed.

@@ -1,15 +1,15 @@
-"""The documents of the page that come from the trackers: the groups of the user, their files, and the trackers.
+"""Web UI documents that come from the trackers: the user's groups, their files, and the cluster status.
 
-    group/GROUP       name, owner, role, `requested`, `members`, and for admins the `requests` to join; `changes`
-                      counts its events that concern no file, and `newest` is its latest version as NAME@N;
-                      `is_key` says that an access key is signed in; writers also get the group's settings
-    file/GROUP/NAME   a file of a group, as `client.ls` describes it, with `may_replace` and `may_manage`
-    trackers          the nodes, and whether changes are possible; with `error` while none answers
-    account           the signed-in user; with `as_of` while the groups are only those that the peer knew
+    group/GROUP       The group with its `members` and, for admins, its join `requests`. Writers also get
+                      its settings. `changes` counts the events that concern no file, `newest` is the
+                      latest version as NAME@N, and `is_key` is true if an access key is signed in.
+    file/GROUP/NAME   A file as `client.ls` returns it, with `may_replace` and `may_manage`.
+    trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
+    account           The signed-in user. `as_of` is present while the groups come from the offline cache.
 
-`server.py` runs `keep_reading` while a tab is open. The verb `groups.watch` says which group or file has changed; that one
-is then read again. Links, keys, keepers and safety are no documents: the page asks for them while it shows them, and
-again when `changes` grows.
+This is the list-and-watch pattern: an event from `groups.watch` names a group or file, which is then read
+again. `WebUiServer` runs it while a tab is open. Invites, keys, replicas and redundancy are not documents.
+The browser polls them while they are visible, and whenever `changes` increases.
 """
 
 from __future__ import annotations
@@ -34,45 +34,49 @@ from state_machine.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.reports import Change, Trackers
 
-STATUS_SECONDS: Final = 5.0  # between two looks at the trackers
+STATUS_SECONDS: Final = 5.0  # The polling interval for the cluster status.
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 5.0
-# A change is shown after the first pause, and so are others that come with it. The second pause limits the requests
-# while many peers download the same file.
-COLLECT_SECONDS: Final = 0.1
-READ_SECONDS: Final = 1.0
-# No event tells that a peer has left a swarm. So all is read again, at the earliest after this time.
-REREAD_SECONDS: Final = 10.0
-REREAD_PAUSE_FACTOR: Final = 50  # times the time that it took
-# So many changed files of a group are read one by one; of more, the whole group is read.
+# The debounce delay collects a burst of events into one batch. The throttle is the pause after each
+# batch, which limits the requests while many peers download the same file.
+DEBOUNCE_SECONDS: Final = 0.1
+THROTTLE_SECONDS: Final = 1.0
+# No event reports that a peer has left a swarm, so everything is also refreshed periodically. The
+# interval is REFRESH_PAUSE_FACTOR times the duration of the last refresh, and at least REFRESH_SECONDS.
+REFRESH_SECONDS: Final = 10.0
+REFRESH_PAUSE_FACTOR: Final = 50
+# If a batch has more changes than this for one group, the whole group is read instead of each file.
 FILES_READ_MAX: Final = 16
-_ANYTHING: Final = Change()
+_FULL_REFRESH: Final = Change()
 
 
 class GroupDocuments:
+    """Keeps the group, file, tracker and account documents current. Use it only on the event loop."""
+
     def __init__(self, board: Board, host: Host) -> None:
         self._board = board
         self._host = host
-        self._changes: set[Change] = set()
-        self._change_counts = Counter[str]()  # by group
-        self._describers: dict[str, Describe] = {}  # by group
+        self._changes: set[Change] = set()  # Events that have not been processed yet.
+        self._change_counts = Counter[str]()  # The `changes` field of each group.
+        self._describers: dict[str, Describe] = {}  # Per group, adds the user's permissions to a file.
         self._has_changes = asyncio.Event()
-        self._reread_seconds = REREAD_SECONDS
+        self._refresh_seconds = REFRESH_SECONDS
 
     async def keep_reading(self) -> None:
+        """Watch the trackers and update the documents until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for work in (
-                lambda: groups.watch(self._host, self._note),
+                lambda: groups.watch(self._host, self._queue_change),
                 self._read_changes,
                 self._read_status,
-                self._reread,
+                self._schedule_refresh,
             ):
                 tasks.create_task(self._repeat(work))
             with suppress(TrimaranError):
-                await self._recall()
+                await self._publish_cached()
 
-    async def _recall(self) -> None:
-        """Show what the peer knew, if no tracker answers when the page opens."""
+    async def _publish_cached(self) -> None:
+        """Publish the cached groups and files if no tracker is reachable when the first tab opens."""
         if not await offline.are_trackers_away(self._host):
             return
         known, user = await offline.known(self._host), (await accounts.saved(self._host)).user
@@ -89,10 +93,10 @@ class GroupDocuments:
             )
             self._board.replace_all(f"file/{group.name}/", listed)
             self._board.put("account", {"user": user, "as_of": known.rights.heard_at_ms(group.name)})
-        self._note(_ANYTHING)  # to be read when a tracker answers
+        self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
     async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do some work again and again. Wait longer after each failure in a row."""
+        """Run `work` in an endless loop, with exponential backoff after failures."""
         failures = 0
         while True:
             try:
@@ -100,55 +104,61 @@ class GroupDocuments:
                 failures = 0
             except TrimaranError as error:
                 if error.code == "unauthenticated":
-                    self._put_error("account", error)
+                    self._publish_error("account", error)
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
-    def _put_error(self, key: str, error: TrimaranError) -> None:
-        known = self._board[key]
-        since = known["since"] if known and "error" in known else time.time()
+    def _publish_error(self, key: str, error: TrimaranError) -> None:
+        """Replace a document with an error. `since` is the Unix time of the first consecutive failure."""
+        previous = self._board[key]
+        since = previous["since"] if previous and "error" in previous else time.time()
         self._board.put(key, {"error": ErrorDocument.of(error), "since": since})
 
-    def _note(self, change: Change) -> None:
+    def _queue_change(self, change: Change) -> None:
         if change.group and change.name is None:
             self._change_counts[change.group] += 1
         self._changes.add(change)
         self._has_changes.set()
 
-    async def _reread(self) -> None:
-        await asyncio.sleep(self._reread_seconds)
-        self._note(_ANYTHING)
+    async def _schedule_refresh(self) -> None:
+        await asyncio.sleep(self._refresh_seconds)
+        self._queue_change(_FULL_REFRESH)
 
     async def _read_changes(self) -> None:
+        """Wait for a batch of changes, and read what they affect. A failure queues a full refresh."""
         await self._has_changes.wait()
-        await asyncio.sleep(COLLECT_SECONDS)
+        await asyncio.sleep(DEBOUNCE_SECONDS)
         self._has_changes.clear()
         changes, self._changes = self._changes, set()
         try:
-            if _ANYTHING in changes:
+            if _FULL_REFRESH in changes:
                 started_at = time.monotonic()
                 await self._read_groups(None)
-                self._reread_seconds = max(
-                    REREAD_SECONDS, REREAD_PAUSE_FACTOR * (time.monotonic() - started_at)
+                self._refresh_seconds = max(
+                    REFRESH_SECONDS, REFRESH_PAUSE_FACTOR * (time.monotonic() - started_at)
                 )
                 self._board.put("account", {"user": (await accounts.saved(self._host)).user})
             else:
                 counts = Counter(change.group for change in changes)
-                whole = {
-                    each.group for each in changes if each.name is None or counts[each.group] > FILES_READ_MAX
+                whole_groups = {
+                    change.group
+                    for change in changes
+                    if change.name is None or counts[change.group] > FILES_READ_MAX
                 }
-                if whole:
-                    await self._read_groups(whole)
+                if whole_groups:
+                    await self._read_groups(whole_groups)
                 for change in changes:
-                    if change.group not in whole and self._board[f"group/{change.group}"] is not None:
+                    if change.group not in whole_groups and self._board[f"group/{change.group}"] is not None:
                         await self._read_file(f"{change.group}/{change.name}")
         except BaseException:
-            self._note(_ANYTHING)
+            self._queue_change(_FULL_REFRESH)
             raise
-        await asyncio.sleep(READ_SECONDS)
+        await asyncio.sleep(THROTTLE_SECONDS)
 
     async def _read_groups(self, names: Container[str | None] | None) -> None:
-        """Read groups with their files; with None, all groups of the user."""
+        """Read the named groups (all if None) with their files, and drop the groups that the user has
+        left.
+        """
         own = {
             group.name: msgspec.to_builtins(group) for group in await groups.list_groups(self._host, own=True)
         }
@@ -158,17 +168,17 @@ class GroupDocuments:
             self._describers.pop(name, None)
         for name, group in own.items():
             if names is None or name in names:
-                with suppress(DeniedError, NotFoundError):  # the user was removed meanwhile; a change says so
+                with suppress(DeniedError, NotFoundError):  # The user was just removed; an event will follow.
                     await self._read_group(name, group)
 
     async def _read_group(self, name: str, group: dict[str, Any]) -> None:
         is_member, is_admin = group["role"] is not None, group["role"] in ("owner", "admin")
-        people = await members.list_members(self._host, name)
+        membership = await members.list_members(self._host, name)
         listed = await files.list_files(self._host, name) if is_member else []
         newest = max(listed, key=lambda file: file.shared_at, default=None)
         group |= {
-            "members": people.members,
-            "requests": people.requests,
+            "members": membership.members,
+            "requests": membership.requests,
             "changes": self._change_counts[name],
         }
         user = (await accounts.saved(self._host)).user or ""
@@ -196,7 +206,7 @@ class GroupDocuments:
         try:
             status = await first_steps.trackers(self._host)
         except TrimaranError as error:
-            self._put_error("trackers", error)
+            self._publish_error("trackers", error)
             raise
         self._board.put(
             "trackers", msgspec.to_builtins(msgspec.convert(status, Trackers, from_attributes=True))

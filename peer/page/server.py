@@ -1,15 +1,13 @@
-"""The server of the page: HTTP on 127.0.0.1, for the browsers of this machine's user.
+"""The web UI's HTTP server. It listens on 127.0.0.1, and the daemon starts it on the first `trimaran ui`.
 
-The host of the process starts it when the user opens the page.
+    GET  /                       The HTML document and the other static files.
+    POST /api/enter              Exchanges {"code"} for {"token"}.
+    GET  /api/events             Server-sent events: all documents, and then their changes.
+    POST /api/do/ACTION          Executes an action with JSON arguments, and returns {"result"}.
+    PUT  /api/files/GROUP/NAME   Saves an upload, and returns {"result": {"path"}}.
+    GET  /preview/SECRET         A shared file's content. The action `page.preview` returns this URL.
 
-    GET  /                          the page and its files
-    POST /api/enter                 {"code"} → {"token"}
-    GET  /api/events                server-sent events: all documents of the board, then their changes
-    POST /api/do/ACTION             the arguments as JSON → {"result"}; actions.py has the actions
-    PUT  /api/files/GROUP/NAME      the bytes of a file → {"result": {"path"}}, where it was saved
-    GET  /preview/SECRET            the bytes of a group's file; the action `page.preview` gives the address
-
-An error is {"error": an `ErrorDocument`}, like that of a command with `--json`.
+An error response is {"error": ErrorDocument}, as the command line prints it with `--json`.
 """
 
 from __future__ import annotations
@@ -51,18 +49,20 @@ from trimaran.hints import command_line
 log = logging.getLogger("trimaran.peer.page")
 
 PORT_FIRST: Final = 7080
-PORTS: Final = 20  # tried before any free port is taken
-HEARTBEAT_SECONDS: Final = 5.0  # the page takes a peer for ended that is silent for longer
-RETRY_SECONDS: Final = 5.0  # after an unexpected error
-Reader = Callable[[], Awaitable[None]]  # keeps documents up to date, until cancelled
+PORTS: Final = 20  # The number of preferred ports, starting at PORT_FIRST.
+HEARTBEAT_SECONDS: Final = 5.0  # The browser reconnects if the event stream stays silent.
+RETRY_SECONDS: Final = 5.0  # The delay before a crashed reader is restarted.
+Reader = Callable[[], Awaitable[None]]  # Keeps some documents current until it is cancelled.
 
 
 class PageServer:
+    """Owns the listener, the document store and the tasks that update it. Use it only on the event loop."""
+
     def __init__(self, host: Host) -> None:
         self._access = PageAccess()
-        self._streams: set[web.RequestHandler] = set()  # connections on which events are sent
+        self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
         self._port = 0
-        self._opening = asyncio.Lock()
+        self._start_lock = asyncio.Lock()
         self._board = Board()
         other_clusters = ClusterDocuments(self._board, host)
         self._previews = Previews(host, self._access.is_valid)
@@ -73,28 +73,31 @@ class PageServer:
             partial(keep_reading_followed, self._board, host),
             other_clusters.keep_reading,
         )
-        self._reading: list[asyncio.Task[None]] = []  # while a tab is open
+        self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.
         self._runner: web.AppRunner | None = None
 
     @property
     def has_tabs(self) -> bool:
+        """Whether any browser tab is connected to the event stream."""
         return self._board.has_tabs
 
     # --- start and stop -------------------------------------------------------------------------
 
     async def open(self) -> str:
-        """Start the server if it does not run. Return the page's address, with a new code. Raises TrimaranError."""
-        async with self._opening:
+        """Start the server if necessary, and return its URL with a new login code. Raises TrimaranError."""
+        async with self._start_lock:
             if self._runner is None:
                 await self._start()
         return f"http://127.0.0.1:{self._port}/#{self._access.new_code()}"
 
     async def _start(self) -> None:
         app = local_site("index.html", self._access.is_valid)
-        app.router.add_post("/api/enter", self._enter)
+        app.router.add_post("/api/enter", self._log_in)
         app.router.add_get("/api/events", self._send_events)
-        app.router.add_post("/api/do/{action}", self._do)
-        app.router.add_put("/api/files/{group:[^/]+}/{name:[^/]+}", self._save_copy)  # names may have braces
+        app.router.add_post("/api/do/{action}", self._run_action)
+        app.router.add_put(
+            "/api/files/{group:[^/]+}/{name:[^/]+}", self._save_upload
+        )  # The default pattern excludes braces.
         app.router.add_get(PREVIEWS + "{secret}", self._previews.answer)
         runner = site_runner(app, shutdown_seconds=0.1)
         await runner.setup()
@@ -106,39 +109,39 @@ class PageServer:
         self._runner = runner
 
     def end_access(self) -> None:
-        """End all codes and tokens, because the sign-in for which they were made has ended."""
+        """Revoke all codes and tokens, and disconnect the tabs. Call it when the user's session ends."""
         self._access.end_all()
         for stream in self._streams:
             stream.force_close()
 
     async def stop(self) -> None:
         await self._actions.stop()
-        reading = list(self._reading)
-        self._stop_reading()
-        await asyncio.gather(*reading, return_exceptions=True)
+        tasks = list(self._reader_tasks)
+        self._stop_readers()
+        await asyncio.gather(*tasks, return_exceptions=True)
         runner, self._runner = self._runner, None
         if runner is not None:
             await runner.cleanup()
 
-    # --- who may ask ----------------------------------------------------------------------------
+    # --- authentication -------------------------------------------------------------------------
 
-    async def _enter(self, request: web.Request) -> web.Response:
+    async def _log_in(self, request: web.Request) -> web.Response:
         code = (await json_body(request)).get("code")
         token = self._access.enter(code) if isinstance(code, str) else None
         if token is None:
-            hint = f"Open the page again, in a terminal: {command_line('ui')}"
-            return refuse(403, "code-used", "This address was used already, or is too old.", hint)
+            hint = f"Open the web UI again: {command_line('ui')}"
+            return refuse(403, "code-used", "This login link has expired or was already used.", hint)
         return json_answer({"token": token})
 
     # --- handlers -------------------------------------------------------------------------------
 
-    async def _do(self, request: web.Request) -> web.Response:
+    async def _run_action(self, request: web.Request) -> web.Response:
         result = await self._actions.do(
             request.match_info["action"], await json_body(request), token_of(request)
         )
         return json_answer({"result": result})
 
-    async def _save_copy(self, request: web.Request) -> web.Response:
+    async def _save_upload(self, request: web.Request) -> web.Response:
         group, name = request.match_info["group"], request.match_info["name"]
         await check_directory(await asyncio.to_thread(group_folder, group))
         path = await save_copy(group, name, request.content_length, request.content.iter_chunked(1 << 20))
@@ -146,10 +149,11 @@ class PageServer:
         return json_answer({"result": {"path": str(path)}})
 
     async def _send_events(self, request: web.Request) -> web.StreamResponse:
+        """Stream the documents to one tab. The first tab starts the readers, and the last one stops them."""
         response = web.StreamResponse(headers=HEADERS | {"Content-Type": "text/event-stream; charset=utf-8"})
         await response.prepare(request)
-        if not self._reading:
-            self._reading = [asyncio.create_task(_keep_reading(each)) for each in self._readers]
+        if not self._reader_tasks:
+            self._reader_tasks = [asyncio.create_task(_run_reader(reader)) for reader in self._readers]
         tab = self._board.open_tab()
         self._streams.add(request.protocol)
         try:
@@ -162,32 +166,32 @@ class PageServer:
                 else:
                     await response.write(b"data: %b\n\n" % orjson.dumps(changes, default=msgspec.to_builtins))
         except ConnectionError:
-            return response  # the tab was closed
+            return response  # The tab was closed.
         finally:
             self._streams.discard(request.protocol)
             self._board.close_tab(tab)
             if not self._board.has_tabs:
-                self._stop_reading()
+                self._stop_readers()
 
-    def _stop_reading(self) -> None:
-        for reading in self._reading:
-            reading.cancel()
-        self._reading.clear()
+    def _stop_readers(self) -> None:
+        for task in self._reader_tasks:
+            task.cancel()
+        self._reader_tasks.clear()
 
 
-async def _keep_reading(reader: Reader) -> None:
+async def _run_reader(reader: Reader) -> None:
     while True:
         try:
             await reader()
-        except Exception:  # the page must not stand still because of one bad answer
-            log.exception("the page could not be brought up to date")
+        except Exception:  # One unexpected error must not freeze the web UI.
+            log.exception("failed to update the web UI")
             await asyncio.sleep(RETRY_SECONDS)
 
 
 async def _listen(runner: web.AppRunner) -> int:
-    """Listen on one of the usual ports, or on any. Return the port."""
-    usual = range(PORT_FIRST, PORT_FIRST + PORTS)
-    for port in (*usual, 0):
+    """Listen on the first free preferred port, or else on an ephemeral port. Return the port."""
+    preferred = range(PORT_FIRST, PORT_FIRST + PORTS)
+    for port in (*preferred, 0):
         site = web.TCPSite(runner, "127.0.0.1", port)
         try:
             await site.start()
@@ -197,7 +201,7 @@ async def _listen(runner: web.AppRunner) -> int:
             continue
         return int(runner.addresses[0][1])
     raise ConflictError(
-        "No port of this computer is free for the page.",
+        "No free port is available for the web UI.",
         code="cannot-listen",
         hint="Stop a program that listens on many ports.",
     )

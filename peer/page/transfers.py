@@ -1,12 +1,13 @@
-"""The documents of the page about this peer: its downloads and shares, its speeds, its limits, and what it follows.
+"""Web UI documents about this device: its transfers, transfer rates, bandwidth limits and synced folders.
 
-    transfer/GROUP/NAME/VERSION   a row of `ps`, unless it is of a keeper's copy
-    copy/GROUP/NAME               what `ps` does not say: that a folder `is_part`ly here
-    speed                         the sums of all transfers
-    limits                        the bandwidth limits
-    followed/GROUP                a row of the answer of `follow`, with its first `obstacles` and their count
+    transfer/GROUP/NAME/MANIFEST_ID   A row of the transfer list. Replicas are left out.
+    copy/GROUP/NAME                   `is_part` if only some files of a shared folder are present.
+    speed                             The total `down` and `up` rates, in bytes per second.
+    limits                            The bandwidth limits.
+    followed/GROUP                    A synced folder's status, with its first `obstacles` (conflicts and
+                                      blocked files) and their total `obstacle_count`.
 
-`server.py` runs the two functions while a tab is open.
+`WebUiServer` runs both polling loops while a tab is open.
 """
 
 from __future__ import annotations
@@ -26,11 +27,12 @@ from peer.verbs.reading import read_bytes_per_second
 TRANSFERS_SECONDS: Final = 1.0
 FOLLOWED_SECONDS: Final = 2.0
 OBSTACLES_MAX: Final = 200
-LOAD_MAX: Final = 0.02  # the part of the process's time that each reading may take
+TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
 
 
 async def keep_reading_transfers(board: Board, host: Host) -> None:
-    async for _ in _rounds(TRANSFERS_SECONDS):
+    """Update the transfer, copy, speed and limits documents until cancelled."""
+    async for _ in _ticks(TRANSFERS_SECONDS):
         rows = await files.ps(host)
         board.replace_all(
             "transfer/",
@@ -40,9 +42,9 @@ async def keep_reading_transfers(board: Board, host: Host) -> None:
             },
         )
         board.replace_all(
-            "copy/", {f"copy/{shared}": each for shared, each in own_copies.unusual(host).items()}
+            "copy/", {f"copy/{shared}": state for shared, state in own_copies.unusual(host).items()}
         )
-        # By version, because several groups may share the same one.
+        # Count each manifest once, because several groups can share the same content.
         up = {row.manifest_id: row.upload_bytes_per_second for row in rows}
         down = sum(row.rate_bytes_per_second for row in rows) + read_bytes_per_second(host)
         board.put("speed", {"down": round(down), "up": sum(up.values())})
@@ -50,18 +52,20 @@ async def keep_reading_transfers(board: Board, host: Host) -> None:
 
 
 async def keep_reading_followed(board: Board, host: Host) -> None:
-    async for _ in _rounds(FOLLOWED_SECONDS):
+    """Update the documents of synced folders until cancelled. Obstacles with a remedy come first."""
+    async for _ in _ticks(FOLLOWED_SECONDS):
         documents = {}
         for report in await (await host.session()).followed():
-            found = sorted(await conflicts.obstacles(host, report), key=lambda each: not each.remedy)
-            more = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
-            documents[f"followed/{report.group}"] = msgspec.to_builtins(report) | more
+            found = sorted(await conflicts.obstacles(host, report), key=lambda obstacle: not obstacle.remedy)
+            extra = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
+            documents[f"followed/{report.group}"] = msgspec.to_builtins(report) | extra
         board.replace_all("followed/", documents)
 
 
-async def _rounds(seconds_min: float) -> AsyncIterator[None]:
+async def _ticks(seconds_min: float) -> AsyncIterator[None]:
+    """Yield at most once every `seconds_min`, and less often if the caller's loop body is slow."""
     while True:
-        begun = time.monotonic()
+        started_at = time.monotonic()
         yield
-        seconds = time.monotonic() - begun
-        await asyncio.sleep(max(seconds_min - seconds, seconds / LOAD_MAX))
+        seconds = time.monotonic() - started_at
+        await asyncio.sleep(max(seconds_min - seconds, seconds / TIME_FRACTION_MAX))

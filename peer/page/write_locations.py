@@ -1,6 +1,6 @@
 """The policy for where the web UI may write.
 
-Whoever holds a web UI token can also publish files to a group. If the token could direct those files to `~/.ssh`,
+The holder of a web UI token can also publish files to a group. If the token could direct those files to `~/.ssh`,
 `~/bin` or an autostart directory, it would give code execution. So every action that writes to the disk checks its
 destination here. The command line and the library are not restricted.
 """
